@@ -84,7 +84,7 @@ pub struct Options {
     pub stability_tick_ms: u32,
     /// Keys that the sweep for forgettable objects reads in one page.
     pub sweep_page_keys: usize,
-    /// Pages that the sweep reads in one `stability_tick_ms`.
+    /// Pages that the sweep reads in one `stability_tick_ms`; more while many keys come and go.
     pub sweep_pages_per_tick: u32,
     /// The least time between the beginnings of two sweeps over everything, in milliseconds.
     pub sweep_period_ms: u32,

@@ -58,6 +58,7 @@ pub(crate) struct Store {
     cache: Cache,
     bytes_max: u64,
     next_read: u64,
+    written: u64,
     batch: Batch,
     batch_bytes: u64,
     next_batch: BatchId,
@@ -82,6 +83,7 @@ impl Store {
             cache: Cache::new(seed, options.cached_value_large_bytes),
             bytes_max: options.cache_bytes,
             next_read: 1,
+            written: 0,
             batch: Batch::new(),
             batch_bytes: 0,
             next_batch: BatchId(stored.0 + 1),
@@ -200,10 +202,16 @@ impl Store {
     /// batch. Returns the batch.
     pub(crate) fn put(&mut self, key: Bytes, stored: Stored) -> BatchId {
         let value = stored.encoded.clone();
+        self.written += 1;
         self.replace(&key, Some(stored));
         self.write(Write::Put { family: Family::Data, key, value });
         self.evict();
         self.next_batch
+    }
+
+    /// Objects that have been written since the start.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
     }
 
     /// Removes a key, which must have been looked up in this turn, from memory and with this turn's batch. Returns the

@@ -567,6 +567,26 @@ impl World {
         }
     }
 
+    /// So many new keys each second, for so many seconds. Says how many keys the node's disk has then.
+    fn sessions<'a>(
+        &mut self,
+        node: u64,
+        counts: &[&str],
+        option: &impl Fn(&str) -> Option<&'a str>,
+    ) -> String {
+        let [each, seconds] = [0, 1].map(|at| counts[at].parse::<u64>().expect("a number"));
+        for _ in 0..seconds {
+            for number in 0..each {
+                let key = format!("session-{}-{number}", self.time_ms);
+                self.ask(&["put", &node.to_string(), &key, "value"], option);
+            }
+            self.pass(1_000);
+        }
+        let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+        let page = self.machines[&node].disk.scan(Family::Data, b""..&[0xff; 2], limit).unwrap();
+        format!("{} keys on disk", page.entries.len())
+    }
+
     /// A context as only a client makes it: so many epochs of a node, which it will begin next, at their last counters.
     fn made_up(&self, node: u64, epochs: u32) -> Context {
         let run = node * 0x10 + self.machines[&node].starts;
@@ -611,6 +631,7 @@ impl World {
                 self.contexts.insert(words[2].to_owned(), context);
             }
             "generations" => self.generations(words[2], words[3].parse().expect("a number")),
+            "sessions" => return self.sessions(node, &words[2..], option),
             "many" => {
                 for number in 0..words[2].parse::<u64>().expect("a number") {
                     let key = format!("key-{number}");
@@ -836,6 +857,9 @@ fn run(script: &str) -> String {
             match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
                 Some(("unsynced_bytes_max", Ok(bytes))) => options.unsynced_bytes_max = bytes,
+                Some(("sweep_page_keys", Ok(keys))) => {
+                    options.sweep_page_keys = keys.try_into().unwrap();
+                }
                 _ => assert!(limit.is_empty() || limit == "apart", "no limit is {limit}"),
             }
             let apart = limit == "apart";

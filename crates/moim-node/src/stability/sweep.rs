@@ -1,5 +1,8 @@
 //! The sweep: looks through what is stored, a page at a time, for what may be forgotten. Through the node and not by the
 //! engine's compaction, so that memory and trees follow, and so that a key is judged by its newest state.
+//!
+//! It keeps up with any rate at which keys come and go: while it finds much to forget it goes faster, up to a few keys for each that
+//! is written. So it costs little where keys stay, and never more than a part of what the writes cost.
 
 use bytes::Bytes;
 use moim_storage::Family;
@@ -18,7 +21,10 @@ pub(super) struct Sweep {
     /// The next persisted key; empty before the first.
     from: Bytes,
     /// Pages left in this tick.
-    pages_left: u32,
+    pages_left: u64,
+    /// Objects that had been written, and forgotten, when this tick began.
+    written: u64,
+    forgotten: u64,
     /// When the next pass over everything may begin, on the monotonic clock.
     next_pass_mono_ms: u64,
 }
@@ -26,10 +32,14 @@ pub(super) struct Sweep {
 /// Above every persisted key: no partition has this number.
 const END: &[u8] = &[0xff; 2];
 
+/// Keys that are looked at in addition for each that was forgotten in the last tick. The sweep gains speed where more than one in so
+/// many may be forgotten, so that is about how many there are at the most. To have fewer, it would read more values in vain.
+const KEYS_PER_FORGOTTEN: u64 = 3;
+
 impl Sweep {
     /// Goes on, if it is time.
     pub(super) fn go_on(&mut self, turn: &mut Turn) {
-        self.pages_left = turn.options.sweep_pages_per_tick;
+        self.pages_left = self.pages_of_tick(turn);
         let begins = self.from.is_empty();
         if begins && turn.now.mono_ms < self.next_pass_mono_ms {
             return;
@@ -38,6 +48,15 @@ impl Sweep {
             self.next_pass_mono_ms = turn.now.mono_ms + u64::from(turn.options.sweep_period_ms);
         }
         self.read_page(turn);
+    }
+
+    fn pages_of_tick(&mut self, turn: &Turn) -> u64 {
+        let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
+        let written = since(&mut self.written, turn.store.written());
+        let forgotten = since(&mut self.forgotten, turn.stats.forgotten);
+        let more_keys = KEYS_PER_FORGOTTEN * forgotten.min(written);
+        let more_pages = more_keys / turn.options.sweep_page_keys as u64;
+        u64::from(turn.options.sweep_pages_per_tick) + more_pages
     }
 
     fn read_page(&mut self, turn: &mut Turn) {

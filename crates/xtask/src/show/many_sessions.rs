@@ -198,6 +198,8 @@ fn hold(cluster: &Cluster<'_>, sessions: &Sessions) -> Result<Held> {
         tables / begun,
     );
     println!("  writers waited {:.3} s for the engine", after.stalled - before.stalled);
+    let forgotten = metric(cluster.http_port(1), "moim_forgotten_total")?;
+    println!("  {forgotten} sessions have been forgotten, key and all");
     println!("  the disk held at most {disk:.2} times what lived");
     let rate = (log + tables) * 1e9 / began.elapsed().as_secs_f64();
     Ok(Held { writes, reads, disk, rate })
