@@ -331,10 +331,7 @@ pub trait Engine: Send + Sync {
     /// A copy of the current state in `directory`, which must not exist yet, by hard links where that can be had.
     fn checkpoint(&self, directory: &Path) -> Result<(), StorageError>;
 
-    /// Does up to `entries_max` entries' worth of what the engine leaves undone of reclaiming by itself. An engine that
-    /// compacts shows entries to the rule then, and carries out here the replacements that it found; one that does not
-    /// shows entries to the rule here. So call it now and then, from where it may wait for the disk, unless the engine has a
-    /// thread that does it ([`lsm::LsmEngine::start_flusher`]).
+    /// Shows up to `entries_max` entries to the rule, where the engine has no compactions that do it: call it now and then.
     fn reclaim(&self, entries_max: usize) -> Result<(), StorageError>;
 
     /// From now on compactions rest as `throttle` says, unless so much waits for them that writers would soon have to wait,

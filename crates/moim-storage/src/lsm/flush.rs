@@ -51,13 +51,6 @@ const FLUSH_PAUSE: Duration = Duration::from_millis(4);
 /// for the same disk, hardly notice.
 const PREPARE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Values that are replaced at once because they have expired in the tables: a flush would wait for it. Each may take a read
-/// of the disk.
-const RECLAIM_STEP_ENTRIES: usize = 64;
-
-/// Between two such steps: some 3,000 values a second, and most of the disk for others.
-const RECLAIM_PAUSE: Duration = Duration::from_millis(20);
-
 /// What the waiting of writers is counted in.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -134,8 +127,8 @@ impl Drop for Flusher {
 }
 
 impl<F: Files + 'static, T: Tables + 'static> LsmEngine<F, T> {
-    /// From now on a thread of the engine's own flushes, and writers wait only when it lags behind. It also has the tables give
-    /// back what expires in them ([`crate::Engine::reclaim`]). Not for the simulator, which has one thread.
+    /// From now on a thread of the engine's own flushes, and writers wait only when it lags behind. Not for the simulator,
+    /// which has one thread.
     pub fn start_flusher(&mut self) -> Result<(), StorageError> {
         let inner = Arc::clone(&self.inner);
         inner.writer.lock().flushing.has_flusher = true;
@@ -317,8 +310,6 @@ impl<F: Files, T: Tables> Inner<F, T> {
                 writer = self.clean(writer);
             } else if writer.log.wants_segment() && writer.log.check().is_ok() {
                 writer = self.prepare(writer);
-            } else if self.tables.has_reclaimable() && writer.log.check().is_ok() {
-                writer = self.reclaim(writer);
             } else if self.turned.wait_for(&mut writer, TRIM_EVERY).timed_out() {
                 writer = self.trim(writer);
             }
@@ -342,18 +333,6 @@ impl<F: Files, T: Tables> Inner<F, T> {
             }
             self.turned.wait_for(&mut writer, PREPARE_PAUSE);
         }
-    }
-
-    /// Has the tables give back some of what has expired there.
-    fn reclaim<'a>(&'a self, writer: MutexGuard<'a, Writer<F>>) -> MutexGuard<'a, Writer<F>> {
-        drop(writer);
-        let alone = self.changing.lock();
-        // What fails is found again by a later compaction, and told to whoever reads it, or by the next flush.
-        drop(self.tables.reclaim(RECLAIM_STEP_ENTRIES));
-        drop(alone);
-        let mut writer = self.writer.lock();
-        self.turned.wait_for(&mut writer, RECLAIM_PAUSE);
-        writer
     }
 
     /// Gives segments of the log back when it is idle, and has the active table written out that keeps the others. Should

@@ -20,11 +20,6 @@ pub trait Tables: Engine {
     /// Writes whatever is left in memory and compacts everything.
     fn compact(&self) -> Result<(), StorageError>;
 
-    /// Whether compactions have found values that are to be replaced, which [`Engine::reclaim`] does.
-    fn has_reclaimable(&self) -> bool {
-        false
-    }
-
     /// Whether writers are idle from now on, so that nothing need wait for more of its kind to be compacted with.
     fn set_idle(&self, _is_idle: bool) {}
 }
