@@ -21,11 +21,8 @@ const MAGIC: &[u8] = b"MoimTab1";
 /// [`MAGIC`], length and checksum of index and filter.
 const TAIL_BYTES: usize = 16;
 
-/// Written at once.
+/// Written and synced at once. A sync of the log waits for what the disk has been given before it: a millisecond for this much.
 const WRITE_BYTES: usize = 1 << 20;
-
-/// Written between two syncs. All at the end would hold up the log, whose next sync may have to wait for it.
-const SYNC_BYTES: u64 = 8 << 20;
 
 /// What a file of a table is called.
 pub(super) fn name(number: u64) -> String {
@@ -227,7 +224,6 @@ pub(super) struct TableWriter<F: Files> {
     /// Ready to be written.
     out: Vec<u8>,
     written_bytes: u64,
-    synced_bytes: u64,
 }
 
 impl<F: Files> TableWriter<F> {
@@ -251,7 +247,6 @@ impl<F: Files> TableWriter<F> {
             before: Vec::new(),
             out: Vec::new(),
             written_bytes: 0,
-            synced_bytes: 0,
         })
     }
 
@@ -295,11 +290,7 @@ impl<F: Files> TableWriter<F> {
         self.file.write(self.written_bytes, &self.out)?;
         self.written_bytes += self.out.len() as u64;
         self.out.clear();
-        if self.written_bytes - self.synced_bytes >= SYNC_BYTES {
-            self.synced_bytes = self.written_bytes;
-            self.file.sync()?;
-        }
-        Ok(())
+        self.file.sync()
     }
 
     /// Ends the table, which has at least one entry, durably but for its name.
@@ -321,7 +312,6 @@ impl<F: Files> TableWriter<F> {
         self.out.extend(length(about.len()).to_be_bytes());
         self.out.extend(checksum(self.number, &about).to_be_bytes());
         self.write_out()?;
-        self.file.sync()?;
         Ok(Table {
             number: self.number,
             bytes: self.written_bytes,

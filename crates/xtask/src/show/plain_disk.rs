@@ -16,7 +16,7 @@ use super::scratch::Scratch;
 
 /// A file is begun anew after so much, and synced after each part.
 const FILE_BYTES: usize = 128 << 20;
-const PART_BYTES: usize = 8 << 20;
+const PART_BYTES: usize = 1 << 20;
 /// The file that is synced all the time has its place on the disk from the beginning, as a log has.
 const LOG_BYTES: usize = 64 << 20;
 
