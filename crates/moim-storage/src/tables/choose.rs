@@ -1,8 +1,8 @@
 //! What to compact next.
 //!
-//! The last level is as large as it is; each above it should have a tenth of the one below, down to what level 0 brings at
-//! once (dynamic level sizes, as RocksDB has them). So nine tenths of what is on disk are in the last level, where each key is
-//! once. Level 0 goes into the uppermost level that has anything, unless that is so much larger that its own runs are better
+//! The last level is as large as it is; each above it should have a tenth of the one below, down to a few times what level 0
+//! brings at once (dynamic level sizes, as RocksDB has them). So nine tenths of what is on disk are in the last level, where each
+//! key is once. Level 0 goes into the uppermost level that has anything, unless that is so much larger that its own runs are better
 //! merged with each other first.
 //!
 //! What costs least for what it moves goes first. After a time in which more was written than could be compacted, too much lies
@@ -21,6 +21,10 @@ use crate::files::Files;
 /// Runs in level 0 that are compacted together.
 pub(super) const RUNS: usize = 4;
 
+/// A level gets another above it when it holds so many times what level 0 brings at once. Up to there, to merge level 0 into it
+/// writes less than to pass all through one more level.
+const UPPERMOST_FACTOR: u64 = 4;
+
 /// How much larger each level may be than the one above.
 const LEVEL_FACTOR: u64 = 10;
 
@@ -30,20 +34,23 @@ const DOWN_FACTOR: u64 = 8;
 /// The same when writers are idle: then nothing more comes that it could go with, and the space counts.
 const DOWN_FACTOR_IDLE: u64 = 64;
 
-/// A table of which this part is deleted or has expired is written anew while there is nothing else to do.
-const WASTED_PART: u64 = 8;
+/// A table of which this part lies in deleted ranges is written anew while there is nothing else to do.
+const ERASED_PART: u64 = 8;
 
-/// The same, of what has expired, whatever else there is to do. Less would be written too often, and more would take too much
-/// room: this is half of it on average.
-const EXPIRED_PART: u64 = 4;
+/// The same of what has expired. With less, tables would be written too often, and more would take too much room: half of this
+/// on average.
+const EXPIRED_PERCENT: u8 = 17;
+
+/// The same whatever else there is to do.
+const EXPIRED_PERCENT_URGENT: u8 = 25;
 
 /// Sizes that are aimed at.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// Of a table.
     pub(super) table_bytes: u64,
-    /// Of the uppermost level below 0.
-    pub(super) level_bytes: u64,
+    /// Of the runs that level 0 brings at once.
+    pub(super) runs_bytes: u64,
     pub(super) writers_idle: bool,
 }
 
@@ -81,11 +88,12 @@ pub(super) fn choose<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Pla
     if runs.is_some() && levels.runs().count() >= RUNS_URGENT {
         return runs;
     }
-    from_expired(levels)
+    from_expired(levels, EXPIRED_PERCENT_URGENT)
         .or_else(|| {
             runs.into_iter().chain(from_overfull(levels, limits)).min_by_key(|plan| plan.cost)
         })
-        .or_else(|| from_wasteful(levels))
+        .or_else(|| from_erased(levels))
+        .or_else(|| from_expired(levels, EXPIRED_PERCENT))
 }
 
 /// Everything into the last level.
@@ -143,7 +151,11 @@ fn targets<F: Files>(levels: &Levels<F>, limits: Limits) -> [u64; LEVELS] {
     targets[level] = u64::MAX;
     // After a time of many writes it is not yet the last that has most.
     let mut size = levels.0[1..].iter().map(|level| bytes(level)).max().unwrap_or(0);
-    while size > limits.level_bytes && level > 1 {
+    let needs_another = |level: usize, size: u64| {
+        let held = size.max(bytes(&levels.0[level]));
+        size > limits.runs_bytes && held > UPPERMOST_FACTOR * limits.runs_bytes
+    };
+    while level > 1 && needs_another(level, size) {
         size /= LEVEL_FACTOR;
         level -= 1;
         targets[level] = size.max(limits.table_bytes);
@@ -243,34 +255,40 @@ fn from_overfull<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>
         .flat_map(|level| (0..levels.0[level].len()).map(move |at| (level, at)))
         .map(cost)
         .min()?;
-    let mut sources = vec![Source::new(&levels.0[level], at..at + 1)];
-    let met = met_by(level, at);
-    let is_move = met.is_empty();
-    if !is_move {
-        sources.push(Source::new(&levels.0[level + 1], met));
-    }
-    Some(Plan { sources, to: level + 1, is_move, cost })
+    Some(Plan { cost, ..down(levels, level, at..at + 1) })
 }
 
-/// The table of which the most has expired, written anew where it is.
-fn from_expired<F: Files>(levels: &Levels<F>) -> Option<Plan<F>> {
+/// The table of which the most has expired, if that is so much. What lies above it goes with it, or it would soon be written once
+/// more for that; but not a little that lies above many.
+fn from_expired<F: Files>(levels: &Levels<F>, percent_min: u8) -> Option<Plan<F>> {
     let below = (1..LEVELS).flat_map(|to| (0..levels.0[to].len()).map(move |at| (to, at)));
     let expired = |(to, at): &(usize, usize)| levels.0[*to][*at].table.expired();
-    let (to, at) = below.max_by_key(expired)?;
-    let is_worth_it = u64::from(expired(&(to, at))) * EXPIRED_PART >= 100;
-    is_worth_it.then(|| anew(levels, to, at))
+    let (to, at) = below.max_by_key(expired).filter(|most| expired(most) >= percent_min)?;
+    let table = &levels.0[to][at];
+    let above = (to > 1).then(|| within(&table.first, table.last(), &levels.0[to - 1]));
+    let together = above.filter(|above| !above.is_empty()).map(|above| down(levels, to - 1, above));
+    let together = together.filter(|plan| plan.cost <= 2 * LEVEL_FACTOR * 100);
+    Some(together.unwrap_or_else(|| anew(levels, to, at)))
 }
 
-/// A table of which much is deleted or has expired, written anew where it is.
-fn from_wasteful<F: Files>(levels: &Levels<F>) -> Option<Plan<F>> {
-    (1..LEVELS).find_map(|to| {
-        let is_wasteful = |table: &TableRef<F>| {
-            let wasted_bytes = table.erased_bytes + table.expired_bytes();
-            wasted_bytes.saturating_mul(WASTED_PART) >= table.table.bytes
-        };
-        let at = levels.0[to].iter().position(is_wasteful)?;
-        Some(anew(levels, to, at))
-    })
+/// A table of which much lies in deleted ranges, written anew where it is.
+fn from_erased<F: Files>(levels: &Levels<F>) -> Option<Plan<F>> {
+    let is_worth_it =
+        |table: &TableRef<F>| table.erased_bytes.saturating_mul(ERASED_PART) >= table.table.bytes;
+    (1..LEVELS).find_map(|to| Some(anew(levels, to, levels.0[to].iter().position(is_worth_it)?)))
+}
+
+/// Tables of a level other than 0, into what they meet in the next.
+fn down<F: Files>(levels: &Levels<F>, from: usize, tables: Range<usize>) -> Plan<F> {
+    let to = from + 1;
+    let mut sources = vec![Source::new(&levels.0[from], tables)];
+    let met = Source::new(&levels.0[to], met(&sources, &levels.0[to]));
+    let cost = bytes(met.tables()).saturating_mul(100) / bytes(sources[0].tables()).max(1);
+    let is_move = met.range.is_empty();
+    if !is_move {
+        sources.push(met);
+    }
+    Plan { sources, to, is_move, cost }
 }
 
 /// A table written anew where it is.

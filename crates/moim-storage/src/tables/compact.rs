@@ -5,7 +5,7 @@
 //! at the most. What is deleted while it runs is deleted in what it makes as well.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,6 +38,9 @@ pub(super) struct Compaction<F: Files> {
     /// No other table may hold an older value of any key of it: deletions have nothing left to delete.
     is_last: bool,
     table_bytes: u64,
+    /// Last keys of the tables of the next level that are still ahead. A table that ends with one of them meets none there that its
+    /// neighbour meets as well, which would be written again for both.
+    boundaries: VecDeque<Bytes>,
 }
 
 /// What came of a step.
@@ -54,7 +57,7 @@ impl<F: Files> Store<F> {
         let (table_bytes, run_bytes) = (self.options.table_bytes, self.options.run_bytes);
         Limits {
             table_bytes: table_bytes.max(all_bytes / u64::from(self.options.tables_max.max(1))),
-            level_bytes: choose::RUNS as u64 * run_bytes.max(table_bytes),
+            runs_bytes: choose::RUNS as u64 * run_bytes.max(table_bytes),
             writers_idle: self.writers_idle.load(Ordering::Relaxed),
         }
     }
@@ -113,6 +116,7 @@ impl<F: Files> Store<F> {
         let below = version.of(family).0[plan.to + 1..].iter().flat_map(|level| level.iter());
         let is_met =
             |other: &TableRef<F>| tables().any(|table| other.meets(&table.first, table.last()));
+        let next_level = version.of(family).0.get(plan.to + 1).into_iter().flat_map(|it| it.iter());
         Ok(Compaction {
             family,
             to: plan.to,
@@ -123,6 +127,7 @@ impl<F: Files> Store<F> {
             is_last: Mutation::DeletionsDropped.is_on()
                 || (plan.to > 0 && !below.clone().any(is_met)),
             table_bytes: if plan.to > 0 { table_bytes } else { u64::MAX },
+            boundaries: next_level.map(|table| table.last().clone()).collect(),
         })
     }
 
@@ -149,6 +154,9 @@ impl<F: Files> Store<F> {
     ) -> Result<CompactionStep, StorageError> {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
+            if let Some(upto) = compaction.end_of_table() {
+                self.put_in_force(compaction, Some(&upto))?;
+            }
             let Some((key, value)) = compaction.merge.item() else {
                 self.put_in_force(compaction, None)?;
                 return Ok(CompactionStep { bytes, is_done: true });
@@ -161,10 +169,6 @@ impl<F: Files> Store<F> {
                     none => none.insert(self.begin_table(compaction.to > 0)?),
                 };
                 writer.add(key, left.as_deref())?;
-                if writer.bytes() >= compaction.table_bytes {
-                    let upto = Bytes::from([key, &[0]].concat());
-                    self.put_in_force(compaction, Some(&upto))?;
-                }
             }
             compaction.merge.advance()?;
         }
@@ -222,6 +226,16 @@ impl<F: Files> Store<F> {
 }
 
 impl<F: Files> Compaction<F> {
+    /// The next key, if the table that is being written ends before it: it is full, or half full at a boundary.
+    fn end_of_table(&mut self) -> Option<Bytes> {
+        let (key, _) = self.merge.item()?;
+        let mut enough_bytes = self.table_bytes;
+        while self.boundaries.pop_front_if(|last| last[..] < *key).is_some() {
+            enough_bytes = self.table_bytes / 2;
+        }
+        (self.writer.as_ref()?.bytes() >= enough_bytes).then(|| Bytes::copy_from_slice(key))
+    }
+
     /// A table without what was deleted since this began, if anything is left.
     fn without_erased(&self, table: Table<F>, erased: &[Erased]) -> Option<TableRef<F>> {
         let erased = erased.iter().filter(|(family, ..)| *family == self.family);

@@ -28,7 +28,7 @@ struct Sessions {
 }
 
 impl Sessions {
-    fn new() -> Self {
+    fn in_runs(runs: u64) -> Self {
         let expired = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&expired);
         let rule: ReclaimRule = Arc::new(move |_, value| {
@@ -40,7 +40,7 @@ impl Sessions {
         let options = TableOptions {
             block_bytes: 700,
             table_bytes: all_bytes / 320,
-            run_bytes: all_bytes / RUNS,
+            run_bytes: all_bytes / runs,
             ..options()
         };
         let files = MemoryFiles::default();
@@ -77,7 +77,7 @@ impl Sessions {
 /// Each is written in the place of one that has expired, after all were written so fast that upper levels are full.
 #[test]
 fn what_expires_takes_little_room() {
-    let (mut sessions, each) = (Sessions::new(), SESSIONS / RUNS);
+    let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let numbers = run * each..(run + 1) * each;
         sessions.expired.store(numbers.end.saturating_sub(SESSIONS), Ordering::Relaxed);
@@ -90,7 +90,7 @@ fn what_expires_takes_little_room() {
 /// The same where sessions are written again.
 #[test]
 fn what_is_written_again_takes_little_room() {
-    let (mut sessions, each) = (Sessions::new(), SESSIONS / RUNS);
+    let (mut sessions, each) = (Sessions::in_runs(RUNS), SESSIONS / RUNS);
     for run in 0..3 * RUNS {
         let is_filling = run < RUNS;
         let key = |number: u64| if is_filling { number } else { number * 7_919 % SESSIONS };
@@ -98,5 +98,25 @@ fn what_is_written_again_takes_little_room() {
         let pace = if is_filling { FILLING } else { STEADY };
         sessions.write(numbers.map(|number| (key(number), number)), pace);
         assert!(sessions.disk() < 150, "{} after {run} runs", sessions.disk());
+    }
+}
+
+/// What is rewritten at random goes through no level that it can do without, and a table that goes down meets few in vain.
+#[test]
+fn what_is_written_again_is_compacted_few_times() {
+    for (runs, percent_max) in [(10, 300), (80, 780)] {
+        let (mut sessions, each) = (Sessions::in_runs(runs), SESSIONS / runs);
+        let mut write_all = |keys: fn(u64) -> u64, from: u64| {
+            for first in (0..runs).map(|run| from + run * each) {
+                sessions.write((first..first + each).map(|number| (keys(number), number)), 100);
+            }
+            sessions.tables.stats().compaction_written_bytes
+        };
+        let any = |number: u64| xxhash_rust::xxh3::xxh3_64(&number.to_be_bytes()) % SESSIONS;
+        let filled = write_all(|number| number, 0);
+        write_all(any, SESSIONS);
+        let percent =
+            (write_all(any, 2 * SESSIONS) - filled) * 100 / (2 * SESSIONS * SESSION_BYTES);
+        assert!(percent <= percent_max, "{percent} % of what was written, in {runs} runs");
     }
 }
