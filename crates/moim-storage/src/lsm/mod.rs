@@ -177,7 +177,11 @@ impl<F: Files, T: Tables> Inner<F, T> {
     }
 
     /// Puts a group into the log and the memory table, which keeps its values and leaves in it those that they replace.
-    fn exchange(&self, batches: &mut [Batch], durability: Durability) -> Result<(), StorageError> {
+    fn log_and_apply(
+        &self,
+        batches: &mut [Batch],
+        durability: Durability,
+    ) -> Result<(), StorageError> {
         // While the log is locked, the active table is the one that the group belongs to.
         let mut writer = self.with_room(batches)?;
         writer.log.append(batches, durability)?;
@@ -205,7 +209,10 @@ impl<F: Files, T: Tables> Inner<F, T> {
         let (from, to) = (Bytes::copy_from_slice(range.start), Bytes::copy_from_slice(range.end));
         // From here on nobody sees the range, and nothing of it comes back: what a frozen table still brings into the
         // tables is hidden, and deleted when this memory table follows.
-        self.exchange(&mut [vec![Write::DeleteRange { family, from, to }]], Durability::Synced)?;
+        self.log_and_apply(
+            &mut [vec![Write::DeleteRange { family, from, to }]],
+            Durability::Synced,
+        )?;
         let _alone = self.changing.lock();
         self.tables.drop_range(family, range)
     }
@@ -271,7 +278,7 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
         self.inner.counted(match (is_nothing(batches), durability) {
             (true, Durability::Synced) => self.inner.sync(),
             (true, Durability::Written) => Ok(()),
-            (false, _) => self.inner.exchange(batches, durability),
+            (false, _) => self.inner.log_and_apply(batches, durability),
         })
     }
 
