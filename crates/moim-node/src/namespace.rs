@@ -180,6 +180,8 @@ pub(crate) struct Factors<'policy> {
 pub struct Namespaces {
     by_id: BTreeMap<NamespaceId, Namespace>,
     by_name: BTreeMap<String, NamespaceId>,
+    /// The numbered ones once more, by their numbers: most requests are for these, and each asks several times.
+    by_number: Vec<Namespace>,
     /// What the numbered ones are like unless something else is said.
     usual: Namespace,
     /// The policy of [`SCRIPTS`], the same in every cluster.
@@ -254,6 +256,7 @@ impl Namespaces {
             fingerprint: fingerprint(Namespace::said),
             fingerprint_without_limits: fingerprint(Namespace::said_without_limits),
             by_name,
+            by_number: by_number(&by_id),
             by_id,
             usual: numbered.clone(),
             scripts,
@@ -281,6 +284,7 @@ impl Namespaces {
             }
         }
         all.by_name = all.by_id.values().map(|policy| (policy.name.clone(), policy.id())).collect();
+        all.by_number = by_number(&all.by_id);
         all
     }
 
@@ -312,7 +316,10 @@ impl Namespaces {
 
     /// The policy of a namespace.
     pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
-        if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) }
+        let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) };
+        let policy = self.by_number.get(id.0 as usize).or_else(other);
+        debug_assert_eq!(policy, other(), "a numbered namespace has two policies");
+        policy
     }
 
     /// The namespace with this name.
@@ -347,6 +354,12 @@ impl Namespaces {
     pub fn fingerprint_without_limits(&self) -> u64 {
         self.fingerprint_without_limits
     }
+}
+
+fn by_number(by_id: &BTreeMap<NamespaceId, Namespace>) -> Vec<Namespace> {
+    (0..NamespaceId::NUMBERED)
+        .map_while(|number| by_id.get(&NamespaceId(number)).cloned())
+        .collect()
 }
 
 impl Default for Namespaces {

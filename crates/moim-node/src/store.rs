@@ -224,7 +224,7 @@ impl Store {
 
     /// Puts what is known of a key from this turn on in the place of what was, and keeps the trees in step.
     fn replace(&mut self, key: &Bytes, stored: Option<Stored>) {
-        let at = self.find(key);
+        let at = if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) };
         debug_assert!(at.is_some(), "what is replaced is known, or trees would count both");
         let held = at.and_then(|at| self.cache.get(at).object.header());
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
@@ -271,7 +271,9 @@ impl Store {
         let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
         let value = Bytes::copy_from_slice(&number);
         self.batch.push(Write::Put { family: Family::Meta, key, value });
-        let batch = std::mem::take(&mut self.batch);
+        // The next is likely to be as long.
+        let next = Batch::with_capacity(self.batch.len());
+        let batch = std::mem::replace(&mut self.batch, next);
         let bytes = std::mem::take(&mut self.batch_bytes);
         let (id, since_mono_ms) = (self.next_batch, mono_ms);
         let is_later = self.unsynced.back().is_none_or(|last| last.id < id);
@@ -360,6 +362,9 @@ impl Store {
     /// What follows will read or write these keys: brings what memory knows of them into the processor's cache.
     pub(crate) fn prefetch<'turn>(&self, keys: impl Iterator<Item = &'turn Prefetched>) {
         let prefetched: Vec<_> = keys.collect();
+        if prefetched.is_empty() {
+            return;
+        }
         let keys = prefetched.iter().map(|prefetched| &prefetched.target.data_key);
         let mut written = Vec::new();
         self.cache.prefetch(keys, |number, (written_ms, expires_ms)| {

@@ -48,10 +48,7 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
     /// What `pick` makes of a cell with this hash, the first of which it makes something. It is told the number of cells of
     /// its table as well.
     pub fn find<P>(&self, hash: usize, pick: impl Fn(C, usize) -> Option<P>) -> Option<P> {
-        let cells = match &self.before {
-            Some(before) if !before.has_moved(hash) => &before.cells,
-            _ => &self.cells,
-        };
+        let cells = self.cells_of(hash);
         let mask = cells.len().wrapping_sub(1);
         let mut at = hash & mask;
         loop {
@@ -64,6 +61,13 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
             }
             at = (at + 1) & mask;
         }
+    }
+
+    /// Reads the cell at which a search for this hash begins. Unlike a search it decides nothing by it, so the processor waits for
+    /// many of these at once.
+    pub fn prefetch(&self, hash: usize) {
+        let cells = self.cells_of(hash);
+        std::hint::black_box(cells.get(hash & cells.len().wrapping_sub(1)).copied());
     }
 
     /// Adds what is not there: a cell for a table of so many. `widened` tells the hash of one that is, in a table of so
@@ -132,6 +136,14 @@ impl<C: Copy + Default + PartialEq> IncrementalHashTable<C> {
     }
 
     /// Where what has this hash belongs.
+    fn cells_of(&self, hash: usize) -> &[C] {
+        match &self.before {
+            Some(before) if !before.has_moved(hash) => &before.cells,
+            _ => &self.cells,
+        }
+    }
+
+    /// The same, to be changed.
     fn table_of(&mut self, hash: usize) -> &mut [C] {
         match &mut self.before {
             Some(before) if !before.has_moved(hash) => &mut before.cells,

@@ -13,6 +13,9 @@ use crate::ring::Partition;
 /// Groups of leaves in a slice, and leaves in a group of [`Slice::NEVER`]: what one step of a descent compares.
 pub const GROUPS: usize = 16;
 
+/// Changed cells that room is kept for from one batch to the next.
+const CHANGES_USUAL: usize = 1_024;
+
 /// What a tree covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
@@ -236,12 +239,15 @@ impl Trees {
         Some(self.passed_ms)
     }
 
-    /// Cells changed since the last call, in order, with what they hold now.
+    /// Cells changed since the last call, each once, with what they hold now.
     pub fn take_changes(&mut self) -> Vec<(CellId, Cell)> {
-        let mut ids = std::mem::take(&mut self.changed);
-        ids.sort_unstable();
-        ids.dedup();
-        ids.into_iter().map(|id| (id, self.cell(id))).collect()
+        // By what tells most of them apart at the first look.
+        self.changed.sort_unstable_by_key(|id| (id.place, id.leaf, id.slice));
+        self.changed.dedup();
+        let changes = self.changed.iter().map(|&id| (id, self.cell(id))).collect();
+        self.changed.clear();
+        self.changed.shrink_to(CHANGES_USUAL);
+        changes
     }
 
     /// One cell.
@@ -314,9 +320,12 @@ impl Trees {
             Some((self.leaves.get(&(place, slice))?, slice.leaf(key_hash)))
         };
         let leaves: Vec<_> = keys.filter_map(find).collect();
-        let cells =
-            leaves.iter().filter_map(|(leaves, leaf)| leaves.cells.get(leaves.likely(*leaf)));
-        std::hint::black_box(cells.fold(0, |read, (_, cell)| cell.count.wrapping_add(read)));
+        for (leaves, leaf) in leaves {
+            // It lies a few cells from its likely place, in the cache line before or behind.
+            let likely = leaves.likely(leaf);
+            let read = |at: usize| leaves.cells.get(at).map_or(0, |(leaf, _)| *leaf);
+            std::hint::black_box(read(likely.saturating_sub(2)) ^ read(likely) ^ read(likely + 2));
+        }
     }
 
     fn note(&mut self, id: CellId, cell: Cell) {

@@ -63,7 +63,7 @@ impl PartitionCount {
 
     /// The partition of a slot.
     pub fn of(self, slot: Slot) -> Partition {
-        Partition(slot.0 / (SLOTS / self.0))
+        Partition(slot.0 >> (SLOTS.trailing_zeros() - self.0.trailing_zeros()))
     }
 
     /// The partition with this number, if there is one.

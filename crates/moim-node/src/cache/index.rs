@@ -23,6 +23,11 @@ impl Index {
         })
     }
 
+    /// This tag is about to be looked for.
+    pub(super) fn prefetch(&self, tag: Tag) {
+        self.0.prefetch(home(tag));
+    }
+
     /// Adds a place that is not there.
     pub(super) fn insert(&mut self, tag: Tag, place: u32) {
         let widened = |cell, _| (home(tag_of(cell)), cell);

@@ -106,6 +106,7 @@ pub(crate) struct Cache {
     len: usize,
     bytes: u64,
     hand: u32,
+    used_last: At,
     hasher: FixedState,
     /// Values of this size leave memory before their headers.
     large_bytes: usize,
@@ -120,6 +121,7 @@ impl Cache {
             len: 0,
             bytes: 0,
             hand: 0,
+            used_last: At(0),
             hasher: FixedState::with_seed(seed),
             large_bytes,
         }
@@ -151,6 +153,13 @@ impl Cache {
         self.chunks.get_mut(chunk)?.get_mut(place)
     }
 
+    /// Where a key is, which is likely to be the one whose header was used last: what is written was looked up just before.
+    pub(crate) fn find_again(&self, key: &[u8]) -> Option<At> {
+        let at = self.used_last;
+        let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
+        if is_it { Some(at) } else { self.find(key) }
+    }
+
     /// Where a key is.
     pub(crate) fn find(&self, key: &[u8]) -> Option<At> {
         let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
@@ -173,6 +182,7 @@ impl Cache {
 
     /// Its header was used, which does not keep a value that may go without it.
     pub(crate) fn note_header_use(&mut self, at: At) {
+        self.used_last = at;
         let large_bytes = self.large_bytes;
         let entry = self.get_mut(at);
         if !entry.object.is_large(large_bytes) {
@@ -296,6 +306,9 @@ impl Cache {
         // Each loop's steps are independent of each other, so that the processor waits for many of them at a time; what
         // they read is summed up, or they would be left out as useless.
         let tags: Vec<Tag> = keys.map(|key| self.tag(key)).collect();
+        for &tag in &tags {
+            self.index.prefetch(tag);
+        }
         let places: Vec<Option<u32>> =
             tags.iter().map(|&tag| self.index.find(tag, |_| true)).collect();
         let mut encoded = Vec::with_capacity(places.len());

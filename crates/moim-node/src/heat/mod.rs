@@ -135,6 +135,11 @@ impl Heat {
         }
     }
 
+    /// A key is about to be counted.
+    pub(crate) fn prefetch(&self, target: &Target) {
+        std::hint::black_box(self.partitions.get(usize::from(target.partition.get())).copied());
+    }
+
     /// A client asks something of a key.
     pub(crate) fn count(&mut self, target: &Target) {
         self.requests += ONE;

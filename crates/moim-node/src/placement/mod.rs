@@ -70,7 +70,7 @@ impl Placement {
         let before = self.record.replace(record);
         let record = self.record.as_ref().expect("it was put there");
         let factors = self.namespaces.factors().into_iter();
-        let tables = factors.map(|factors| OwnerTable::new(record, factors)).collect();
+        let tables = factors.map(|factors| OwnerTable::new(self.own, record, factors)).collect();
         let tables_before = std::mem::replace(&mut self.tables, tables);
         let held = Held { namespaces: &namespaces_before, tables: &tables_before };
         let now = Held { namespaces: &self.namespaces, tables: &self.tables };
@@ -78,7 +78,7 @@ impl Placement {
         let all = || record.ring.partitions().all();
         let since = match before {
             Some(before) => {
-                let have_moved = have_moved(&before, &held, &now);
+                let have_moved = have_moved(self.own, &before, &held, &now);
                 let since = self.since.iter().zip(all());
                 since.map(|(&known, at)| if have_moved(at) { version } else { known }).collect()
             }
@@ -167,11 +167,17 @@ impl Placement {
     }
 
     /// Who owns what in a namespace; nothing before there is a record.
+    #[inline]
     fn table(&self, policy: &Namespace) -> Option<&OwnerTable> {
         match &self.tables[..] {
             [only] => Some(only),
-            tables => tables.iter().find(|table| table.factors() == policy.factors()),
+            _ => self.table_among_several(policy),
         }
+    }
+
+    #[inline(never)]
+    fn table_among_several(&self, policy: &Namespace) -> Option<&OwnerTable> {
+        self.tables.iter().find(|table| table.factors() == policy.factors())
     }
 
     /// The owners of a partition in a namespace: those in force in the order of preference, and then those that come. The first that
@@ -275,7 +281,10 @@ impl Placement {
 
     /// Whether this node is an owner of what a namespace has in a partition.
     pub(crate) fn owns_place(&self, place: Place) -> bool {
-        self.is_owner(self.own, place)
+        let table = self.policy(place.namespace).and_then(|policy| self.table(policy));
+        let owns = table.is_some_and(|table| table.is_own(place.partition));
+        debug_assert_eq!(owns, self.is_owner(self.own, place), "peers take it for another owner");
+        owns
     }
 
     /// Whether a peer is one as well.

@@ -41,6 +41,7 @@ impl<'placement> Held<'placement> {
 
 /// Tells of a partition whether it has other owners than by the record before, in any namespace that there is now.
 pub(super) fn have_moved<'held>(
+    own: NodeId,
     before: &Record,
     held: &Held<'held>,
     now: &Held<'held>,
@@ -53,8 +54,8 @@ pub(super) fn have_moved<'held>(
     // Those of namespaces that have just been made may be the first with these factors.
     let pair = |now: &'held OwnerTable| {
         let known = held.tables.iter().find(|known| known.factors() == now.factors());
-        let known =
-            known.map_or_else(|| Cow::Owned(OwnerTable::new(before, now.factors())), Cow::Borrowed);
+        let known = known
+            .map_or_else(|| Cow::Owned(OwnerTable::new(own, before, now.factors())), Cow::Borrowed);
         (known, now)
     };
     let pairs: Vec<_> = if all_have { Vec::new() } else { now.tables.iter().map(pair).collect() };

@@ -9,6 +9,8 @@ use crate::membership::Record;
 use crate::namespace::Factors;
 use crate::owners::{OwnerSets, Owners};
 
+const WORD_BITS: usize = u64::BITS as usize;
+
 /// The owners in namespaces with the same replication factors.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerTable {
@@ -17,10 +19,12 @@ pub(super) struct OwnerTable {
     /// Which of `lists` each partition has. Few nodes make few lists, and what every request asks for stays near the processor.
     by_partition: Vec<u16>,
     lists: Vec<(Owners, OwnerSets)>,
+    /// A bit for each partition of which this node is an owner: all that a replica asks.
+    own: Vec<u64>,
 }
 
 impl OwnerTable {
-    pub(super) fn new(record: &Record, factors: Factors<'_>) -> Self {
+    pub(super) fn new(own: NodeId, record: &Record, factors: Factors<'_>) -> Self {
         let mut lists = Vec::new();
         let mut known: BTreeMap<_, u16> = BTreeMap::new();
         let mut list_of = |partition| {
@@ -30,8 +34,12 @@ impl OwnerTable {
                 u16::try_from(lists.len() - 1).expect("there are no more lists than partitions")
             })
         };
-        let by_partition = record.ring.partitions().all().map(&mut list_of).collect();
-        Self { in_force: factors.in_force.clone(), next: factors.next.clone(), by_partition, lists }
+        let by_partition: Vec<u16> = record.ring.partitions().all().map(&mut list_of).collect();
+        let bit = |list: &u16| u64::from(lists[usize::from(*list)].0.contains(&own));
+        let word = |some: &[u16]| some.iter().rfold(0, |word, list| word << 1 | bit(list));
+        let own = by_partition.chunks(WORD_BITS).map(word).collect();
+        let (in_force, next) = (factors.in_force.clone(), factors.next.clone());
+        Self { in_force, next, by_partition, lists, own }
     }
 
     pub(super) fn factors(&self) -> Factors<'_> {
@@ -47,6 +55,12 @@ impl OwnerTable {
     /// Whether a node is an owner, now or soon.
     pub(super) fn has(&self, node: NodeId, partition: Partition) -> bool {
         self.of(partition).is_some_and(|(owners, _)| owners.contains(&node))
+    }
+
+    /// The same of this node.
+    pub(super) fn is_own(&self, partition: Partition) -> bool {
+        let at = usize::from(partition.get());
+        self.own.get(at / WORD_BITS).is_some_and(|word| word >> (at % WORD_BITS) & 1 == 1)
     }
 
     pub(super) fn is_in_force(&self, node: NodeId, partition: Partition) -> bool {

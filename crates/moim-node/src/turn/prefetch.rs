@@ -59,11 +59,13 @@ impl Turn {
                 let target = Target::new_in(room, namespace, key, ring.partition_of(key));
                 Some(Prefetched { target, writes })
             }));
-            // Who owns them, in a loop of its own: making a target counts who shares its key, and before that the
-            // processor waits for whatever it has asked for.
-            let owns =
-                |prefetched: &Prefetched| usize::from(self.placement.owns(&prefetched.target));
-            std::hint::black_box(keys.iter().flatten().map(owns).sum::<usize>());
+            // In a loop of its own: making a target counts who shares its key, and before that the processor waits for
+            // whatever it has asked for.
+            for pair in inputs.iter().zip(keys) {
+                if let (Input::Request(..), Some(Prefetched { target, .. })) = pair {
+                    self.heat.prefetch(target);
+                }
+            }
         }
     }
 

@@ -25,6 +25,11 @@ impl Index {
         self.find(hash, |_| true)
     }
 
+    /// This hash is about to be looked for.
+    pub(super) fn prefetch(&self, hash: u64) {
+        self.0.prefetch(home(hash));
+    }
+
     /// Adds a key that is not there. `hash_of` tells the hash of the key at a position.
     pub(super) fn add(&mut self, hash: u64, position: u32, hash_of: impl Fn(u32) -> u64) {
         let widened = |cell, cells| {

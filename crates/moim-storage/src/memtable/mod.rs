@@ -132,23 +132,29 @@ impl Memtable {
     /// Looks at what these batches will touch, one kind of memory after the other: the processor then waits for all at
     /// once, where [`Self::apply`] would wait for one after the other.
     pub(crate) fn prefetch(&self, batches: &[Batch]) {
-        let find = |family: Family, key: &[u8]| {
+        let hashed = |family: Family, key: &[u8]| {
             let table = self.table(family);
-            let position = table.index.guess(Sought::new(key).hash(&table.hashes))?;
-            Some(&table.entries.get(position).key)
+            (table, Sought::new(key).hash(&table.hashes))
         };
-        let mut keys = Vec::new();
+        let mut hashes = Vec::with_capacity(2 * batches.iter().map(Vec::len).sum::<usize>());
         for write in batches.iter().flatten() {
             match write {
                 Write::Put { family, key, .. } | Write::Delete { family, key } => {
-                    keys.extend(find(*family, key));
+                    hashes.push(hashed(*family, key));
                 }
                 Write::PutMany(puts) => {
-                    keys.extend(puts.entries().filter_map(|(key, _)| find(puts.family(), key)));
+                    hashes.extend(puts.entries().map(|(key, _)| hashed(puts.family(), key)));
                 }
                 Write::DeleteRange { .. } => {}
             }
         }
+        for (table, hash) in &hashes {
+            table.index.prefetch(*hash);
+        }
+        let keys: Vec<_> = hashes
+            .into_iter()
+            .filter_map(|(table, hash)| Some(&table.entries.get(table.index.guess(hash)?).key))
+            .collect();
         black_box(keys.iter().fold(0, |all, key| all ^ key.prefix()));
         black_box(keys.iter().fold(0, |all, key| all ^ key.end()));
     }
