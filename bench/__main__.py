@@ -11,12 +11,14 @@ CPU time of all server processes for each operation is the figure to trust: on a
     make bench ARGS="--full"                       longer rounds, all sweeps: hours
     make bench ARGS="--sweep connections,sizes"    these sweeps as well
     make bench ARGS="--document"                   write the figures into docs/performance.md
+    make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
+    make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
 
 Every round is kept in a file; interrupted, it goes on from there, until the program has changed.
 """
 import argparse, hashlib, os, shlex, sys
 
-import document, machine, report
+import document, engine, machine, report
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -38,6 +40,12 @@ def listed(allowed=None):
     return parse
 
 
+def program(path: str) -> str:
+    if not os.path.isfile(path) or not os.access(path, os.X_OK):
+        raise argparse.ArgumentTypeError(f"'{path}' is no program that may be run")
+    return os.path.abspath(path)
+
+
 def parse(arguments):
     parser = argparse.ArgumentParser(prog="bench", description=__doc__,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -52,11 +60,13 @@ def parse(arguments):
         help="at once, and in the sweep over nodes a third of it for each node")
     add("--sweep", type=listed(SWEEPS), default=[], metavar="NAME,…", help="also: " + ", ".join(SWEEPS))
     add("--only-sweeps", action="store_true", help="without the comparison")
+    add("--beside", type=program, metavar="PROGRAM", help="compare with this program of Moim, not with other servers")
+    add("--misses", action="store_true", help="compare GETs that miss the object cache with those that hit it")
     add("--key-counts", type=listed(), default=["100000", "1000000", "10000000"], metavar="COUNT,…",
         help="of the sweep over keys")
     add("--value-size", type=int, default=SIZE, metavar="BYTES", help="of values in the sweep over keys")
     add("--memory", type=int, default=0, metavar="BYTES",
-        help="of each of our nodes in the sweep over keys, when it is less than the data")
+        help="of each of our nodes in the sweep over keys and with --beside, when it is less than the data")
     add("--without", type=listed(), default=[], metavar="NAME,…",
         help="servers to leave out: redis, everysec, always, redis-cluster, etcd, moim-one, moim-interval, masters")
     add("--directory", help="where servers keep their data meanwhile, instead of the system's temporary directory")
@@ -64,6 +74,8 @@ def parse(arguments):
     add("--fresh", action="store_true", help="forget rounds that were kept")
     add("--document", action="store_true", help="write docs/performance.md and its plots")
     options = parser.parse_args(arguments)
+    if (options.beside or options.misses) and (options.document or options.sweep):
+        parser.error("--beside and --misses are runs of their own: leave out --document and --sweep")
     for name, value in (FULL if options.full else QUICK).items():
         if getattr(options, name) is None:
             setattr(options, name, value)
@@ -81,7 +93,9 @@ def results_of(options):
     without = "".join(f"-no-{name}" for name in sorted(set(options.without)))
     directory = os.path.abspath(options.directory).encode() if options.directory else b""
     place = f"-at-{hashlib.sha256(directory).hexdigest()[:8]}" if directory else ""
-    shape = f"{options.keys}-{options.seconds:g}s-{options.engine}{size}{clients}{memory}{without}{place}"
+    other = f"-beside-{machine.fingerprint(options.beside)}" if options.beside else ""
+    other += "-misses" if options.misses else ""
+    shape = f"{options.keys}-{options.seconds:g}s-{options.engine}{size}{clients}{memory}{without}{place}{other}"
     path = options.results or os.path.join(
         os.path.dirname(os.path.dirname(os.path.abspath(options.binary))), "bench",
         f"{machine.fingerprint(options.binary)}-{shape}.jsonl")
@@ -102,7 +116,7 @@ def command(arguments):
 def main():
     options = parse(sys.argv[1:])
     leave_on_signals()
-    stages = Planner(options).stages()
+    stages = engine.stages(options) or Planner(options).stages()
     programs = {}
     for stage in stages:
         for server in stage.servers():
@@ -114,7 +128,10 @@ def main():
         results.add(kind="machine", facts=machine.facts(options, programs))
     Runner(options, results).run(stages)
     print(report.machine(results))
-    print(report.whole(results))
+    ratios = engine.ratios(options, results)
+    print(f"{report.stages(results)}\n{engine.table(ratios)}" if ratios else report.whole(results))
+    if missed := [ratio.name for ratio in ratios if not ratio.is_met()]:
+        raise Trouble(f"beyond their bounds: {'; '.join(missed)}")
     if options.document:
         print("written:", *document.write(results, command(sys.argv[1:]), os.path.join(ROOT, "docs")))
 

@@ -53,7 +53,7 @@ class Driver:
         server = subject.server
         # What the kernel has not written yet of others' files would be written beside this run.
         os.sync()
-        before = meter.cpu_us(server.pids())
+        before, written = meter.cpu_us(server.pids()), meter.written_bytes(server.pids())
         if isinstance(server, Etcd):
             figures = self.load_etcd(subject, test, keys, size, seconds)
         else:
@@ -70,7 +70,9 @@ class Driver:
         if not answered or figures["failed"] > FAILED_SHARE_MAX * answered:
             raise Trouble(f"{subject.label}, {test.name}: {answered} answered, failed: {figures['errors']}")
         user, system = ((after[at] - before[at]) / answered for at in (0, 1))
-        return {"cpu_us": user + system, "user_us": user, "rate": rate, **figures}
+        return {"cpu_us": user + system, "user_us": user, "rate": rate,
+                "written_bytes": (meter.written_bytes(server.pids()) - written) / answered,
+                "resident_bytes": meter.resident_bytes(server.pids()), **figures}
 
     def bench(self, subject, load, more, timeout, addresses=None):
         command = [self.binary, "bench", "--redis", ",".join(addresses or subject.server.addresses), "--zipf", "0",

@@ -24,6 +24,15 @@ def resident_bytes(pids):
     return total
 
 
+def written_bytes(pids: list[int]) -> int:
+    """What these processes have sent to disks so far, as the kernel counts it: in whole blocks."""
+    total = 0
+    for pid in pids:
+        with open(f"/proc/{pid}/io") as lines:
+            total += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+    return total
+
+
 def disk_bytes(directory):
     """What the files below occupy. Room reserved beyond a file's end and holes in it do not count, nor does what is
     removed meanwhile."""

@@ -51,6 +51,10 @@ class Test:
     load_of: str = None
     # Whose throughput: the subject's own unless another is named.
     load_subject: str = None
+    # A run at a fixed rate lasts for so many requests; 0: as long as others.
+    requests: int = 0
+    # One that takes minutes has no more rounds than so many; 0: as many as others.
+    rounds_max: int = 0
 
 
 @dataclasses.dataclass

@@ -1,5 +1,6 @@
 """Tables of what was measured, in Markdown, which reads well on a terminal too."""
 from goals import GOALS
+from results import Results
 
 
 def table(heading, rows):
@@ -63,7 +64,11 @@ def machine(results):
 
 
 def whole(results):
-    parts = ["Goals", "", goals(results)]
+    return "\n".join(["Goals", "", goals(results), stages(results)])
+
+
+def stages(results: Results) -> str:
+    parts = []
     for name in results.stages():
         parts += [name, "", stage(results, name), storage(results, name)]
     return "\n".join(parts)

@@ -3,7 +3,7 @@ import os, shutil, sys, tempfile, time
 
 import disk, meter
 from load import Driver
-from plan import KEY_BYTES
+from plan import KEY_BYTES, Test
 from processes import Processes, Trouble
 
 # A latency at a fixed rate is of its rarest requests; it is measured so many times as long.
@@ -30,7 +30,7 @@ class Runner:
 
     def run(self, stages):
         for stage in stages:
-            if all(self.results.rounds(stage.name, test.name) >= self.options.rounds for test in stage.tests):
+            if all(self.results.rounds(stage.name, test.name) >= self.rounds(test) for test in stage.tests):
                 self.say(f"{stage.name}: measured before")
                 continue
             why = self.no_room(stage)
@@ -39,6 +39,9 @@ class Runner:
                 continue
             with Processes(self.directory(stage)) as processes:
                 self.run_stage(stage, processes)
+
+    def rounds(self, test: Test) -> int:
+        return min(self.options.rounds, test.rounds_max or self.options.rounds)
 
     def directory(self, stage):
         """Where the directories of its servers are made; None: where the system has temporary ones."""
@@ -82,7 +85,8 @@ class Runner:
         for server in stage.servers():
             self.fill(stage, server)
         for number in range(self.options.rounds):
-            tests = [test for test in stage.tests if self.results.rounds(stage.name, test.name) <= number]
+            tests = [test for test in stage.tests
+                     if self.results.rounds(stage.name, test.name) <= number < self.rounds(test)]
             if tests and stage.probes_disk and len(self.results.disk("round")) <= number:
                 self.probe_disk(stage, number, processes.directory)
             for test in tests:
@@ -136,10 +140,11 @@ class Runner:
                 most = self.results.median(stage.name, test.load_of, test.load_subject or subject.key, "ops_s")
                 if not most:
                     continue
-                rate, seconds = most * test.load, seconds * FIXED_RATE_FACTOR
+                rate = most * test.load
+                seconds = test.requests / rate or seconds * FIXED_RATE_FACTOR
             figures = self.driver.measure(subject, test, stage.keys, stage.size, seconds, rate)
             seen[subject.key] = {"label": subject.label, **figures}
-            self.say(f"{stage.name}: round {number + 1} of {self.options.rounds}, {test.name}, {subject.label}: "
+            self.say(f"{stage.name}: round {number + 1} of {self.rounds(test)}, {test.name}, {subject.label}: "
                      f"{figures['cpu_us']:.1f} us/op, {figures['ops_s']:,.0f} op/s")
         self.results.add(kind="round", stage=stage.name, test=test.name, round=number, at=stage.at, subjects=seen)
 

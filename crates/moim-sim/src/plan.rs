@@ -367,8 +367,8 @@ impl Plan {
     /// and nothing is promised of it.
     pub fn disks_lost_max(&self) -> u8 {
         let loses = self.nemesis.has_any(&[Fault::LostDisk, Fault::OldDisk, Fault::Remove]);
-        let borne = if self.shape.n == 1 { 1 } else { self.shape.w - 1 };
-        if loses { borne } else { 0 }
+        let tolerated = if self.shape.n == 1 { 1 } else { self.shape.w - 1 };
+        if loses { tolerated } else { 0 }
     }
 
     /// What nodes are told.

@@ -77,13 +77,13 @@ impl Coordinator {
             }
             let target = &op.admitted.target;
             // For some of them there may be nobody, as where all nodes of their data centre are owners.
-            let stand_in = op.slots.vacant(short).find_map(|owner| {
+            let fallback = op.slots.vacant(short).find_map(|owner| {
                 let asked = |node| {
-                    op.slots.has_asked(node) || !turn.placement.may_stand_in(node, owner, target)
+                    op.slots.has_asked(node) || !turn.placement.may_be_fallback(node, owner, target)
                 };
                 Some((Self::next_fallback(&op.admitted, asked, turn)?, owner))
             });
-            let Some((node, owner)) = stand_in else { return };
+            let Some((node, owner)) = fallback else { return };
             self.ask_write_fallback(id, node, owner, turn);
         }
     }
@@ -104,8 +104,8 @@ impl Coordinator {
         let Some(Operation::Read(read)) = self.operations.get(id) else { return false };
         let target = &read.admitted().target;
         let asked = |node| {
-            let may_stand_in = |owner| turn.placement.may_stand_in(node, owner, target);
-            read.has_asked(node) || !read.away().any(may_stand_in)
+            let may_be_fallback = |owner| turn.placement.may_be_fallback(node, owner, target);
+            read.has_asked(node) || !read.away().any(may_be_fallback)
         };
         let Some(node) = Self::next_fallback(read.admitted(), asked, turn) else { return false };
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {

@@ -98,7 +98,7 @@ impl Coordinator {
         let is_known =
             !matches!(action, Action::Run(_)) || turn.peers.speaks(node, REVISIONS_SINCE);
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
-        let is_near = || turn.placement.may_stand_in(node, turn.own(), &admitted.target);
+        let is_near = || turn.placement.may_be_fallback(node, turn.own(), &admitted.target);
         turn.can_ask(node) && is_known && (!(is_local && admitted.has_near_owners()) || is_near())
     }
 

@@ -230,7 +230,7 @@ impl Placement {
     }
 
     /// Whether a node may stand in for an owner: where copies are counted by data centre, only within it.
-    pub(crate) fn may_stand_in(&self, node: NodeId, owner: NodeId, target: &Target) -> bool {
+    pub(crate) fn may_be_fallback(&self, node: NodeId, owner: NodeId, target: &Target) -> bool {
         let by_centre = self.policy(target.namespace).is_some_and(is_by_centre);
         let Some(record) = self.record.as_ref().filter(|_| by_centre) else { return true };
         let centre = |node| record.member(node).map(|info| &info.member.dc);

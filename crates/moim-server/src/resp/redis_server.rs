@@ -132,9 +132,9 @@ impl RedisServer {
 
     /// Serves a connection until it ends. Dropping the future ends it too.
     pub async fn serve(self: &Rc<Self>, stream: TcpStream, port: Port) {
-        let Some(guest) = self.admit(&stream, port) else { return };
-        match guest {
-            Ok(guest) => worker::run(&guest.connection, stream).await,
+        let Some(guard) = self.admit(&stream, port) else { return };
+        match guard {
+            Ok(guard) => worker::run(&guard.connection, stream).await,
             Err(refusal) => {
                 let word = failure::known_word(&refusal, port, &self.store);
                 let refusal = match word {
@@ -301,7 +301,11 @@ impl RedisServer {
     }
 
     /// Lets a connection in, or says why not. `None` if it is gone already.
-    fn admit(self: &Rc<Self>, stream: &TcpStream, port: Port) -> Option<Result<Guest, String>> {
+    fn admit(
+        self: &Rc<Self>,
+        stream: &TcpStream,
+        port: Port,
+    ) -> Option<Result<ConnectionGuard, String>> {
         let peer = stream.peer_addr().ok()?;
         let local = stream.local_addr().ok()?;
         self.set_options(stream);
@@ -313,7 +317,7 @@ impl RedisServer {
         let connection = Connection::new(self, id, port, (peer, local));
         self.connections.borrow_mut().insert(id, Rc::clone(&connection));
         self.count(|stats| stats.connections_accepted += 1);
-        Some(Ok(Guest { connection }))
+        Some(Ok(ConnectionGuard { connection }))
     }
 
     /// Ids of connections are those of the server: its nodes take turns with them.
@@ -360,11 +364,11 @@ impl RedisServer {
 }
 
 /// A connection that is let in; dropping it shows it out, however it ends.
-struct Guest {
+struct ConnectionGuard {
     connection: Rc<Connection>,
 }
 
-impl Drop for Guest {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let server = &self.connection.server;
         self.connection.close(Closing::Now);

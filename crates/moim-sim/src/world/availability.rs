@@ -49,9 +49,9 @@ impl World {
                 |centre: usize| reached.iter().filter(move |&&owner| owner % CENTRES == centre);
             let mut centres = (0..CENTRES).zip(needed.by_centre);
             // Where copies are counted by data centre, nobody stands in for those of another.
-            let stand_in = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
+            let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
             // Beside an owner others may count.
-            let all = if stand_in && !reached.is_empty() { side.len() } else { reached.len() };
+            let all = if has_fallbacks && !reached.is_empty() { side.len() } else { reached.len() };
             all.min(owners.len()) >= usize::from(needed.all)
                 && centres.all(|(centre, of)| of_centre(centre).count() >= usize::from(of))
         };

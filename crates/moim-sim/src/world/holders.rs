@@ -66,8 +66,9 @@ impl World {
             let fallbacks = others().filter(keeps).count();
             // What was kept for members that are gone for good was handed to those that come in their place.
             let gone = owners().filter(|owner| latest.gone.contains(owner)).count();
-            let heirs = others().filter(|node| is_next(*node) && !keeps(node)).count().min(gone);
-            let held = owners().filter(holds).count() + fallbacks + heirs;
+            let next_owners =
+                others().filter(|node| is_next(*node) && !keeps(node)).count().min(gone);
+            let held = owners().filter(holds).count() + fallbacks + next_owners;
             u8::try_from(held).unwrap_or(u8::MAX)
         };
         // Whoever goes by an older ring has written to enough of those that everything moves from.

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::decide::Sample;
 use super::observe::Observer;
 use super::policy::Policy;
-use crate::client::members::{Change, Wish, command, find};
+use crate::client::members::{Change, ChangeKind, command, find};
 use crate::dev;
 use crate::ending::Trouble;
 
@@ -315,7 +315,7 @@ fn start(words: &[String], variables: &[(&str, String)]) -> Result<Started, Trou
 fn leave(cluster: &Observer, address: &str) -> Result<(), Trouble> {
     let target = find(cluster.nodes(), address)?;
     let asked = cluster.node().like(cluster.node().address().to_owned());
-    let mut change = Change::of(asked, cluster.nodes(), target, Wish::Leave);
+    let mut change = Change::of(asked, cluster.nodes(), target, ChangeKind::Leave);
     change.plan()?;
     change.begin().map(|_begun| ())
 }

@@ -146,7 +146,7 @@ impl Thread {
                     random: random.fork(),
                     work: work(number),
                     out: Vec::with_capacity(plan.pipeline * (plan.value_bytes + 64)),
-                    turn: None,
+                    schedule: None,
                     open: 0,
                     is_answered: false,
                     tally: Rc::clone(&tally),
@@ -204,7 +204,7 @@ struct Connection {
     out: Vec<u8>,
     /// When the next requests are due, with a fixed rate, from the first connection on. It goes on while there is none:
     /// what a server that stalls or breaks off keeps from being sent is sent later, and measured from when it was due.
-    turn: Option<Turn>,
+    schedule: Option<Schedule>,
     /// Requests sent together that are not all answered.
     open: usize,
     /// Whether this connection, or the one before it that broke, has brought anything but errors.
@@ -237,7 +237,7 @@ impl Connection {
         let done = match self.work {
             Work::Mix => {
                 let now = Instant::now();
-                let next = self.turn.as_ref().map_or(now, |turn| turn.next.max(now));
+                let next = self.schedule.as_ref().map_or(now, |schedule| schedule.next.max(now));
                 next >= self.plan.measured_from(self.begun) + self.plan.duration
             }
             Work::Fill { next, .. } => next >= self.plan.chooser.keys(),
@@ -263,9 +263,9 @@ impl Connection {
         self.begin_turns();
         let (mut kinds, mut answers) = (Vec::new(), Vec::new());
         while !self.is_over() {
-            let started = match &mut self.turn {
+            let started = match &mut self.schedule {
                 None => Instant::now(),
-                Some(turn) => turn.wait().await,
+                Some(schedule) => schedule.wait().await,
             };
             self.compose(&mut kinds);
             self.open = kinds.len();
@@ -317,12 +317,12 @@ impl Connection {
 
     /// Begins to plan, unless it has: how long it took to make the first connection is not measured.
     fn begin_turns(&mut self) {
-        if self.turn.is_none() {
-            self.turn = self.first_turn();
+        if self.schedule.is_none() {
+            self.schedule = self.first_schedule();
         }
     }
 
-    fn first_turn(&self) -> Option<Turn> {
+    fn first_schedule(&self) -> Option<Schedule> {
         let (rate, Work::Mix) = (self.plan.rate?, self.work) else { return None };
         let together = u64::try_from(self.plan.connections * self.plan.pipeline).ok()?;
         #[expect(clippy::cast_precision_loss, reason = "a time between requests")]
@@ -334,7 +334,7 @@ impl Connection {
         while next < Instant::now() {
             next += interval;
         }
-        Some(Turn { next, interval })
+        Some(Schedule { next, interval })
     }
 
     /// The next requests, in `out`.
@@ -462,12 +462,12 @@ impl Drop for Connection {
 }
 
 /// When the next requests are to be sent.
-struct Turn {
+struct Schedule {
     next: Instant,
     interval: Duration,
 }
 
-impl Turn {
+impl Schedule {
     /// Waits for the planned moment and returns from when to measure: from the plan if the connection was still busy
     /// then, otherwise from now, for how late this program's own timer wakes is no fault of the server's.
     async fn wait(&mut self) -> Instant {

@@ -104,7 +104,7 @@ struct How {
 
 /// What is asked of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum ChangeKind {
     Leave,
     Remove,
     Weight(u32),
@@ -114,20 +114,20 @@ impl Members {
     pub(crate) fn run(self) -> Ended {
         match self.what {
             What::Add(add) => add.run(),
-            What::Leave(Named { node, how }) => how.ask(&node, Wish::Leave),
-            What::Remove(Named { node, how }) => how.ask(&node, Wish::Remove),
-            What::Weight(Weigh { node, weight, how }) => how.ask(&node, Wish::Weight(weight)),
+            What::Leave(Named { node, how }) => how.ask(&node, ChangeKind::Leave),
+            What::Remove(Named { node, how }) => how.ask(&node, ChangeKind::Remove),
+            What::Weight(Weigh { node, weight, how }) => how.ask(&node, ChangeKind::Weight(weight)),
         }
     }
 }
 
 impl How {
-    fn ask(&self, named: &str, wish: Wish) -> Ended {
+    fn ask(&self, named: &str, kind: ChangeKind) -> Ended {
         let asked = Node::choose(&self.connection)?;
         let json = asked.json();
         let nodes: Nodes = asked.get("/v1/nodes")?;
         let target = find(&nodes, named).map_err(|trouble| asked.as_asked(trouble))?;
-        let mut change = Change::of(asked, &nodes, target, wish);
+        let mut change = Change::of(asked, &nodes, target, kind);
         let plan = change.plan()?;
         if self.dry_run {
             if json {
@@ -191,7 +191,7 @@ pub(crate) struct Change {
     /// HTTP addresses of members that stay, in case that the one that was asked ends.
     others: Vec<String>,
     target: String,
-    wish: Wish,
+    kind: ChangeKind,
     /// The nodes that it is about.
     nodes: Vec<String>,
     /// The version of the cluster record when it was asked for.
@@ -200,26 +200,31 @@ pub(crate) struct Change {
 
 impl Change {
     /// A change that is not asked for yet. A server that is to leave is not the one to ask: it ends.
-    pub(crate) fn of(asked: Node, nodes: &Nodes, target: &document::Node, wish: Wish) -> Self {
+    pub(crate) fn of(
+        asked: Node,
+        nodes: &Nodes,
+        target: &document::Node,
+        kind: ChangeKind,
+    ) -> Self {
         let at = &target.addresses.http;
         let stays = |it: &&document::Node| it.addresses.http != *at && it.state == "up";
         let mut others: Vec<_> =
             nodes.nodes.iter().filter(stays).map(|it| it.addresses.http.clone()).collect();
         others.dedup();
         let ends = nodes.nodes.iter().any(|it| it.own && it.addresses.http == *at);
-        let asked = match others.first().filter(|_| ends && wish == Wish::Leave) {
+        let asked = match others.first().filter(|_| ends && kind == ChangeKind::Leave) {
             Some(other) => asked.like(other.clone()),
             None => asked,
         };
         let target = target.node.clone();
-        Self { asked, others, target, wish, nodes: Vec::new(), version: 0 }
+        Self { asked, others, target, kind, nodes: Vec::new(), version: 0 }
     }
 
     fn post<T: serde::de::DeserializeOwned>(&self, dry_run: Option<&str>) -> Result<T, Trouble> {
-        let (verb, weight) = match self.wish {
-            Wish::Leave => ("leave", None),
-            Wish::Remove => ("remove", None),
-            Wish::Weight(weight) => ("weight", Some(weight.to_string())),
+        let (verb, weight) = match self.kind {
+            ChangeKind::Leave => ("leave", None),
+            ChangeKind::Remove => ("remove", None),
+            ChangeKind::Weight(weight) => ("weight", Some(weight.to_string())),
         };
         let parameters = [("weight", weight.as_deref()), ("dry_run", dry_run)];
         let path = path(&[b"nodes", self.target.as_bytes(), verb.as_bytes()], &parameters);
@@ -258,7 +263,7 @@ impl Change {
 
     /// Whether whoever leaves has left. Members that were not asked may think that another change was this one.
     fn has_happened(&mut self) -> Result<bool, Trouble> {
-        if matches!(self.wish, Wish::Weight(_)) {
+        if matches!(self.kind, ChangeKind::Weight(_)) {
             return Ok(true);
         }
         let members: Nodes = self.get("/v1/nodes")?;
@@ -286,10 +291,10 @@ impl Change {
 
     fn done(&self) -> String {
         let nodes = self.nodes.join(", ");
-        match self.wish {
-            Wish::Leave => format!("{nodes} has left, and its server ends by itself"),
-            Wish::Remove => format!("{nodes} is removed: all that it had is with the others"),
-            Wish::Weight(weight) => format!("{nodes} weighs {weight}"),
+        match self.kind {
+            ChangeKind::Leave => format!("{nodes} has left, and its server ends by itself"),
+            ChangeKind::Remove => format!("{nodes} is removed: all that it had is with the others"),
+            ChangeKind::Weight(weight) => format!("{nodes} weighs {weight}"),
         }
     }
 }
@@ -385,8 +390,8 @@ impl Add {
 pub(crate) fn follow_join(asked: Node, known: &Nodes, version: u64) -> Result<RingChange, Trouble> {
     let nodes: Nodes = asked.get("/v1/nodes")?;
     let others = nodes.nodes.into_iter().map(|it| it.addresses.http).collect();
-    let (wish, target) = (Wish::Weight(0), String::new());
-    let mut change = Change { asked, others, target, wish, nodes: Vec::new(), version };
+    let (kind, target) = (ChangeKind::Weight(0), String::new());
+    let mut change = Change { asked, others, target, kind, nodes: Vec::new(), version };
     loop {
         let after = change.follow()?;
         let members: Nodes = change.get("/v1/nodes")?;
@@ -503,10 +508,10 @@ mod tests {
         let mut nodes = three();
         nodes.nodes[0].own = true;
         let asked = || Node::at("127.0.0.1:8001".to_owned(), SILENCE);
-        let of = |wish, at: usize| Change::of(asked(), &nodes, &nodes.nodes[at], wish).asked;
-        assert_eq!(of(Wish::Leave, 0).address(), "127.0.0.1:8002");
-        assert_eq!(of(Wish::Leave, 1).address(), "127.0.0.1:8001");
-        assert_eq!(of(Wish::Weight(1), 0).address(), "127.0.0.1:8001");
+        let of = |kind, at: usize| Change::of(asked(), &nodes, &nodes.nodes[at], kind).asked;
+        assert_eq!(of(ChangeKind::Leave, 0).address(), "127.0.0.1:8002");
+        assert_eq!(of(ChangeKind::Leave, 1).address(), "127.0.0.1:8001");
+        assert_eq!(of(ChangeKind::Weight(1), 0).address(), "127.0.0.1:8001");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::plan::Plan;
 use super::process::Seen;
 use super::state::{Home, State};
 use crate::Ended;
-use crate::client::members::{Change, Wish, find, follow_join};
+use crate::client::members::{Change, ChangeKind, find, follow_join};
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::print;
@@ -79,9 +79,9 @@ pub(super) fn remove(data: &Path, nodes: &[u16]) -> Ended {
 fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     let state = home.state()?;
     state.plan.check(number)?;
-    let (wish, what) = match state.look(number) {
-        Seen::Running => (Wish::Leave, "hands over what it has"),
-        Seen::Gone => (Wish::Remove, "is gone: the others take over what it had"),
+    let (kind, what) = match state.look(number) {
+        Seen::Running => (ChangeKind::Leave, "hands over what it has"),
+        Seen::Gone => (ChangeKind::Remove, "is gone: the others take over what it had"),
         Seen::Paused => {
             return Err(Trouble::failed(format!(
                 "node {number} is paused: `moim dev start {number}` lets it go on, and then it can leave"
@@ -92,8 +92,8 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     let members: Nodes = host.get("/v1/nodes")?;
     // One that never joined, or has left before somebody looked, is no member.
     if let Ok(target) = find(&members, &state.plan.address("http", number)) {
-        let mut change = Change::of(host, &members, target, wish);
-        plan(&mut change, wish)?;
+        let mut change = Change::of(host, &members, target, kind);
+        plan(&mut change, kind)?;
         change.begin()?;
         mark_leaving(home, number)?;
         print::note(&format!("node {number} {what} (Ctrl-C stops looking, not that)"));
@@ -116,11 +116,11 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
 }
 
 /// Looks whether the change can be. One that was killed a moment ago is not known to be down yet.
-fn plan(change: &mut Change, wish: Wish) -> Result<(), Trouble> {
+fn plan(change: &mut Change, kind: ChangeKind) -> Result<(), Trouble> {
     let began = Instant::now();
     loop {
         match change.plan() {
-            Err(_) if wish == Wish::Remove && began.elapsed() < DOWN_PATIENCE => {
+            Err(_) if kind == ChangeKind::Remove && began.elapsed() < DOWN_PATIENCE => {
                 std::thread::sleep(LOOK);
             }
             planned => return planned.map(|_plan| ()),

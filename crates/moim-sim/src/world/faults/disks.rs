@@ -127,8 +127,8 @@ impl World {
 
     /// Where the ring changes, a majority of its members has to remember how it voted.
     fn disks_lost_max(&self) -> usize {
-        let borne = usize::from(self.plan.disks_lost_max());
-        if self.plan.spares == 0 { borne } else { borne.min((self.plan.nodes - 1) / 2) }
+        let tolerated = usize::from(self.plan.disks_lost_max());
+        if self.plan.spares == 0 { tolerated } else { tolerated.min((self.plan.nodes - 1) / 2) }
     }
 
     /// Copies a disk now and then, to have an old copy of it.
