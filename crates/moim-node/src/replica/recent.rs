@@ -11,6 +11,9 @@ use moim_core::object::{Stamp, Version};
 /// outranked, as if it had never been here, and by something that has always been here.
 const VERSIONS_MAX: usize = 65_536;
 
+/// Beyond so many the list gets all its room at once: by doubling it would leave as much again with the allocator.
+const VERSIONS_FEW: usize = 1_024;
+
 /// Every write is noted, and hardly any is asked for. So noting touches two places in memory, and asking follows one of so
 /// many chains: few enough that their ends stay near the processor.
 const CHAINS: usize = 1_024;
@@ -66,6 +69,9 @@ impl RecentVersions {
         let before = std::mem::replace(&mut self.latest[chain(&stamp)], self.noted);
         let entry = RecentVersion { stamp, replaced, taken_mono_ms, before };
         if at == self.entries.len() {
+            if at == VERSIONS_FEW {
+                self.entries.reserve_exact(VERSIONS_MAX - at);
+            }
             self.entries.push(entry);
         } else {
             self.entries[at] = entry;
