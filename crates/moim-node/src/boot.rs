@@ -48,16 +48,9 @@ pub struct Boot {
 }
 
 /// Why a node cannot begin with what its disk kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct BootError(pub String);
-
-impl std::fmt::Display for BootError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for BootError {}
 
 impl Boot {
     /// A node that begins for the first time and founds a cluster of its own. The caller draws other numbers than 1.

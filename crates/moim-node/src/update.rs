@@ -3,8 +3,6 @@
 //! They run at the key's first reachable owner, one after the other per key. While nothing fails that makes them
 //! atomic; a failure can let two owners serialise the same key for a moment (see `docs/consistency.md`).
 
-use std::fmt;
-
 use bytes::Bytes;
 use moim_core::object::Version;
 
@@ -127,30 +125,21 @@ pub enum Reply {
 }
 
 /// Why an update does not fit the value at hand. The texts are Redis's own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
     /// The value, or the sum, is no 64-bit integer.
+    #[error("value is not an integer or out of range")]
     NotAnInteger,
     /// The sum does not fit.
+    #[error("increment or decrement would overflow")]
     Overflow,
     /// The value is no number.
+    #[error("value is not a valid float")]
     NotAFloat,
     /// The sum is not finite.
+    #[error("increment would produce NaN or Infinity")]
     NotFinite,
 }
-
-impl fmt::Display for UpdateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotAnInteger => "value is not an integer or out of range",
-            Self::Overflow => "increment or decrement would overflow",
-            Self::NotAFloat => "value is not a valid float",
-            Self::NotFinite => "increment would produce NaN or Infinity",
-        })
-    }
-}
-
-impl std::error::Error for UpdateError {}
 
 /// What an update does to the key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -100,6 +100,7 @@ impl Coordinator {
     }
 
     fn answer_counting(&mut self, op: CountingOp, turn: &mut Turn) {
+        debug_assert!(op.is_complete(), "an owner that is still to answer may hold more");
         let outcome = match Self::join_sums(&op, turn) {
             Ok(page) => Outcome::Counts(page),
             Err(got) => {

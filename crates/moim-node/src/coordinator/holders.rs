@@ -377,6 +377,7 @@ impl ReadOp {
 
     /// Enough have answered: is everything they hold at hand?
     fn reconcile(&self) -> ReadStep {
+        debug_assert!(self.answered() >= self.admitted().needs_r(), "fewer than R would decide");
         let at_hand = |holder: &&Holder| {
             matches!(holder.reply, HolderReply::Object(_)) && !holder.is_empty_handed()
         };

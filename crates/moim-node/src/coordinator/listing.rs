@@ -50,6 +50,7 @@ impl Coordinator {
     pub(crate) fn begin_listing(&mut self, job: Job, from_hash: u32, limit: u16, turn: &mut Turn) {
         // All owners that count are asked at once; the page is answered as soon as R have.
         let owners: Owners = job.admitted.read_owners().collect();
+        debug_assert!(!owners.is_empty(), "a listing that asks nobody waits for its deadline");
         let deadline = job.admitted.deadline_mono_ms;
         let Target { namespace, partition, .. } = job.admitted.target;
         let answers = owners.iter().map(|&owner| (owner, None)).collect();

@@ -227,6 +227,7 @@ impl Coordinator {
             Ok(admitted) => admitted,
             Err(failure) => return self.finish(origin, Outcome::Failed(failure), turn),
         };
+        debug_assert!(admitted.sets.in_force > 0, "a level would be reached without any owner");
         if matches!(origin, Origin::Client(_)) && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
         }
@@ -252,6 +253,10 @@ impl Coordinator {
 
     /// Does here what a request asks, if that can be.
     fn serve(&mut self, job: Job, action: Action, turn: &mut Turn) {
+        debug_assert!(
+            job.admitted.record <= turn.placement.version(),
+            "owners are by a known ring"
+        );
         if !turn.has_room_for(job.admitted.conflict, &action) {
             let failure = turn.disk_full();
             return self.finish(job.origin, Outcome::Failed(failure), turn);

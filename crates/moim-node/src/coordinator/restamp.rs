@@ -76,6 +76,7 @@ impl Coordinator {
     /// of what was read is decided anew instead, and a read reads again.
     pub(super) fn outranked(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
+        debug_assert!(op.is_open(), "a write that was answered keeps its stamp");
         if op.has_more_to_hear(turn) {
             op.asked_again = true;
             op.slots = op.slots.again(&op.admitted.owners);
@@ -94,6 +95,8 @@ impl Coordinator {
         };
         turn.stats.restamped += 1;
         let written = turn.stamp();
+        debug_assert!(written > version.written, "a write that is stamped anew would lose again");
+        debug_assert!(op.intent == Intent::Write, "what a read has found keeps its stamp");
         let object = Object::Lww(Version { written, ..version });
         op.context = object.context();
         op.stored = Stored::new(object);
@@ -120,6 +123,7 @@ impl Coordinator {
 
     /// What a read was about to return has been replaced: it returns what replaced it.
     fn read_again(&mut self, origin: Origin, op: WriteOp, turn: &mut Turn) {
+        debug_assert!(op.intent == Intent::Read, "a write would be answered by a read");
         let mut admitted = op.admitted;
         Self::place_anew(&mut admitted, turn);
         let policy = turn.placement.policy(admitted.target.namespace);

@@ -97,6 +97,7 @@ impl Copies {
 
     /// Begins as far as this node was complete when its disk was written, where it lacks nothing.
     pub(crate) fn resume(&mut self, stored: Option<&Bytes>, placement: &Placement) {
+        debug_assert!(self.progress.is_empty(), "what the disk kept is older than what is known");
         let Some(Ok((namespaces, reached))) = stored.map(keyspace::decode_complete) else { return };
         if namespaces != placement.fingerprint() {
             return;

@@ -292,6 +292,7 @@ impl Replica {
         if self.loads.has(work.data_key()) {
             return self.loads.queue(work);
         }
+        debug_assert!(self.loads.waiting() < turn.options.reads_waiting_max, "a queue has a limit");
         let (id, key) = (turn.store.next_read(), work.data_key().clone());
         self.loads.begin(id, work, turn.clock.last());
         turn.effects.push(Effect::Load(id, Family::Data, key));
@@ -320,6 +321,7 @@ impl Replica {
 
     /// Drops work that comes too late. Who asked has given up by its own clock and needs no answer.
     fn expire(work: Work, turn: &mut Turn) {
+        debug_assert!(work.until_mono_ms() < u64::MAX, "what is owed to an owner does not expire");
         turn.stats.expired += 1;
         if let Work::MakeSibling(write) = work {
             let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
@@ -353,6 +355,10 @@ impl Replica {
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
                 let is_filled = turn.copies.is_filled(target.partition);
+                debug_assert!(
+                    !self.loads.has(&target.data_key),
+                    "what is being read would replace it"
+                );
                 let at = (target, fallback_for);
                 let (result, reveals) = self.join(at, (held, batch), incoming, turn);
                 let result = match result {

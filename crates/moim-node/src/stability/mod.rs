@@ -146,6 +146,7 @@ impl Stability {
             self.started_ms = turn.now.wall_ms;
         }
         let low_watermark = members_low_watermark(pending, turn);
+        debug_assert!(low_watermark <= pending, "this node may still send something older");
         self.low_watermarks.grow(turn.clock.last(), low_watermark);
         self.advance_partitions(low_watermark, turn);
         self.tell_completeness(turn);
@@ -185,6 +186,8 @@ impl Stability {
         low_watermark: Hlc,
         turn: &mut Turn,
     ) -> Hlc {
+        debug_assert!(!turn.placement.is_moving(partition), "nothing is forgotten of what moves");
+        debug_assert!(!others.contains(&turn.own()), "a node would wait to compare with itself");
         if !turn.copies.is_filled(partition) {
             turn.copies.progress.remove(&partition);
             return Hlc::ZERO;
@@ -231,6 +234,7 @@ impl Stability {
 
     fn tell_completeness(&self, turn: &mut Turn) {
         let until = self.own_complete;
+        debug_assert!(self.kept_batch <= turn.store.last_batch(), "the disk hears of it first");
         for node in turn.placement.co_owners() {
             if turn.peers.is_connected(node) {
                 turn.send(node, self.kept_batch, Message::Complete { until });

@@ -117,6 +117,10 @@ impl Timers {
         {
             due.append(&mut entry.remove());
         }
+        debug_assert!(
+            self.next_mono_ms().is_none_or(|next| next > mono_ms),
+            "one that is due stays"
+        );
         due.into_iter().flat_map(Run::timers)
     }
 
