@@ -37,6 +37,7 @@ test: BOOTSTRAP = --checks
 test: bootstrap
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
+	scripts/check-python
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 	$(CARGO) test --workspace

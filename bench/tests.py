@@ -3,7 +3,7 @@ import errno, os, runpy, signal, socket, struct, subprocess, sys, tempfile, thre
 from types import SimpleNamespace
 from unittest import mock
 
-import disk, document, goals, grpc, plot, report
+import disk, document, engine, goals, grpc, plot, report
 from plan import SWEEPS, Planner
 from processes import Processes
 from results import Results
@@ -42,6 +42,15 @@ class Tests(unittest.TestCase):
                 if test.load_of:
                     most, = (other for other in stage.tests if other.name == test.load_of)
                     self.assertEqual((most.reads, most.writes), (test.reads, test.writes), f"{stage.name}: {test.name}")
+
+    def test_a_bound_is_met_only_by_what_was_measured(self) -> None:
+        asked = options(beside=None, misses=True)
+        stage, = engine.stages(asked)
+        results = Results(os.path.join(self.directory, "results.jsonl"))
+        costs = {subject.key: {"cpu_us": cost} for subject, cost in zip(stage.subjects, (10, 16, 19))}
+        results.add(kind="round", stage=stage.name, test=stage.tests[0].name, round=0, at=None, subjects=costs)
+        found = [(ratio.value, ratio.is_met()) for ratio in engine.ratios(asked, results)]
+        self.assertEqual(found, [(1.6, False), (None, False), (1.9, True), (None, False)])
 
     def test_clusters_that_share_nothing_are_filled_each(self):
         stage = Planner(options(sweep=["nodes"], only_sweeps=True)).stages()[-1]

@@ -29,6 +29,7 @@ mod autoscale;
 mod corrupt_table;
 mod data_centres;
 mod double;
+mod engine_costs;
 mod expiry;
 mod failed_disk;
 mod first_run;
@@ -284,6 +285,22 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         long: true,
         ..Scenario::new(
+            "cache-misses",
+            engine_costs::play_misses,
+            "GETs of 1.25 and 4 times as much data as the object cache holds, beside GETs that hit it",
+        )
+    },
+    Scenario {
+        long: true,
+        ..Scenario::new(
+            "beside-release",
+            engine_costs::play_beside,
+            "CPU, p99 while compacting, memory, disk and bytes written, beside an older program: FROM says which",
+        )
+    },
+    Scenario {
+        long: true,
+        ..Scenario::new(
             "many-sessions",
             many_sessions::play,
             "ten million sessions with 2 GiB of memory, half an hour: pauses, disk, and how often bytes are written",
@@ -324,6 +341,7 @@ more-than-memory takes KEYS (of 2 KB, 1000000) and MEMORY (bytes of all nodes to
 many-sessions takes SESSIONS (10000000), MEMORY (2147483648) and MINUTES (30), which is how long each lives.
 hot-key takes HTTP_PORT, of a node of a cluster on this machine that it loads instead of starting one.
 upgrade takes FROM, the program that the nodes begin with.
+beside-release takes FROM, too, and MEMORY (bytes of each node, 1073741824).
 ENGINE=memory shows what holds for nodes that keep nothing.";
 
 /// Plays what is asked for. The exit code is 0 only if all of it was shown.
