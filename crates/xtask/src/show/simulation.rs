@@ -12,8 +12,20 @@ use super::stage::Stage;
 /// What a sweep of 200 seeds may take.
 const SWEEP: Duration = Duration::from_mins(3);
 const LIMIT: Duration = Duration::from_mins(30);
-/// Rules that can be switched off.
-const MUTATIONS: usize = 11;
+/// Rules that runs of any kind miss when they are switched off. Others need runs of a certain kind: `moim-sim/tests/promises.rs`.
+const MUTATIONS: [&str; 11] = [
+    "ack-before-sync",
+    "reuse-epoch",
+    "write-quorum-short",
+    "drop-concurrent-sibling",
+    "hide-superseded",
+    "drop-hints",
+    "retire-tombstones-by-age",
+    "repair-resurrects",
+    "one-reporter",
+    "expiry-stays-in-trees",
+    "fsync-skipped-on-one-node",
+];
 
 pub(super) fn play(stage: &Stage) -> Result<Verdict> {
     let sweep = simulate(stage, &["sweep", "--seeds", "200", "--operations", "2000"])?;
@@ -23,9 +35,10 @@ pub(super) fn play(stage: &Stage) -> Result<Verdict> {
     ensure!(sweep.took < SWEEP, "that is longer than {} s", SWEEP.as_secs());
     let twice = simulate(stage, &["twice", "--seed", "7"])?;
     ensure!(twice.stdout.contains("both traces are the same"), "the traces differ");
-    let mutations = simulate(stage, &["mutations", "--seeds", "1000"])?;
-    let caught = mutations.stdout.lines().filter(|line| line.contains(" caught at seed ")).count();
-    ensure!(caught == MUTATIONS, "{caught} of {MUTATIONS} mutations were caught");
+    for name in MUTATIONS {
+        let searched = simulate(stage, &["mutations", "--mutation", name, "--seeds", "1000"])?;
+        ensure!(searched.stdout.contains(" caught at seed "), "{name} was not caught");
+    }
     Ok(Verdict::Shown)
 }
 
