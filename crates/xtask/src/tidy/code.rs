@@ -31,6 +31,9 @@ const BANS: [&str; 8] = [
 /// Past 500 lines a file asks to be split; past this it has to be.
 const LINES_MAX: usize = 800;
 
+/// In the algorithms and the node, on average.
+const LINES_PER_ASSERTION: usize = 100;
+
 /// An exception that clippy knows of, with its reason, holds for so many lines.
 const EXCEPTION_REACH: usize = 4;
 
@@ -87,6 +90,26 @@ pub(super) fn files_are_short(tree: &Tree) -> Findings {
         .collect()
 }
 
+/// The simulator finds what breaks a promise only where somebody has said it.
+pub(super) fn promises_are_asserted(tree: &Tree) -> Findings {
+    let too_few = |name: &str| {
+        let directory = format!("crates/{name}/src/");
+        let sources = tree.below(&directory, ".rs").filter(|(path, _)| !is_test(path));
+        let lines: Vec<&str> = sources.flat_map(|(_, text)| before_tests(text).lines()).collect();
+        let asserts = |line: &&&str| {
+            ["assert!(", "assert_eq!(", "assert_ne!("]
+                .iter()
+                .any(|it| without_comment(line).contains(it))
+        };
+        let (found, wanted) =
+            (lines.iter().filter(asserts).count(), lines.len() / LINES_PER_ASSERTION);
+        (found < wanted).then(|| {
+            format!("{name} has {found} assertions besides its tests, of {wanted}: assert what the heads of its modules promise")
+        })
+    };
+    ["moim-core", "moim-node"].into_iter().filter_map(too_few).collect()
+}
+
 /// What was meant to be done later is done, or is an issue.
 pub(super) fn nothing_is_left_over(tree: &Tree) -> Findings {
     // In two parts, or this file would be the first finding.
@@ -118,15 +141,20 @@ pub(super) fn the_simulators_switches_stay_there(tree: &Tree) -> Findings {
 }
 
 fn is_test(path: &str) -> bool {
-    path.contains("/tests/") || path.ends_with("/tests.rs") || path.contains("/benches/")
+    ["/tests/", "/tests.rs", "/laws.rs", "/pruning.rs", "/benches/"]
+        .iter()
+        .any(|part| path.contains(part))
 }
 
 fn is_document(path: &str) -> bool {
     Path::new(path).extension().is_some_and(|extension| extension == "md")
 }
 
+/// Up to the first module of tests that stands in the file itself: one in a file of its own may be named before all code.
 fn before_tests(text: &str) -> &str {
-    text.split_once("#[cfg(test)]\nmod ").map_or(text, |(before, _)| before)
+    let is_here = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| !line.ends_with(';'));
+    let mut modules = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
+    &text[..modules.find(is_here).unwrap_or(text.len())]
 }
 
 fn without_comment(line: &str) -> &str {
@@ -167,6 +195,7 @@ mod tests {
         assert_eq!(found("let dice = rand::random();\nlet home = env::var(\"HOME\");"), 2);
         assert_eq!(found("// never Instant::now() here"), 0);
         assert_eq!(found("strand::cut()"), 0);
+        assert_eq!(found("#[cfg(test)]\nmod tests;\nfn f() { Instant::now(); }"), 1);
         assert_eq!(found("fn f() {}\n#[cfg(test)]\nmod tests { fn g() { Instant::now(); } }"), 0);
     }
 
@@ -216,6 +245,14 @@ mod tests {
         assert_eq!(files_are_short(&node(&tested)), Findings::new());
         let suite = Tree::of(&[("crates/moim-node/tests/all.rs", &long)]);
         assert_eq!(files_are_short(&suite), Findings::new());
+    }
+
+    #[test]
+    fn only_assertions_of_the_product_count() {
+        let long = "line\n".repeat(LINES_PER_ASSERTION);
+        let found = |end| promises_are_asserted(&node(&format!("{long}{end}"))).len();
+        assert_eq!(found("debug_assert_eq!(a, b);"), 0);
+        assert_eq!(found("// assert!(a);\n#[cfg(test)]\nmod tests { assert!(a); }"), 1);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::tree::Tree;
 
 const NODE: &str = "crates/moim-node/src/";
 const FIRST_CHANGE: &str = "docs/first-change.md";
+const MANUAL_WORDS_MAX: usize = 12_000;
 
 /// A translation that has lost a section misleads whoever reads only that one.
 pub(super) fn translations_have_the_same_headings(tree: &Tree) -> Findings {
@@ -48,10 +49,16 @@ pub(super) fn the_map_names_every_file_of_the_node(tree: &Tree) -> Findings {
 /// Whoever follows a write looks for what the page names: files by the ends of their paths, behind each its functions.
 pub(super) fn the_way_of_a_write_is_there(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
-    let rows = tree.file(FIRST_CHANGE).into_iter().flat_map(prose);
-    for row in rows.filter(|line| line.starts_with('|')) {
+    let lines = tree.file(FIRST_CHANGE).into_iter().flat_map(prose);
+    let cells: Vec<_> =
+        lines.filter_map(|line| line.strip_prefix('|')?.split('|').next()).collect();
+    if !cells.iter().any(|cell| cell.contains(".rs`")) {
+        findings
+            .push(format!("{FIRST_CHANGE} has no table whose first column is the way of a write"));
+    }
+    for cell in cells {
         let mut file = None;
-        for word in row.split('`').skip(1).step_by(2) {
+        for word in cell.split('`').skip(1).step_by(2) {
             if word.contains('.') {
                 let is_it = |(path, _): &(&str, &str)| path.ends_with(&format!("/{word}"));
                 let found: Vec<_> = tree.below("crates/", ".rs").filter(is_it).collect();
@@ -67,6 +74,16 @@ pub(super) fn the_way_of_a_write_is_there(tree: &Tree) -> Findings {
         }
     }
     findings
+}
+
+/// A manual is read as long as it can be in an hour. The translation and the changelog are no part of it.
+pub(super) fn the_manual_is_short(tree: &Tree) -> Findings {
+    let pages =
+        tree.below("", ".md").filter(|(path, _)| !["README.ko.md", "CHANGELOG.md"].contains(path));
+    let words: usize = pages.map(|(_, text)| text.split_whitespace().count()).sum();
+    let finding =
+        format!("the manual has {words} words, over {MANUAL_WORDS_MAX}: say each thing once");
+    (words > MANUAL_WORDS_MAX).then_some(finding).into_iter().collect()
 }
 
 /// A page is about one thing.
@@ -164,12 +181,21 @@ mod tests {
 
     #[test]
     fn functions_that_a_write_no_longer_meets_are_found() {
-        let page = "text `c`\n| to | `a/x.rs` `run` `walk`, `y.rs` `run` |\n";
+        let page = "text `c`\n| `a/x.rs` `run` `walk`, `y.rs` `run` | as `c` |\n";
         let code = [("crates/a/x.rs", "fn run() {}"), ("crates/b/x.rs", "fn walk() {}")];
         let tree = Tree::of(&[&code[..], &[(FIRST_CHANGE, page)]].concat());
         let findings = the_way_of_a_write_is_there(&tree);
         assert_eq!(findings.len(), 2, "{findings:?}");
         assert!(findings[0].contains("`walk`") && findings[1].contains("0 files"));
+        let list = Tree::of(&[(FIRST_CHANGE, "- `a/x.rs` `run`")]);
+        assert!(the_way_of_a_write_is_there(&list)[0].contains("no table"));
+    }
+
+    #[test]
+    fn all_pages_of_the_manual_count() {
+        let long = "word ".repeat(MANUAL_WORDS_MAX);
+        let found = |path| the_manual_is_short(&Tree::of(&[("README.md", &long), (path, "word")]));
+        assert_eq!((found("docs/a.md").len(), found("README.ko.md").len()), (1, 0));
     }
 
     #[test]

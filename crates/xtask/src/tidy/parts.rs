@@ -55,6 +55,22 @@ pub(super) fn parts_of_a_node_stand_alone(tree: &Tree) -> Findings {
     findings
 }
 
+/// The state of a part is the struct of its name, whose fields are private: then the compiler lets nobody else write them.
+pub(super) fn parts_keep_their_fields(tree: &Tree) -> Findings {
+    let exposes = |part: &str| {
+        let path = format!("{NODE}{part}/mod.rs");
+        let head = format!("pub(crate) struct {} {{", part.replace('_', ""));
+        let mut lines = tree.file(&path).unwrap_or_default().lines();
+        if !lines.any(|line| line.eq_ignore_ascii_case(&head)) {
+            return Some(format!("{path} has no struct of the part's name, which is its state"));
+        }
+        let mut fields = lines.take_while(|line| *line != "}").map(str::trim);
+        let field = fields.find(|field| field.starts_with("pub ") || field.starts_with("pub("))?;
+        Some(format!("{path}: others can write `{field}`: give the part a method"))
+    };
+    PARTS.into_iter().filter_map(exposes).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,6 +93,17 @@ mod tests {
         assert_eq!(found("turn/mod.rs", "use crate::replica::Work;"), 1);
         assert_eq!(found("store.rs", "use crate::turn::Turn;"), 1);
         assert_eq!(found("store.rs", "use crate::stored::Stored;"), 0);
+    }
+
+    #[test]
+    fn a_field_that_others_can_write_is_found() {
+        let found = |field: &str| {
+            let text = format!("pub(crate) struct RingChange {{\n    {field}: u8,\n}}\npub fn f()");
+            let tree = Tree::of(&[(&format!("{NODE}ring_change/mod.rs"), &text)]);
+            parts_keep_their_fields(&tree).len()
+        };
+        assert_eq!(found("votes"), PARTS.len() - 1, "the other parts are missing");
+        assert_eq!(found("pub(crate) votes"), PARTS.len());
     }
 
     #[test]
