@@ -37,7 +37,7 @@ const TABLES: TableOptions = TableOptions {
     block_bytes: 500,
     table_bytes: 6 << 10,
     tables_max: 512,
-    run_bytes: 12 << 10,
+    run_bytes: 3 << 10,
 };
 
 /// What is compacted after a sync, at the most: that goes on for many of them.

@@ -28,7 +28,7 @@ fn open([tables, log]: [Directory; 2]) -> Result<Subject, StorageError> {
         block_bytes: 40,
         table_bytes: 300,
         tables_max: 512,
-        run_bytes: 100,
+        run_bytes: 75,
     };
     let tables = TableEngine::open(tables, options, None)?;
     let options = LsmOptions {

@@ -49,8 +49,10 @@ const EXPIRED_PERCENT_URGENT: u8 = 25;
 pub(super) struct Limits {
     /// Of a table.
     pub(super) table_bytes: u64,
-    /// Of the runs that level 0 brings at once.
-    pub(super) runs_bytes: u64,
+    /// Of a level that has another above it, at the least.
+    pub(super) level_bytes: u64,
+    /// Of a run in level 0.
+    pub(super) run_bytes: u64,
     pub(super) writers_idle: bool,
 }
 
@@ -153,7 +155,7 @@ fn targets<F: Files>(levels: &Levels<F>, limits: Limits) -> [u64; LEVELS] {
     let mut size = levels.0[1..].iter().map(|level| bytes(level)).max().unwrap_or(0);
     let needs_another = |level: usize, size: u64| {
         let held = size.max(bytes(&levels.0[level]));
-        size > limits.runs_bytes && held > UPPERMOST_FACTOR * limits.runs_bytes
+        size > limits.level_bytes && held > UPPERMOST_FACTOR * RUNS as u64 * limits.run_bytes
     };
     while level > 1 && needs_another(level, size) {
         size /= LEVEL_FACTOR;

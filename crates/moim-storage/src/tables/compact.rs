@@ -57,7 +57,8 @@ impl<F: Files> Store<F> {
         let (table_bytes, run_bytes) = (self.options.table_bytes, self.options.run_bytes);
         Limits {
             table_bytes: table_bytes.max(all_bytes / u64::from(self.options.tables_max.max(1))),
-            runs_bytes: choose::RUNS as u64 * run_bytes.max(table_bytes),
+            level_bytes: choose::RUNS as u64 * run_bytes.max(table_bytes),
+            run_bytes,
             writers_idle: self.writers_idle.load(Ordering::Relaxed),
         }
     }

@@ -143,7 +143,7 @@ fn open_table_lsm(files: &MemoryFiles, rule: Option<ReclaimRule>) -> TableLsm {
         block_bytes: 200,
         table_bytes: 2 << 10,
         tables_max: 512,
-        run_bytes: 1 << 10,
+        run_bytes: 512,
     };
     let tables = TableEngine::open(files.clone(), options, rule.clone()).unwrap();
     LsmEngine::open(files.clone(), tables, small(), rule).unwrap()

@@ -20,7 +20,7 @@ fn options() -> TableOptions {
         block_bytes: 40,
         table_bytes: 300,
         tables_max: 512,
-        run_bytes: 100,
+        run_bytes: 75,
     }
 }
 
