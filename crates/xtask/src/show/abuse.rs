@@ -17,6 +17,10 @@ const PAIR_BYTES_MAX: usize = 1 << 20;
 const GROWTH_KB_MAX: u64 = 64 << 10;
 /// What is sent at the most to somebody who ought to close.
 const FLOOD_BYTES: usize = 96 << 20;
+/// A Redis port discards what comes behind its last word for 20 s, so that clients read it (docs/errors.md). Then it has to close,
+/// although a little more comes so often.
+const LINGERS: Duration = Duration::from_secs(23);
+const TRICKLE: Duration = Duration::from_millis(50);
 /// How long an unfinished request may be awaited; the servers' own limits are below it.
 const SILENCE: Duration = Duration::from_secs(90);
 /// Clients at once that announce the largest value there can be, and send none of it.
@@ -56,14 +60,14 @@ pub(super) fn play(stage: &Stage) -> Result<Verdict> {
     // Opened first: how long they are borne with shows at the end.
     let (began, unfinished) = (Instant::now(), unfinished(&cluster)?);
     let ports = [
-        ("Redis", cluster.redis_port(1), redis_probes()),
-        ("Redis Cluster", cluster.cluster_port(1), redis_probes()),
-        ("peer", cluster.peer_port(1), peer_probes()),
-        ("HTTP", cluster.http_port(1), http_probes()),
+        ("Redis", cluster.redis_port(1), redis_probes(), LINGERS),
+        ("Redis Cluster", cluster.cluster_port(1), redis_probes(), LINGERS),
+        ("peer", cluster.peer_port(1), peer_probes(), Duration::ZERO),
+        ("HTTP", cluster.http_port(1), http_probes(), Duration::ZERO),
     ];
-    for (name, port, probes) in ports {
+    for (name, port, probes, lingers) in ports {
         for probe in probes {
-            let seen = put_up_with(port, &probe)?;
+            let seen = put_up_with(port, &probe, lingers)?;
             println!("  {name} port, {}: {seen}", probe.what);
             others_are_served(&cluster, probe.what)?;
         }
@@ -98,7 +102,11 @@ fn redis_probes() -> Vec<Probe> {
             "*2\r\n+GET\r\n+k\r\n",
             Ends("-ERR Protocol error"),
         ),
-        Probe::new("a billion arguments", "*1000000000\r\n", Ends("-ERR Protocol error")),
+        Probe::new(
+            "more arguments than Redis takes",
+            "*2147483648\r\n",
+            Ends("-ERR Protocol error"),
+        ),
         Probe::new("a value of 1 GB announced, and sent", huge, Ends("-ERR Protocol error"))
             .flooding(),
         Probe::new("a line without an end", "PING ", Ends("-ERR Protocol error")).flooding(),
@@ -147,7 +155,8 @@ fn http_probes() -> Vec<Probe> {
 }
 
 /// Sends a probe and says in words what came of it.
-fn put_up_with(port: u16, probe: &Probe) -> Result<String> {
+fn put_up_with(port: u16, probe: &Probe, lingers: Duration) -> Result<String> {
+    let began = Instant::now();
     let mut stream = redis::connect(port)?;
     let mut sent = probe.bytes.len();
     let mut refused = stream.write_all(&probe.bytes).is_err();
@@ -156,7 +165,11 @@ fn put_up_with(port: u16, probe: &Probe) -> Result<String> {
         refused = stream.write_all(&chunk).is_err();
         sent += chunk.len();
     }
-    ensure!(sent < FLOOD_BYTES, "{}: the node took {} MB", probe.what, sent >> 20);
+    while probe.flood && !refused && began.elapsed() < lingers {
+        refused = stream.write_all(&chunk).is_err();
+        std::thread::sleep(TRICKLE);
+    }
+    ensure!(refused || !probe.flood, "{}: the node took {} MB, and more", probe.what, sent >> 20);
     let (said, ended) = answer(&mut stream, matches!(probe.expected, Expected::Says(_)));
     let head = head(&said);
     let fits = match probe.expected {
@@ -205,6 +218,7 @@ fn is_silence(kind: ErrorKind) -> bool {
 fn unfinished(cluster: &Cluster<'_>) -> Result<Vec<(&'static str, TcpStream)>> {
     let begun = [
         ("half a frame on the peer port", cluster.peer_port(1), &b"\x00\x00\x00\x40\x01\x02"[..]),
+        ("a billion arguments announced", cluster.redis_port(1), b"*1000000000\r\n"),
         ("half a header on the HTTP port", cluster.http_port(1), b"GET /v1/st"),
         (
             "half a command on the Redis port",
