@@ -3,6 +3,7 @@
 //!
 //! Clients read more keys than memory holds, a few of them often; others write, to keys that nobody reads.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,6 +12,7 @@ use serde_json::Value;
 use super::Verdict;
 use super::cluster::{Cluster, NODES};
 use super::http;
+use super::process::run;
 use super::stage::Stage;
 
 const KEYS: u64 = 60_000;
@@ -100,10 +102,20 @@ impl Figures {
 
 /// Readers at a fixed rate while others write.
 fn window(cluster: &Cluster<'_>) -> Result<Value> {
+    evict_tables(cluster)?;
     let mut writers = cluster.begin_bench(KEYS, WRITES)?;
     let report = cluster.bench(KEYS, READS, LIMIT);
     writers.wait()?;
     report
+}
+
+/// What the operating system has of tables in its page cache is read as from memory, and here it has room for all.
+fn evict_tables(cluster: &Cluster<'_>) -> Result<()> {
+    let mut find = Command::new("find");
+    find.args((1..=NODES).map(|node| cluster.data(node)));
+    find.args(["-ignore_readdir_race", "-name", "*.table"]);
+    find.args(["-exec", "dd", "if={}", "iflag=nocache", "count=0", "status=none", ";"]);
+    run(&mut find, LIMIT)?.successful().map(drop).context("evict tables from the page cache")
 }
 
 fn set_delay(cluster: &Cluster<'_>, delays: &str) -> Result<()> {
