@@ -1,8 +1,8 @@
 //! The sweep: looks through what is stored, a page at a time, for what may be forgotten. Through the node and not by the
 //! engine's compaction, so that memory and trees follow, and so that a key is judged by its newest state.
 //!
-//! It keeps up with any rate at which keys come and go: while it finds much to forget it goes faster, up to a few keys for each that
-//! is written. So it costs little where keys stay, and never more than a part of what the writes cost.
+//! It keeps up with the rate at which keys come and go: while it finds much to forget it goes faster, up to a few keys for each that
+//! is written. So it costs little where keys stay, and elsewhere in proportion to the writes.
 
 use bytes::Bytes;
 use moim_storage::Family;
