@@ -2,7 +2,8 @@
 //!
 //! Owners are preferred: somebody stands in only when too few of them can be reached, when a round has become
 //! impossible, or when an owner has not answered for `stand_in_after_ms`. So what strict quorums promise holds here as
-//! well whenever W, or R, owners answer. A node stands in for one owner in a round and is none itself.
+//! well whenever W, or R, owners answer. A node stands in for one owner in a round and is none itself. What cut owners off may
+//! have cut fallbacks off, too, before anybody knew: so a request looks again after as long, and asks the next.
 //!
 //! What R means: a fallback that keeps the key answers like an owner. One that does not knows nothing: its answer counts
 //! only beside that of an owner, or of a fallback that keeps the key. So a key is never reported as missing because
@@ -10,7 +11,8 @@
 
 use moim_core::NodeId;
 
-use super::slots::Standing;
+use super::slots::{Standing, Vote};
+use super::write::WriteOp;
 use super::{Coordinator, Operation};
 use crate::admitted::Admitted;
 use crate::message::{Message, OpId, Want};
@@ -31,7 +33,7 @@ impl Coordinator {
         fallbacks.find(|&node| turn.can_ask(node) && !asked(node))
     }
 
-    /// Has a request look at late owners when it has waited long enough for them.
+    /// Has a request look at who is late when it has waited long enough for them.
     pub(super) fn watch_owners(id: OpId, turn: &mut Turn) {
         turn.timers.set(Self::late_mono_ms(turn), Timer::OwnersLate(id));
     }
@@ -48,7 +50,7 @@ impl Coordinator {
         turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms)
     }
 
-    /// Owners that have not answered until now are late: others stand in for them.
+    /// Owners that have not answered until now are late: others stand in for them, and for fallbacks that do not answer either.
     pub(crate) fn on_owners_late(&mut self, id: OpId, turn: &mut Turn) {
         match self.operations.get_mut(id) {
             // An owner has said that something outranks it: it is stamped anew before anybody stands in.
@@ -57,14 +59,32 @@ impl Coordinator {
             }
             Some(Operation::Write(op)) if op.is_open() => {
                 op.slots.owners_are_late();
+                self.replace_silent_fallbacks(id, turn);
                 self.seek_fallbacks(id, turn);
             }
             Some(Operation::Read(read)) => {
-                read.owners_are_late();
+                let waited_ms = u64::from(turn.options.stand_in_after_ms);
+                read.are_late(turn.now.mono_ms.saturating_sub(waited_ms));
                 self.drive_read(id, turn);
             }
-            _ => {}
+            _ => return,
         }
+        let waiting = match self.operations.get(id) {
+            Some(Operation::Write(op)) if op.is_open() => &op.admitted,
+            Some(Operation::Read(read)) => read.admitted(),
+            _ => return,
+        };
+        if Self::may_seek_fallbacks(waiting, turn) {
+            Self::watch_owners(id, turn);
+        }
+    }
+
+    /// Who may stand in for this owner of a write, of those that have not been asked.
+    fn write_fallback(op: &WriteOp, owner: NodeId, turn: &Turn) -> Option<NodeId> {
+        let target = &op.admitted.target;
+        let asked =
+            |node| op.slots.has_asked(node) || !turn.placement.may_be_fallback(node, owner, target);
+        Self::next_fallback(&op.admitted, asked, turn)
     }
 
     /// Asks as many fallbacks as a write is short of.
@@ -75,16 +95,24 @@ impl Coordinator {
             if shortage == 0 {
                 return;
             }
-            let target = &op.admitted.target;
             // For some of them there may be nobody, as where all nodes of their data centre are owners.
-            let fallback = op.slots.vacant(short).find_map(|owner| {
-                let asked = |node| {
-                    op.slots.has_asked(node) || !turn.placement.may_be_fallback(node, owner, target)
-                };
-                Some((Self::next_fallback(&op.admitted, asked, turn)?, owner))
-            });
-            let Some((node, owner)) = fallback else { return };
+            let fallback = |owner| Some((Self::write_fallback(op, owner, turn)?, owner));
+            let Some((node, owner)) = op.slots.vacant(short).find_map(fallback) else { return };
             self.ask_write_fallback(id, node, owner, turn);
+        }
+    }
+
+    /// Gives up fallbacks of a write that have fallen silent, if others can take their place. One that is only slow is nearer to its
+    /// answer than the next would be.
+    fn replace_silent_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
+        while let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+            let replacement = op.slots.awaited_fallbacks().find_map(|(node, owner)| {
+                let next = Self::write_fallback(op, owner, turn).filter(|_| !turn.can_ask(node))?;
+                Some((node, next, owner))
+            });
+            let Some((silent, next, owner)) = replacement else { return };
+            op.slots.vote(silent, Vote::Failed(turn.why_not(silent)));
+            self.ask_write_fallback(id, next, owner, turn);
         }
     }
 

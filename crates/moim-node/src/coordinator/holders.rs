@@ -94,10 +94,6 @@ impl CopyState {
 
 /// A read under way.
 #[derive(Debug)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each says another thing, and all may hold at once"
-)]
 pub(crate) struct ReadOp {
     pub(super) job: Job,
     /// Reads that came later, and wait for the next quorum read.
@@ -111,8 +107,8 @@ pub(crate) struct ReadOp {
     pub(super) mismatch: bool,
     /// Somebody who has answered had to wait for its disk.
     pub(super) from_disk: bool,
-    /// Owners that have not answered until now are not counted upon.
-    late: bool,
+    /// Owners that have not answered until now are not counted upon, nor fallbacks that were asked by this time.
+    late_mono_ms: Option<u64>,
     /// Nobody else may stand in.
     pub(super) alone: bool,
     /// Whose copy must be among those that are read, if it can be.
@@ -190,7 +186,7 @@ impl ReadOp {
             sampled_wall_ms,
             mismatch: false,
             from_disk: false,
-            late: false,
+            late_mono_ms: None,
             alone,
             own,
         }
@@ -222,9 +218,9 @@ impl ReadOp {
         self.holders.push(Holder { node, is_fallback: true, reply: HolderReply::Unasked });
     }
 
-    /// Owners that have not answered until now are not counted upon.
-    pub(super) fn owners_are_late(&mut self) {
-        self.late = true;
+    /// Owners that have not answered until now are not counted upon, nor fallbacks that were asked by this time.
+    pub(super) fn are_late(&mut self, asked_mono_ms: u64) {
+        self.late_mono_ms = Some(asked_mono_ms);
     }
 
     pub(super) fn set(&mut self, node: NodeId, reply: HolderReply) {
@@ -297,14 +293,15 @@ impl ReadOp {
 
     /// Whether it was asked and is counted upon to answer soon.
     fn is_awaited(&self, holder: &Holder) -> bool {
-        matches!(holder.reply, HolderReply::Asked(..)) && (holder.is_fallback || !self.late)
+        let HolderReply::Asked(_, asked_ms) = holder.reply else { return false };
+        self.late_mono_ms.is_none_or(|late_ms| holder.is_fallback && asked_ms > late_ms)
     }
 
     /// Owners that are asked and do not answer.
     pub(super) fn away(&self) -> impl Iterator<Item = NodeId> + '_ {
         let is_away = |holder: &&Holder| match holder.reply {
             HolderReply::Failed(_) => true,
-            HolderReply::Asked(..) => self.late,
+            HolderReply::Asked(..) => self.late_mono_ms.is_some(),
             _ => false,
         };
         let owners = self.holders.iter().filter(|holder| !holder.is_fallback);

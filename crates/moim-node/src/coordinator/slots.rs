@@ -350,13 +350,18 @@ impl Slots {
         owners.map(|slot| slot.owner)
     }
 
+    /// Fallbacks that have not answered yet, each with the owner that it stands in for.
+    pub(crate) fn awaited_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.by_owner.iter().filter_map(|slot| match slot.fallback {
+            Some((node, Vote::Waiting)) => Some((node, slot.owner)),
+            _ => None,
+        })
+    }
+
     /// Nobody is waited for any more. Returns those that were.
     pub(crate) fn close(&mut self, why: &Why) -> Vec<NodeId> {
         let mut silent: Vec<_> = self.awaited().collect();
-        silent.extend(self.by_owner.iter().filter_map(|slot| match slot.fallback {
-            Some((node, Vote::Waiting)) => Some(node),
-            _ => None,
-        }));
+        silent.extend(self.awaited_fallbacks().map(|(node, _)| node));
         for &node in &silent {
             self.vote(node, Vote::Failed(why.clone()));
         }

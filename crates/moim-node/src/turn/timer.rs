@@ -34,7 +34,7 @@ pub(crate) enum Timer {
     BulkAnswer(u64),
     /// Offer again what is kept for an owner.
     HandOff(NodeId),
-    /// A request has waited long enough for owners: others stand in.
+    /// A request has waited long enough for owners, or for their fallbacks: others stand in.
     OwnersLate(OpId),
 }
 
