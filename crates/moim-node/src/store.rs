@@ -198,6 +198,13 @@ impl Store {
         self.cache.insert(key, object, batch);
     }
 
+    /// All that waited for `key` to be read has been done: the cache says whether its value stays.
+    pub(crate) fn end_load(&mut self, key: &Bytes) {
+        if let Some(at) = self.find(key) {
+            self.cache.admit(at, self.oldest_unsynced(), self.cache.bytes() > self.bytes_max);
+        }
+    }
+
     /// Writes an object, whose key must have been looked up in this turn: it is in memory at once and in this turn's
     /// batch. Returns the batch.
     pub(crate) fn put(&mut self, key: Bytes, stored: Stored) -> BatchId {
@@ -350,8 +357,13 @@ impl Store {
         self.cache.len() as u64
     }
 
+    /// All batches before this one are durable.
+    fn oldest_unsynced(&self) -> BatchId {
+        self.unsynced.front().map_or(self.next_batch, |oldest| oldest.id)
+    }
+
     fn evict(&mut self) {
-        let durable = self.unsynced.front().map_or(self.next_batch, |oldest| oldest.id);
+        let durable = self.oldest_unsynced();
         for _ in 0..EVICTION_STEPS_MAX {
             if self.cache.bytes() <= self.bytes_max || !self.cache.step(durable) {
                 return;
@@ -410,6 +422,44 @@ mod tests {
             assert!(store.bytes() <= BYTES_MAX + BEYOND_BYTES_MAX, "{}", store.bytes());
         }
         assert!(store.bytes() > BYTES_MAX / 2, "what fits stays");
+    }
+
+    /// Reads a value as a replica does. Returns whether memory had it.
+    fn read(store: &mut Store, number: u32) -> bool {
+        let (key, stats) = (target(number).data_key, &mut NodeStats::default());
+        if matches!(store.look(&key, stats), Looked::Ready(Some(_), _)) {
+            return true;
+        }
+        store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
+        assert!(matches!(store.look(&key, stats), Looked::Ready(Some(_), _)), "it was waited for");
+        store.end_load(&key);
+        false
+    }
+
+    #[test]
+    fn what_is_read_once_leaves_room_for_what_is_read_often() {
+        let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
+        let mut store = Store::new(1, &options, BatchId(0));
+        let mut hits =
+            |keys: std::ops::Range<u32>| keys.filter(|&key| read(&mut store, key)).count();
+        assert_eq!([hits(0..500), hits(0..500)], [0, 500], "where there is room, once is enough");
+        // Twice as many as fit, between two reads of the others.
+        for first in (1..5).map(|round| round * 10_000) {
+            assert_eq!([hits(first..first + 3_200), hits(0..500)], [0, 500], "after {first}");
+        }
+        // Those that the hand meets between two reads take another.
+        let new = [(); 6].map(|()| hits(500..1_000));
+        assert!(matches!(new, [0, 0, 251..=500, .., 500]), "what is read again stays: {new:?}");
+    }
+
+    #[test]
+    fn what_is_written_while_it_is_loaded_stays_until_it_is_durable() {
+        let options = Options { cache_bytes: 1, ..Options::DEFAULT };
+        let (mut store, key) = (Store::new(1, &options, BatchId(0)), target(1).data_key);
+        store.note_loaded(&key, Some(cost::stored(1, false)), true);
+        store.put(key.clone(), cost::stored(2, false));
+        store.end_load(&key);
+        assert_eq!(store.peek(&key).unwrap().encoded, cost::stored(2, false).encoded);
     }
 
     #[test]

@@ -132,10 +132,10 @@ fn every_rule_that_is_switched_off_is_noticed() {
 const REVISIONS: [(Mutation, u64); 6] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
-    (Mutation::RestampAtOnce, 66),
+    (Mutation::RestampAtOnce, 14),
     (Mutation::DisplacedForgotten, 24),
-    (Mutation::ReadsContent, 289),
-    (Mutation::RevisionsOfNothingFirst, 8),
+    (Mutation::ReadsContent, 186),
+    (Mutation::RevisionsOfNothingFirst, 219),
 ];
 
 /// Rules whose absence shows too seldom for a test.

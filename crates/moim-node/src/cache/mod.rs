@@ -4,6 +4,10 @@
 //! entry stands in one place with its key, if that is short; the index is eight bytes an entry, so that a look meets one
 //! line of it; and [`Cache::prefetch`] looks for many keys at once, so that the waits for all of them are one.
 //!
+//! A full table admits a large value from disk when it is loaded for the second time in a round of the hand (the doorkeeper of
+//! Einziger, Friedman and Manes, *`TinyLFU`*, 2017). So what is read once pushes out nothing that is read often, and the next
+//! value takes its room while that is still in the processor's cache.
+//!
 //! Entries stay where they are: a table that has grown is never copied, only its index.
 
 mod index;
@@ -77,6 +81,8 @@ pub(crate) struct CacheEntry {
     pub(crate) batch: BatchId,
     /// Rounds of the hand that it stays as it is without being used.
     rounds: u8,
+    /// Its value was loaded since the hand came by.
+    was_missed: bool,
 }
 
 impl CacheEntry {
@@ -208,7 +214,8 @@ impl Cache {
     pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
         assert!(self.find(key).is_none(), "the hand would visit a key twice");
         let tag = self.tag(key);
-        let mut entry = CacheEntry { key: Key::new(key), tag, object, batch, rounds: 0 };
+        let mut entry =
+            CacheEntry { key: Key::new(key), tag, object, batch, rounds: 0, was_missed: false };
         entry.note_use();
         self.bytes += entry.bytes();
         let at = self.take_place();
@@ -279,19 +286,40 @@ impl Cache {
         let at = self.hand;
         let places = self.chunks.len() * CHUNK_ENTRIES;
         self.hand = if at as usize + 1 >= places { 0 } else { at + 1 };
-        let large_bytes = self.large_bytes;
         let Some(Some(entry)) = self.place_mut(at) else { return true };
         if entry.batch >= durable {
             return true;
         }
+        entry.was_missed = false;
         if let Some(rounds) = entry.rounds.checked_sub(1) {
             entry.rounds = rounds;
-        } else if let Some(header) = entry.object.without_value(large_bytes) {
-            self.replace(At(at), header);
-            self.note_use(At(at));
-        } else {
+        } else if !self.evict_value(At(at)) {
             self.remove(At(at));
         }
+        true
+    }
+
+    /// What was loaded has been used. A large value that is durable, and was not missed before, goes now if the table `is_full`, and
+    /// otherwise when the hand comes.
+    pub(crate) fn admit(&mut self, at: At, durable: BatchId, is_full: bool) {
+        let large_bytes = self.large_bytes;
+        let entry = self.get_mut(at);
+        let may_go = entry.object.is_large(large_bytes) && entry.batch < durable;
+        if may_go && !std::mem::replace(&mut entry.was_missed, true) {
+            entry.rounds = 0;
+            if is_full {
+                self.evict_value(at);
+            }
+        }
+    }
+
+    /// Leaves the header alone of an entry whose value is large. Returns whether it was.
+    fn evict_value(&mut self, at: At) -> bool {
+        let Some(header) = self.get(at).object.without_value(self.large_bytes) else {
+            return false;
+        };
+        self.replace(at, header);
+        self.note_use(at);
         true
     }
 

@@ -303,7 +303,8 @@ impl Node {
             }
         };
         let unreadable = matches!(found, LoadResult::Unreadable);
-        for work in self.replica.loaded(id, found, &mut self.turn) {
+        let Some((key, waiting)) = self.replica.loaded(id, found, &mut self.turn) else { return };
+        for work in waiting {
             if unreadable {
                 self.replica.refuse(work, Why::Disk, &mut self.turn);
             } else {
@@ -311,6 +312,7 @@ impl Node {
             }
             self.run_local();
         }
+        self.turn.store.end_load(&key);
     }
 
     /// A page has been read from disk.

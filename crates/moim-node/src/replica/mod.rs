@@ -303,20 +303,20 @@ impl Replica {
         self.loads.note_disk(id);
     }
 
-    /// A read has ended. Returns what waited for it, to be done or refused.
+    /// A read has ended. Returns its key and what waited for it, to be done or refused.
     pub(crate) fn loaded(
         &mut self,
         id: ReadId,
         found: LoadResult,
         turn: &mut Turn,
-    ) -> VecDeque<Work> {
+    ) -> Option<(Bytes, VecDeque<Work>)> {
         let is_outdated = self.loads.is_outdated(id);
-        let Some((key, waiting)) = self.loads.end(id) else { return VecDeque::new() };
+        let (key, waiting) = self.loads.end(id)?;
         if let LoadResult::Read(stored) = found {
             let is_wanted = waiting.iter().any(|work| !work.takes_header());
             turn.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
         }
-        waiting
+        Some((key, waiting))
     }
 
     /// Drops work that comes too late. Who asked has given up by its own clock and needs no answer.
