@@ -3,11 +3,13 @@
 //! Of the first key of a block only so much is kept as tells it from the last of the block before. The first eight bytes
 //! stand apart as numbers: a search goes through few lines of the processor's cache, and seldom through the keys.
 
+use std::hint::black_box;
+
 use super::fields::{Fields, length, put_text};
 
-/// Every so many of the heads stand in a list of their own, which stays in the processor's cache: a search that begins there
-/// waits for memory a few times, not for each of its steps.
-const LANDMARK_BLOCKS: usize = 64;
+/// Every so many of the heads stand in a list of their own, which stays in the processor's cache. Those between two of them are
+/// all looked at, so that a search waits for memory once, not for each of its steps.
+const LANDMARK_BLOCKS: usize = 32;
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
@@ -81,13 +83,13 @@ impl BlockIndex {
         let landmark = self.landmarks.partition_point(|head| *head < wanted);
         let start = landmark.saturating_sub(1) * LANDMARK_BLOCKS;
         let end = (landmark * LANDMARK_BLOCKS).min(self.heads.len());
-        let low = start + self.heads[start..end].partition_point(|head| *head < wanted);
-        match self.heads.get(low) {
-            Some(head) if *head == wanted => {
-                (low, low + self.heads[low..].partition_point(|head| *head == wanted))
-            }
-            _ => (low, low),
-        }
+        // Each line of the places that may be wanted next comes with them.
+        black_box(self.places[start..=end].iter().step_by(8).fold(0, |all, place| all ^ place));
+        let low = start + self.heads[start..end].iter().filter(|head| **head < wanted).count();
+        let rest = &self.heads[low..];
+        let few = rest.iter().take(LANDMARK_BLOCKS).take_while(|head| **head == wanted).count();
+        let is_all = few < LANDMARK_BLOCKS;
+        (low, low + if is_all { few } else { rest.partition_point(|head| *head == wanted) })
     }
 
     fn key(&self, number: usize) -> &[u8] {
@@ -167,7 +169,7 @@ mod tests {
     #[test]
     fn many_blocks_are_told_apart() {
         for (count, alike) in
-            [(1, 1), (63, 1), (64, 1), (65, 1), (1_000, 1), (1_000, 7), (300, 300)]
+            [(1, 1), (63, 1), (64, 1), (65, 1), (1_000, 1), (1_000, 7), (1_000, 64), (300, 300)]
         {
             let key = |number: usize| {
                 let (group, member) = (number / alike, number % alike);
