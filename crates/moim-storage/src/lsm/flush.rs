@@ -86,7 +86,7 @@ struct Frozen {
     stay: Stay,
 }
 
-/// How long tables are likely to stay as they are written.
+/// How long a run is likely to stay the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stay {
     /// Until more come, with which they are compacted.
@@ -443,12 +443,11 @@ impl<F: Files, T: Tables> Inner<F, T> {
     fn ingest(&self, table: &Memtable) -> Result<(), StorageError> {
         let rule_panics = &self.counters.rule_panics;
         let frozen = self.writer.lock().flushing.frozen;
-        let stays = frozen.is_some_and(|frozen| frozen.stay == Stay::Long);
+        self.tables.set_idle(frozen.is_some_and(|frozen| frozen.stay == Stay::Long));
         let yield_disk = &|| self.yield_disk();
         let is_given_up = &|| self.writer.lock().flushing.is_closing;
         let (rule, taken) = (self.rule.as_ref(), &self.taken);
-        let run = Run { table, rule, rule_panics, yield_disk, is_given_up, stays, taken };
-        self.tables.set_idle(stays);
+        let run = Run { table, rule, rule_panics, yield_disk, is_given_up, taken };
         let bytes = self.tables.ingest(&run)?;
         self.counters.flushed_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())

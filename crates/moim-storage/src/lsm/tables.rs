@@ -31,7 +31,6 @@ pub struct Run<'a> {
     pub(crate) rule_panics: &'a AtomicU64,
     pub(crate) yield_disk: &'a dyn Fn(),
     pub(crate) is_given_up: &'a dyn Fn() -> bool,
-    pub(crate) stays: bool,
     pub(crate) taken: &'a Taken,
 }
 
@@ -60,11 +59,6 @@ impl<'a> Run<'a> {
     /// asks, and answers [`StorageError::Full`].
     pub fn is_given_up(&self) -> bool {
         (self.is_given_up)()
-    }
-
-    /// Whether the tables that come of it are likely to stay as they are for long, because writers are idle.
-    pub fn stays(&self) -> bool {
-        self.stays
     }
 
     /// Families that the tables have not taken: of a run that is offered again, those that had no room.

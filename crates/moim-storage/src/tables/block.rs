@@ -185,10 +185,11 @@ fn checksum((table, place): Origin, stored: &[u8]) -> u32 {
 }
 
 /// A block that is being filled.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct BlockBuilder {
     content: Vec<u8>,
     places: Vec<u32>,
+    packer: Packer,
 }
 
 impl BlockBuilder {
@@ -210,21 +211,14 @@ impl BlockBuilder {
         self.content.len() + 4 * self.places.len()
     }
 
-    /// Appends the block as it is stored, compressed if there is something to do it with and it is worth it, and begins the
-    /// next.
-    pub(super) fn finish(
-        &mut self,
-        origin: Origin,
-        packer: Option<&mut Packer>,
-        out: &mut Vec<u8>,
-    ) {
+    /// Appends the block as it is stored, compressed if that is worth it, and begins the next.
+    pub(super) fn finish(&mut self, origin: Origin, out: &mut Vec<u8>) {
         let count = length(self.places.len());
         self.content.extend(self.places.drain(..).flat_map(u32::to_be_bytes));
         self.content.extend(count.to_be_bytes());
         let start = out.len();
         out.extend([0; HEAD_BYTES]);
-        let is_packed = packer.is_some_and(|packer| packer.pack(&self.content, out));
-        if is_packed {
+        if self.packer.pack(&self.content, out) {
             let bytes = length(self.content.len());
             out[start + 4..start + HEAD_BYTES].copy_from_slice(&bytes.to_be_bytes());
         } else {
@@ -245,7 +239,7 @@ fn put_varint(out: &mut Vec<u8>, mut number: usize) {
 }
 
 /// Compresses one block after the other, with one allocation for all.
-pub(super) struct Packer(CompressTable);
+struct Packer(CompressTable);
 
 impl Default for Packer {
     fn default() -> Self {

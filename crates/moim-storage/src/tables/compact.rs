@@ -167,7 +167,7 @@ impl<F: Files> Store<F> {
             if left.is_some() || !compaction.is_last {
                 let writer = match &mut compaction.writer {
                     Some(writer) => writer,
-                    none => none.insert(self.begin_table(compaction.to > 0)?),
+                    none => none.insert(self.begin_table()?),
                 };
                 writer.add(key, left.as_deref())?;
             }

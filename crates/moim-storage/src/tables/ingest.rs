@@ -66,7 +66,7 @@ impl<F: Files> Store<F> {
     }
 
     fn write_run(&self, run: &Run<'_>, family: Family) -> Result<Vec<Table<F>>, StorageError> {
-        let mut builder = TablesBuilder::new(self, (run.stays(), RUN_TABLE_BYTES));
+        let mut builder = TablesBuilder::new(self, RUN_TABLE_BYTES);
         let mut step_bytes = 0;
         let written = run.entries(family).try_for_each(|(key, value)| {
             builder.add(&key, value.as_deref())?;
@@ -122,21 +122,20 @@ impl<F: Files> Store<F> {
 /// Tables that are filled one after the other.
 struct TablesBuilder<'a, F: Files> {
     store: &'a Store<F>,
-    is_packed: bool,
     table_bytes: u64,
     writer: Option<TableWriter<F>>,
     made: Vec<Table<F>>,
 }
 
 impl<'a, F: Files> TablesBuilder<'a, F> {
-    fn new(store: &'a Store<F>, (is_packed, table_bytes): (bool, u64)) -> Self {
-        Self { store, is_packed, table_bytes, writer: None, made: Vec::new() }
+    fn new(store: &'a Store<F>, table_bytes: u64) -> Self {
+        Self { store, table_bytes, writer: None, made: Vec::new() }
     }
 
     fn add(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StorageError> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
-            none => none.insert(self.store.begin_table(self.is_packed)?),
+            none => none.insert(self.store.begin_table()?),
         };
         writer.add(key, value)?;
         if writer.bytes() >= self.table_bytes { self.end_table() } else { Ok(()) }
@@ -181,7 +180,7 @@ impl<F: Files + 'static> TableEngine<F> {
             if builder.as_ref().is_some_and(|(other, _)| *other != family) {
                 self.store.take_loaded(builder.take())?;
             }
-            let new = || (family, TablesBuilder::new(&self.store, (true, table_bytes)));
+            let new = || (family, TablesBuilder::new(&self.store, table_bytes));
             let (_, tables) = builder.get_or_insert_with(new);
             tables.add(&key, Some(&value))?;
             if !tables.made.is_empty() {

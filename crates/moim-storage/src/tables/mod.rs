@@ -14,7 +14,7 @@
 //!
 //! Whoever has the records of another store in order makes tables of them with [`TableEngine::load`].
 //!
-//! Left out: filters and indexes that do not fit in memory, which takes about two bytes a key.
+//! Left out: filters and indexes that do not fit in memory, which takes 30 bytes a block and ten bits a key.
 
 mod block;
 mod cache;

@@ -275,9 +275,9 @@ impl<F: Files> Store<F> {
     }
 
     /// Begins a table.
-    pub(super) fn begin_table(&self, is_packed: bool) -> Result<TableWriter<F>, StorageError> {
+    pub(super) fn begin_table(&self) -> Result<TableWriter<F>, StorageError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        TableWriter::new(&self.files, number, (self.options.block_bytes, is_packed))
+        TableWriter::new(&self.files, number, self.options.block_bytes)
     }
 
     /// Ends a table; its file goes if that fails.

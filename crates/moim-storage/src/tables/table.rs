@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
 
-use super::block::{Block, BlockBuilder, Packer, room};
+use super::block::{Block, BlockBuilder, room};
 use super::fields::{Fields, length, put_text};
 use super::filter::{Filter, KeyHash};
 use super::index::BlockIndex;
@@ -212,7 +212,6 @@ pub(super) struct TableWriter<F: Files> {
     number: u64,
     file: Arc<F::File>,
     block_bytes: usize,
-    packer: Option<Packer>,
     block: BlockBuilder,
     index: BlockIndex,
     keys: Vec<KeyHash>,
@@ -227,17 +226,12 @@ pub(super) struct TableWriter<F: Files> {
 }
 
 impl<F: Files> TableWriter<F> {
-    /// Begins a table; its blocks are compressed if that is asked for.
-    pub(super) fn new(
-        files: &F,
-        number: u64,
-        (block_bytes, is_packed): (usize, bool),
-    ) -> Result<Self, StorageError> {
+    /// Begins a table.
+    pub(super) fn new(files: &F, number: u64, block_bytes: usize) -> Result<Self, StorageError> {
         Ok(Self {
             number,
             file: files.create(&name(number), 0)?,
             block_bytes,
-            packer: is_packed.then(Packer::default),
             block: BlockBuilder::default(),
             index: BlockIndex::default(),
             keys: Vec::new(),
@@ -281,7 +275,7 @@ impl<F: Files> TableWriter<F> {
             return Ok(());
         }
         let place = self.written_bytes + self.out.len() as u64;
-        self.block.finish((self.number, place), self.packer.as_mut(), &mut self.out);
+        self.block.finish((self.number, place), &mut self.out);
         self.before.clone_from(&self.last);
         if self.out.len() >= WRITE_BYTES { self.write_out() } else { Ok(()) }
     }

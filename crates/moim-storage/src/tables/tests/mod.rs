@@ -34,9 +34,9 @@ fn bring(tables: &TableEngine<MemoryFiles>, writes: &[Write]) -> Result<u64, Sto
     for write in writes {
         table.apply(write);
     }
-    let (table, rule, rule_panics, stays) = (&table, None, &AtomicU64::new(0), false);
+    let (table, rule, rule_panics) = (&table, None, &AtomicU64::new(0));
     let (yield_disk, is_given_up, taken) = (&|| (), &|| false, &Taken::default());
-    tables.ingest(&Run { table, rule, rule_panics, yield_disk, is_given_up, stays, taken })
+    tables.ingest(&Run { table, rule, rule_panics, yield_disk, is_given_up, taken })
 }
 
 fn put(key: u64, value: impl Into<Vec<u8>>) -> Write {
