@@ -38,8 +38,8 @@ const DOWN_FACTOR_IDLE: u64 = 64;
 const ERASED_PART: u64 = 8;
 
 /// The same of what has expired. With less, tables would be written too often, and more would take too much room: half of this
-/// on average.
-const EXPIRED_PERCENT: u8 = 17;
+/// on average, beside the slice of time that has expired and is not yet due.
+const EXPIRED_PERCENT: u8 = 14;
 
 /// The same whatever else there is to do.
 const EXPIRED_PERCENT_URGENT: u8 = 25;

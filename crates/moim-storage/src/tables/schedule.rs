@@ -250,9 +250,10 @@ impl<F: Files> Store<F> {
         if std::mem::take(&mut state.is_wanted) || state.is_closing {
             return;
         }
-        let is_idle = self.schedule.turned.wait_for(&mut state, PATROL_EVERY).timed_out();
+        let is_due = patrol.is_finding()
+            || self.schedule.turned.wait_for(&mut state, PATROL_EVERY).timed_out();
         drop(state);
-        if is_idle {
+        if is_due {
             self.patrol(patrol);
         }
     }

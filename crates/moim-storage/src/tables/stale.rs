@@ -2,6 +2,9 @@
 //!
 //! What nobody writes to is not compacted, and what expires there would stay. So now and then a few blocks of the next table
 //! are shown to the rule: how much of them would go says which table is worth writing anew (`choose`).
+//!
+//! Values become due in bursts, a slice of time at once, and in all tables alike. So where a table has more that has expired than at
+//! the last look, the next is looked at without a rest. Where nothing expires, that never happens.
 
 use super::store::Store;
 use super::table::{Buffers, Table};
@@ -16,11 +19,20 @@ const BLOCKS: usize = 16;
 pub(super) struct Patrol {
     /// Tables that were looked at.
     tables: usize,
+    is_finding: bool,
+}
+
+impl Patrol {
+    /// Whether more had expired of the last table than was known.
+    pub(super) fn is_finding(&self) -> bool {
+        self.is_finding
+    }
 }
 
 impl<F: Files> Store<F> {
     /// Looks at the next table.
     pub(super) fn patrol(&self, patrol: &mut Patrol) {
+        patrol.is_finding = false;
         let Some(rule) = &self.rule else { return };
         let version = self.version();
         let mut below = version.of(Family::Data).0[1..].iter().flat_map(|level| level.iter());
@@ -31,6 +43,7 @@ impl<F: Files> Store<F> {
         patrol.tables += 1;
         // Damage is told to whoever needs the block.
         if let Ok(expired) = expired(&table.table, rule) {
+            patrol.is_finding = expired > table.table.expired();
             table.table.note_expired(expired);
         }
     }

@@ -282,7 +282,7 @@ fn watch(
         if said.elapsed() >= PROGRESS {
             said = Instant::now();
             println!(
-                "    {:.0} s: {:.2} times on disk, {} MiB of memory",
+                "    {:.0} s: {:.2} times on disk ({most:.3} at most), {} MiB of memory",
                 began.elapsed().as_secs_f64(),
                 files / live,
                 cluster.resident_kb(1)? >> 10

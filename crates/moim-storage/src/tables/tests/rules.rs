@@ -220,6 +220,46 @@ fn what_expires_in_tables_at_rest_is_found() {
     assert_eq!(get(3).unwrap(), "header");
 }
 
+/// The patrol hurries as long as it finds something new, and not where it has looked already.
+#[test]
+fn the_patrol_goes_on_at_once_where_more_has_expired() {
+    let is_expired = Arc::new(AtomicBool::new(false));
+    let expired = Arc::clone(&is_expired);
+    let rule: ReclaimRule =
+        Arc::new(
+            move |_, _| {
+                if expired.load(Ordering::SeqCst) { Reclaim::Remove } else { Reclaim::Keep }
+            },
+        );
+    let tables = TableEngine::open(MemoryFiles::default(), options(), Some(rule)).unwrap();
+    bring(&tables, &(0..40).map(|key| put(key, noise(key, 100))).collect::<Vec<_>>()).unwrap();
+    tables.compact().unwrap();
+    let count = tables.stats().tables;
+    let without_rest = || {
+        let mut patrol = stale::Patrol::default();
+        let finds = |_: &u64| {
+            tables.store.patrol(&mut patrol);
+            patrol.is_finding()
+        };
+        (0..10 * count).take_while(finds).count() as u64
+    };
+    assert_eq!(without_rest(), 0);
+    is_expired.store(true, Ordering::SeqCst);
+    assert!(count > 1);
+    assert_eq!([without_rest(), without_rest()], [count, 0]);
+}
+
+#[test]
+fn a_run_is_compressed() {
+    let options = TableOptions { block_bytes: 4_000, ..options() };
+    let tables = TableEngine::open(MemoryFiles::default(), options, None).unwrap();
+    let value = |key| [noise(key, 1_000), vec![0; 1_000]].concat();
+    let writes: Vec<Write> = (0..10).map(|key| put(key, value(key))).collect();
+    let bytes = bring(&tables, &writes).unwrap();
+    assert!((10_000..13_000).contains(&bytes), "{bytes} for 20000");
+    assert_eq!(tables.get(Family::Data, &7_u64.to_be_bytes()).unwrap().unwrap(), value(7));
+}
+
 /// Records of another store become tables, whoever stops on the way.
 #[test]
 fn a_load_goes_on_where_it_was_cut_off() {
