@@ -328,7 +328,11 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         long: true,
-        ..Scenario::new("fresh-clone", fresh_clone::play, "make test and make dev in a new clone")
+        ..Scenario::new(
+            "fresh-clone",
+            fresh_clone::play,
+            "make dev, make test and cargo install in a new clone, without clang, and how long they take",
+        )
     },
 ];
 
