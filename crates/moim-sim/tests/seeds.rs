@@ -164,6 +164,11 @@ const FOUND_IN_CHANGES: &[(u64, Profile, &str)] = &[
         Profile::Calm,
         "updates waited for a node that was only about to join to hand over keys",
     ),
+    (
+        443,
+        Profile::Lossy,
+        "a node that had given a partition away and got it back issued a dot again, and the put was lost",
+    ),
 ];
 
 #[test]

@@ -5,8 +5,8 @@
 //! line of it; and [`Cache::prefetch`] looks for many keys at once, so that the waits for all of them are one.
 //!
 //! A full table admits a large value from disk when it is loaded for the second time in a round of the hand (the doorkeeper of
-//! Einziger, Friedman and Manes, *`TinyLFU`*, 2017). So what is read once pushes out nothing that is read often, and the next
-//! value takes its room while that is still in the processor's cache.
+//! Einziger, Friedman and Manes, *`TinyLFU`*, 2017). So what is read once pushes out nothing that is read often, and costs no
+//! eviction.
 //!
 //! Entries stay where they are: a table that has grown is never copied, only its index.
 

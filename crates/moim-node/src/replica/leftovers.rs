@@ -54,8 +54,22 @@ impl Replica {
         self.leftovers.is_due = true;
     }
 
-    /// Whether a copy is here only because it has not been removed yet: it does not count.
-    pub(super) fn is_left_over(&self, key: &Bytes, turn: &Turn) -> bool {
+    /// A copy, unless it is left over: that does not count, and whatever is written takes its place.
+    pub(super) fn unless_left_over<T>(
+        &mut self,
+        copy: Option<T>,
+        key: &Bytes,
+        turn: &Turn,
+    ) -> Option<T> {
+        if copy.is_some() && self.is_left_over(key, turn) {
+            self.epochs.forget(key);
+            return None;
+        }
+        copy
+    }
+
+    /// Whether a copy is here only because it has not been removed yet.
+    fn is_left_over(&self, key: &Bytes, turn: &Turn) -> bool {
         let may_be_any = !self.leftovers.places.is_empty()
             || (!self.leftovers.is_complete
                 && turn.placement.version() > self.leftovers.none_at.max(1));
@@ -106,6 +120,9 @@ impl Replica {
         self.loads.outdate(|key| {
             keyspace::place_of(key).is_some_and(|(place, ..)| places.contains(&place))
         });
+        for place in &places {
+            self.epochs.forget_partition(place.partition);
+        }
         turn.store.drop_places(places);
     }
 }

@@ -351,7 +351,7 @@ impl Replica {
         batch: BatchId,
         turn: &mut Turn,
     ) {
-        let held = held.filter(|_| !self.is_left_over(work.data_key(), turn));
+        let held = self.unless_left_over(held, work.data_key(), turn);
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
                 let is_filled = turn.copies.is_filled(target.partition);
@@ -383,7 +383,7 @@ impl Replica {
     }
 
     fn run(&mut self, work: Work, stored: Option<Stored>, batch: BatchId, turn: &mut Turn) {
-        let stored = stored.filter(|_| !self.is_left_over(work.data_key(), turn));
+        let stored = self.unless_left_over(stored, work.data_key(), turn);
         let held = stored.as_ref().map(|stored| &stored.header);
         match work {
             Work::Join { .. } | Work::Read { want: Want::Digest, .. } => {
