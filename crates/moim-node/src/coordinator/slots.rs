@@ -172,14 +172,18 @@ impl Slots {
         self.count(Slot::has_copy)
     }
 
-    /// Whether owners alone do not make up the level.
+    /// Whether owners alone do not make up the level that was reached: among those in force, or among those that will be.
     pub(crate) fn is_sloppy(&self) -> bool {
-        let stored = |quota: &Quota| {
-            let slots = self.by_owner.iter().enumerate();
-            let voters = slots.filter(|(at, _)| quota.voters.has(*at));
-            voters.filter(|(_, slot)| matches!(slot.vote, Vote::Stored)).count()
+        let is_short = |set: u32, needed: u8| {
+            let slots = self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
+            let own =
+                slots.filter(|(_, slot)| matches!(slot.vote, Vote::Stored | Vote::Superseded));
+            own.count() < usize::from(needed)
         };
-        self.quotas.iter().any(|quota| stored(quota) < usize::from(quota.needed))
+        self.quotas.iter().any(|&Quota { voters, needed, needed_next, .. }| {
+            is_short(voters.in_force, needed)
+                || (voters.next != 0 && is_short(voters.next, needed_next))
+        })
     }
 
     /// Whether somebody holds a later version.
@@ -588,6 +592,35 @@ mod tests {
         assert_eq!(after(&[1, 3, 4], &[]), Verdict::Reached);
         assert_eq!(after(&[1, 3], &[2, 4]), Verdict::Impossible);
         assert_eq!(after(&[], &[1]), Verdict::Pending);
+    }
+
+    /// The same owners; 5 stands in for one of them.
+    #[test]
+    fn a_fallback_makes_a_write_sloppy_where_one_of_the_sets_needs_it() {
+        let sets = OwnerSets { in_force: 3, next: 0b1011 };
+        let is_sloppy = |stored: &[u64], away: u64| {
+            let quota = Quota { voters: sets.voters(), needed: 2, needed_next: 2, shown: 2 };
+            let mut slots = Slots::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
+            slots.skip(NodeId(away), Why::Unreachable);
+            slots.appoint(NodeId(5), NodeId(away));
+            for &node in stored.iter().chain(&[5]) {
+                assert!(slots.vote(NodeId(node), Vote::Stored));
+            }
+            assert_eq!(slots.standing().verdict, Verdict::Reached);
+            slots.is_sloppy()
+        };
+        assert!(is_sloppy(&[1, 4], 2), "one of those in force has it");
+        assert!(is_sloppy(&[1, 3], 2), "one of those that will be");
+        assert!(!is_sloppy(&[1, 3, 4], 2) && !is_sloppy(&[1, 2], 3));
+    }
+
+    #[test]
+    fn owners_that_hold_something_later_are_no_fallbacks() {
+        let mut slots = Slots::new(&[1, 2, 3].map(NodeId), 3, 2);
+        for (node, vote) in [(1, Vote::Stored), (2, Vote::Stored), (3, Vote::Superseded)] {
+            assert!(slots.vote(NodeId(node), vote));
+        }
+        assert_eq!((slots.standing().verdict, slots.is_sloppy()), (Verdict::Reached, false));
     }
 
     /// 1, 2 and 3 are in this data centre, 4 and 5 in another.
