@@ -115,11 +115,17 @@ impl Stage {
         Some(())
     }
 
-    /// Reads every key through every node. What the one with the `wrong` clock has stamped keeps nobody from the rest.
+    /// Reads every key through every node. What the one with the `wrong` clock has stamped keeps nobody from the rest. Where a namespace has
+    /// no more copies than its reads ask for, they ask for one fewer: the rest is all that can answer.
     pub(crate) fn read_at_usual_levels(&mut self, wrong: usize) -> Option<()> {
         for key in self.keys.clone() {
+            let rest = self.world.copies_least(&key) - 1;
+            let r = (rest < self.world.plan.shape.r).then_some(Level::Count(rest));
             for node in self.world.members().into_iter().filter(|&node| node != wrong) {
-                self.must_succeed(&Intention::new(key.clone(), node, Call::Read))?;
+                self.must_succeed(&Intention {
+                    r,
+                    ..Intention::new(key.clone(), node, Call::Read)
+                })?;
             }
         }
         Some(())

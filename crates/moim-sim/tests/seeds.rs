@@ -169,6 +169,9 @@ const FOUND_IN_CHANGES: &[(u64, Profile, &str)] = &[
         Profile::Lossy,
         "a node that had given a partition away and got it back issued a dot again, and the put was lost",
     ),
+    (1036, Profile::OneCopy, "a write that owed its level to a fallback was not counted as sloppy"),
+    (1286, Profile::StandIns, "the same, where a sibling seemed lost"),
+    (656, Profile::HourOff, "a read of all owners was expected to do without one of them"),
 ];
 
 #[test]

@@ -73,6 +73,13 @@ impl World {
         self.nodes().all(has_all)
     }
 
+    /// How many copies a key has or is to have, whichever is fewer.
+    pub(crate) fn copies_least(&self, key: &Key) -> u8 {
+        let policy = self.policy_now(namespace_name(key));
+        let copies = policy.into_iter().flat_map(|policy| policy.next_n.iter().chain([&policy.n]));
+        copies.map(Copies::total).min().unwrap_or(self.plan.shape.n)
+    }
+
     /// A key as it is in the namespace that has that name now.
     pub(crate) fn key_now(&self, key: &Key) -> Key {
         let made = self.policy_now(namespace_name(key)).map_or(key.made, |policy| policy.made);
