@@ -130,6 +130,11 @@ impl Store {
         Some(at)
     }
 
+    /// The same of a key that is likely to be the one used last.
+    fn find_again(&mut self, key: &Bytes) -> Option<At> {
+        if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) }
+    }
+
     /// The same where nothing is to be changed.
     fn peek_at(&self, key: &Bytes) -> Option<&CacheEntry> {
         let entry = self.cache.get(self.cache.find(key)?);
@@ -188,10 +193,7 @@ impl Store {
         let object = CachedObject::of(stored);
         let object = if wanted { object } else { self.cache.header_of(object) };
         if let Some(at) = self.find(key) {
-            let is_header = self.cache.get(at).object.is_header();
-            assert!(is_header, "a key was written while it was being read");
-            self.cache.replace(at, object);
-            return self.cache.note_use(at);
+            return self.cache.fill(at, object);
         }
         // While memory is being purged, nothing that is new may look as old as what goes.
         let batch = self.dropped.as_ref().map_or(BatchId(0), |_| self.next_batch);
@@ -200,7 +202,7 @@ impl Store {
 
     /// All that waited for `key` to be read has been done: the cache says whether its value stays.
     pub(crate) fn end_load(&mut self, key: &Bytes) {
-        if let Some(at) = self.find(key) {
+        if let Some(at) = self.find_again(key) {
             self.cache.admit(at, self.oldest_unsynced(), self.cache.bytes() > self.bytes_max);
         }
     }
@@ -231,7 +233,7 @@ impl Store {
 
     /// Puts what is known of a key from this turn on in the place of what was, and keeps the trees in step.
     fn replace(&mut self, key: &Bytes, stored: Option<Stored>) {
-        let at = if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) };
+        let at = self.find_again(key);
         debug_assert!(at.is_some(), "what is replaced is known, or trees would count both");
         let held = at.and_then(|at| self.cache.get(at).object.header());
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
@@ -369,6 +371,11 @@ impl Store {
                 return;
             }
         }
+    }
+
+    /// What follows will look these keys up.
+    pub(crate) fn prefetch_keys<'key>(&self, keys: impl Iterator<Item = &'key Bytes>) {
+        self.cache.prefetch(keys, |_, _| {});
     }
 
     /// What follows will read or write these keys: brings what memory knows of them into the processor's cache.

@@ -113,6 +113,8 @@ pub(crate) struct Cache {
     bytes: u64,
     hand: u32,
     used_last: At,
+    /// The header whose value was loaded last, until it is known whether that stays.
+    set_aside: Option<CachedObject>,
     hasher: FixedState,
     /// Values of this size leave memory before their headers.
     large_bytes: usize,
@@ -128,6 +130,7 @@ impl Cache {
             bytes: 0,
             hand: 0,
             used_last: At(0),
+            set_aside: None,
             hasher: FixedState::with_seed(seed),
             large_bytes,
         }
@@ -159,7 +162,8 @@ impl Cache {
         self.chunks.get_mut(chunk)?.get_mut(place)
     }
 
-    /// Where a key is, which is likely to be the one whose header was used last: what is written was looked up just before.
+    /// Where a key is, which is likely to be the one that was loaded last, or whose header was used last: what is written was
+    /// looked up just before.
     pub(crate) fn find_again(&self, key: &[u8]) -> Option<At> {
         let at = self.used_last;
         let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
@@ -196,13 +200,22 @@ impl Cache {
         }
     }
 
-    /// Puts an object in the place of one, as if nobody had used it.
-    pub(crate) fn replace(&mut self, at: At, object: CachedObject) {
+    /// Puts an object in the place of one, as if nobody had used it. Returns that one.
+    pub(crate) fn replace(&mut self, at: At, object: CachedObject) -> CachedObject {
         let new = object.heap_bytes();
         let entry = self.get_mut(at);
         entry.rounds = 0;
-        let old = std::mem::replace(&mut entry.object, object).heap_bytes();
-        self.bytes = self.bytes + new - old;
+        let old = std::mem::replace(&mut entry.object, object);
+        self.bytes = self.bytes + new - old.heap_bytes();
+        old
+    }
+
+    /// Puts what was loaded in the place of its header, until [`Self::admit`] has decided.
+    pub(crate) fn fill(&mut self, at: At, object: CachedObject) {
+        let header = self.replace(at, object);
+        assert!(header.is_header(), "a key was written while it was being read");
+        (self.set_aside, self.used_last) = (Some(header), at);
+        self.note_use(at);
     }
 
     /// What is left of an object whose value nobody has asked for.
@@ -293,7 +306,7 @@ impl Cache {
         entry.was_missed = false;
         if let Some(rounds) = entry.rounds.checked_sub(1) {
             entry.rounds = rounds;
-        } else if !self.evict_value(At(at)) {
+        } else if !self.evict_value(At(at), None) {
             self.remove(At(at));
         }
         true
@@ -302,20 +315,23 @@ impl Cache {
     /// What was loaded has been used. A large value that is durable, and was not missed before, goes now if the table `is_full`, and
     /// otherwise when the hand comes.
     pub(crate) fn admit(&mut self, at: At, durable: BatchId, is_full: bool) {
-        let large_bytes = self.large_bytes;
+        let (large_bytes, header) = (self.large_bytes, self.set_aside.take());
         let entry = self.get_mut(at);
         let may_go = entry.object.is_large(large_bytes) && entry.batch < durable;
         if may_go && !std::mem::replace(&mut entry.was_missed, true) {
             entry.rounds = 0;
             if is_full {
-                self.evict_value(at);
+                self.evict_value(at, header);
             }
         }
     }
 
-    /// Leaves the header alone of an entry whose value is large. Returns whether it was.
-    fn evict_value(&mut self, at: At) -> bool {
-        let Some(header) = self.get(at).object.without_value(self.large_bytes) else {
+    /// Leaves the header alone of an entry whose value is large, and returns whether it was. A `spare` copy of the header spares
+    /// making one.
+    fn evict_value(&mut self, at: At, spare: Option<CachedObject>) -> bool {
+        let object = &self.get(at).object;
+        let spare = spare.filter(|spare| spare.is_header_of(object));
+        let Some(header) = spare.or_else(|| object.without_value(self.large_bytes)) else {
             return false;
         };
         self.replace(at, header);

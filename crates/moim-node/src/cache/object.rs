@@ -46,6 +46,11 @@ impl CachedObject {
         matches!(self, Self::Header(_))
     }
 
+    /// Whether it is the front of another.
+    pub(crate) fn is_header_of(&self, whole: &Self) -> bool {
+        matches!((self, whole), (Self::Header(front), Self::Encoded(all)) if all.starts_with(front))
+    }
+
     /// Whether it has a value without which it takes much less: one of so many bytes.
     pub(crate) fn is_large(&self, large_bytes: usize) -> bool {
         matches!(self, Self::Encoded(encoded) if encoded.len() >= large_bytes)

@@ -146,8 +146,9 @@ impl Node {
         self.notice_lost_batches();
         self.end_rejoin_check();
         self.coordinator.begin_turn(&mut self.turn);
-        let coordinator = &self.coordinator;
+        let (coordinator, replica) = (&self.coordinator, &self.replica);
         self.turn.prefetch(inputs, |op| coordinator.prefetch(op));
+        self.turn.prefetch_loaded(inputs, |id| replica.key_of(id));
     }
 
     /// When, on the monotonic clock, the next turn is due even if nothing arrives; `None` for never.

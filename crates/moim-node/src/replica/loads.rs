@@ -1,10 +1,11 @@
 //! Keys that are being read from disk, and the work that waits for each, in order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
+use smallvec::SmallVec;
 
 use super::Work;
 use crate::api::ReadId;
@@ -14,6 +15,9 @@ use crate::api::ReadId;
     reason = "the hasher is seeded by an argument and the map is never iterated"
 )]
 type Map = std::collections::HashMap<Bytes, Load, FixedState>;
+
+/// What waits for one key: seldom more than one.
+pub(crate) type Waiting = SmallVec<[Work; 1]>;
 
 /// See the module's documentation.
 #[derive(Debug)]
@@ -30,7 +34,7 @@ pub(super) struct Loads {
 /// A key that is being read.
 #[derive(Debug, Default)]
 struct Load {
-    waiting: VecDeque<Work>,
+    waiting: Waiting,
     /// Memory did not answer.
     from_disk: bool,
 }
@@ -49,7 +53,7 @@ impl Loads {
     /// Queues work behind what waits for its key already.
     pub(super) fn queue(&mut self, work: Work) {
         let load = self.by_key.get_mut(work.data_key()).expect("its key is being read");
-        load.waiting.push_back(work);
+        load.waiting.push(work);
         self.waiting += 1;
     }
 
@@ -60,9 +64,14 @@ impl Loads {
         debug_assert!(self.reads.last_key_value().is_none_or(is_before), "the first is the oldest");
         self.waiting += 1;
         self.reads.insert(id, (key.clone(), now));
-        let load = Load { waiting: VecDeque::from([work]), from_disk: false };
+        let load = Load { waiting: Waiting::from([work]), from_disk: false };
         let replaced = self.by_key.insert(key, load);
         assert!(replaced.is_none(), "what waited for a key is lost");
+    }
+
+    /// The key that a read is about, until it has ended.
+    pub(super) fn key(&self, id: ReadId) -> Option<&Bytes> {
+        self.reads.get(&id).map(|(key, _)| key)
     }
 
     /// A read waits for the disk.
@@ -85,7 +94,7 @@ impl Loads {
     }
 
     /// A read has ended. Returns its key, and what waited for it.
-    pub(super) fn end(&mut self, id: ReadId) -> Option<(Bytes, VecDeque<Work>)> {
+    pub(super) fn end(&mut self, id: ReadId) -> Option<(Bytes, Waiting)> {
         let (key, _) = self.reads.remove(&id)?;
         let Load { mut waiting, from_disk } = self.by_key.remove(&key).unwrap_or_default();
         self.waiting -= waiting.len();

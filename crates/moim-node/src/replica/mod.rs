@@ -26,7 +26,7 @@ mod recent;
 mod refusal;
 mod sibling;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -48,7 +48,7 @@ use crate::turn::{NOTHING, NewSibling};
 use epochs::Epochs;
 use handoff::{HintTransfer, Ledger, Sent, WriteRetries};
 use leftovers::Leftovers;
-use loads::Loads;
+use loads::{Loads, Waiting};
 use moim_storage::Family;
 use recent::RecentVersions;
 
@@ -298,6 +298,11 @@ impl Replica {
         turn.effects.push(Effect::Load(id, Family::Data, key));
     }
 
+    /// The key that a read is about, until it has ended.
+    pub(crate) fn key_of(&self, id: ReadId) -> Option<&Bytes> {
+        self.loads.key(id)
+    }
+
     /// A read waits for the disk.
     pub(crate) fn note_disk(&mut self, id: ReadId) {
         self.loads.note_disk(id);
@@ -309,7 +314,7 @@ impl Replica {
         id: ReadId,
         found: LoadResult,
         turn: &mut Turn,
-    ) -> Option<(Bytes, VecDeque<Work>)> {
+    ) -> Option<(Bytes, Waiting)> {
         let is_outdated = self.loads.is_outdated(id);
         let (key, waiting) = self.loads.end(id)?;
         if let LoadResult::Read(stored) = found {

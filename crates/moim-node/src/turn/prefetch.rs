@@ -8,7 +8,7 @@
 use bytes::{Bytes, BytesMut};
 use moim_core::NamespaceId;
 
-use crate::api::{Action, Input};
+use crate::api::{Action, Input, ReadId};
 use crate::message::{Message, OpId};
 use crate::target::{Prefetched, Target};
 
@@ -67,6 +67,24 @@ impl Turn {
                 }
             }
         }
+    }
+
+    /// The same for what has been read from disk. `key_of` tells which key a read was about.
+    pub(crate) fn prefetch_loaded<'key>(
+        &self,
+        inputs: &[Input],
+        key_of: impl Fn(ReadId) -> Option<&'key Bytes>,
+    ) {
+        let loaded = inputs.iter().filter_map(|input| match input {
+            Input::Loaded(id, Ok(Some(value))) => Some((*id, value)),
+            _ => None,
+        });
+        if loaded.clone().nth(1).is_none() {
+            return;
+        }
+        let seen = |(_, value): (_, &Bytes)| (value.first().copied(), value.is_unique());
+        loaded.clone().for_each(|load| _ = std::hint::black_box(seen(load)));
+        self.store.prefetch_keys(loaded.filter_map(|(id, _)| key_of(id)));
     }
 
     /// The next input is about to be taken.
