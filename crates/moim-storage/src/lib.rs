@@ -173,6 +173,9 @@ pub enum Cached {
     NeedsDisk,
 }
 
+/// Makes the copy of a value that a read answers with, in memory of the caller's choice.
+pub type CopyValue = fn(&[u8]) -> Bytes;
+
 /// What may be given back of a stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reclaim {
@@ -288,13 +291,24 @@ pub trait Snapshot {
     ) -> Result<Page, StorageError>;
 }
 
-/// Ordered keys and values that survive. All calls may block except [`Engine::get_cached`].
+/// Ordered keys and values that survive. All calls may block except [`Engine::get_cached`] and [`Engine::get_many_cached`].
 pub trait Engine: Send + Sync {
     /// The value of a key.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
     /// The value of a key if that needs no disk.
     fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached, StorageError>;
+
+    /// The same of many keys, in their order. An engine may look for them together, so that it waits for memory once and not
+    /// for each, and has `copy` make the values that it cannot share.
+    fn get_many_cached(
+        &self,
+        family: Family,
+        keys: &[&[u8]],
+        _copy: CopyValue,
+    ) -> Vec<Result<Cached, StorageError>> {
+        keys.iter().map(|key| self.get_cached(family, key)).collect()
+    }
 
     /// One page of `range`, in the order of keys.
     fn scan(

@@ -51,8 +51,8 @@ use crate::files::Files;
 use crate::log::CommitLog;
 use crate::memtable::{Lookup, Memtable};
 use crate::{
-    Batch, Cached, CompactionThrottle, Durability, Engine, EngineStats, Family, Page, PageLimit,
-    ReclaimRule, Snapshot, StorageError, Write,
+    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family, Page,
+    PageLimit, ReclaimRule, Snapshot, StorageError, Write,
 };
 
 /// See the module's documentation.
@@ -95,6 +95,12 @@ impl Memtables {
     /// All of them, newest first.
     fn layers(&self) -> impl Iterator<Item = &Arc<Memtable>> {
         std::iter::once(&self.active).chain(&self.frozen)
+    }
+
+    /// What they know of a key.
+    fn find(&self, family: Family, key: &[u8]) -> Lookup {
+        let mut known = self.layers().map(|table| table.get(family, key));
+        known.find(|found| *found != Lookup::Unknown).unwrap_or(Lookup::Unknown)
     }
 }
 
@@ -169,11 +175,16 @@ impl<F: Files, T: Tables> Drop for LsmEngine<F, T> {
 }
 
 impl<F: Files, T: Tables> Inner<F, T> {
-    /// What the memory tables know of a key.
+    /// What the memory tables know of a key. Their lock is not held while the tables are asked.
     fn find(&self, family: Family, key: &[u8]) -> Lookup {
+        self.memtables.read().find(family, key)
+    }
+
+    /// The same of many.
+    fn find_many(&self, family: Family, keys: &[&[u8]]) -> Vec<Lookup> {
         let memtables = self.memtables.read();
-        let known = memtables.layers().map(|table| table.get(family, key));
-        known.into_iter().find(|found| *found != Lookup::Unknown).unwrap_or(Lookup::Unknown)
+        memtables.layers().for_each(|table| table.prefetch_keys(family, keys));
+        keys.iter().map(|key| memtables.find(family, key)).collect()
     }
 
     /// Puts a group into the log and the memory table, which keeps its values and leaves in it those that they replace.
@@ -251,6 +262,23 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
             Lookup::Known(value) => Ok(Cached::Known(value)),
             Lookup::Unknown => self.inner.tables.get_cached(family, key),
         }
+    }
+
+    fn get_many_cached(
+        &self,
+        family: Family,
+        keys: &[&[u8]],
+        copy: CopyValue,
+    ) -> Vec<Result<Cached, StorageError>> {
+        let lookups = self.inner.find_many(family, keys);
+        let unknown = keys.iter().zip(&lookups).filter(|(_, found)| **found == Lookup::Unknown);
+        let unknown: Vec<_> = unknown.map(|(key, _)| *key).collect();
+        let mut below = self.inner.tables.get_many_cached(family, &unknown, copy).into_iter();
+        let answer = |lookup| match lookup {
+            Lookup::Known(value) => Ok(Cached::Known(value)),
+            Lookup::Unknown => below.next().expect("the tables answer for each key"),
+        };
+        lookups.into_iter().map(answer).collect()
     }
 
     // Not through a snapshot: the next write would have to copy the active table's tree.

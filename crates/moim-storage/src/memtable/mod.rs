@@ -82,6 +82,10 @@ impl FamilyTable {
         Self { hashes, entries, index, order: Order::default(), erased: Ranges::default() }
     }
 
+    fn hashed(&self, key: &[u8]) -> (&Self, u64) {
+        (self, Sought::new(key).hash(&self.hashes))
+    }
+
     fn find(&self, key: &Sought<'_>) -> Option<u32> {
         self.index
             .find(key.hash(&self.hashes), |position| self.entries.get(position).key.parts() == *key)
@@ -112,6 +116,19 @@ impl FamilyTable {
     }
 }
 
+/// Looks at the cells of these hashes, then at the keys that they lead to.
+fn prefetch(hashes: &[(&FamilyTable, u64)]) {
+    for (table, hash) in hashes {
+        table.index.prefetch(*hash);
+    }
+    let keys: Vec<_> = hashes
+        .iter()
+        .filter_map(|(table, hash)| Some(&table.entries.get(table.index.guess(*hash)?).key))
+        .collect();
+    black_box(keys.iter().fold(0, |all, key| all ^ key.prefix()));
+    black_box(keys.iter().fold(0, |all, key| all ^ key.end()));
+}
+
 impl Memtable {
     /// An empty one, whose hashes are seeded with this.
     pub(crate) fn new(hash_seed: u64) -> Self {
@@ -132,10 +149,7 @@ impl Memtable {
     /// Looks at what these batches will touch, one kind of memory after the other: the processor then waits for all at
     /// once, where [`Self::apply`] would wait for one after the other.
     pub(crate) fn prefetch(&self, batches: &[Batch]) {
-        let hashed = |family: Family, key: &[u8]| {
-            let table = self.table(family);
-            (table, Sought::new(key).hash(&table.hashes))
-        };
+        let hashed = |family: Family, key: &[u8]| self.table(family).hashed(key);
         let mut hashes = Vec::with_capacity(2 * batches.iter().map(Vec::len).sum::<usize>());
         for write in batches.iter().flatten() {
             match write {
@@ -148,15 +162,13 @@ impl Memtable {
                 Write::DeleteRange { .. } => {}
             }
         }
-        for (table, hash) in &hashes {
-            table.index.prefetch(*hash);
-        }
-        let keys: Vec<_> = hashes
-            .into_iter()
-            .filter_map(|(table, hash)| Some(&table.entries.get(table.index.guess(hash)?).key))
-            .collect();
-        black_box(keys.iter().fold(0, |all, key| all ^ key.prefix()));
-        black_box(keys.iter().fold(0, |all, key| all ^ key.end()));
+        prefetch(&hashes);
+    }
+
+    /// The same for keys that are about to be read.
+    pub(crate) fn prefetch_keys(&self, family: Family, keys: &[&[u8]]) {
+        let table = self.table(family);
+        prefetch(&keys.iter().map(|key| table.hashed(key)).collect::<Vec<_>>());
     }
 
     /// Does what a write says.

@@ -1,6 +1,8 @@
 //! Which keys a table cannot hold: a Bloom filter (1970) whose bits for one key lie in one line of the processor's cache
 //! (Putze, Sanders and Singler, 2007), so that to ask costs one access to memory.
 
+use std::hint::black_box;
+
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A line of the cache of nearly every processor.
@@ -63,6 +65,13 @@ impl Filter {
     pub(super) fn may_hold(&self, key: KeyHash) -> bool {
         let line = self.line(key);
         key.probes().all(|(byte, bit)| self.0[line + byte] & bit != 0)
+    }
+
+    /// This key is about to be asked for.
+    pub(super) fn prefetch(&self, key: KeyHash) {
+        // The allocator decides where lines begin: one of the filter may lie in two of the processor.
+        let line = self.line(key);
+        black_box(self.0[line] ^ self.0[line + LINE_BYTES - 1]);
     }
 
     /// Where a key's line begins.

@@ -78,13 +78,25 @@ impl BlockIndex {
         low.saturating_sub(1)
     }
 
-    /// The blocks whose keys begin with this head; none are where they would be.
-    fn alike(&self, wanted: u64) -> (usize, usize) {
+    /// This key is about to be sought.
+    pub(super) fn prefetch(&self, key: &[u8]) {
+        let (start, end) = self.between_landmarks(head(key));
+        touch(&self.heads[start..end]);
+        touch(&self.places[start..=end]);
+    }
+
+    /// The blocks among which a head would be.
+    fn between_landmarks(&self, wanted: u64) -> (usize, usize) {
         let landmark = self.landmarks.partition_point(|head| *head < wanted);
         let start = landmark.saturating_sub(1) * LANDMARK_BLOCKS;
-        let end = (landmark * LANDMARK_BLOCKS).min(self.heads.len());
-        // Each line of the places that may be wanted next comes with them.
-        black_box(self.places[start..=end].iter().step_by(8).fold(0, |all, place| all ^ place));
+        (start, (landmark * LANDMARK_BLOCKS).min(self.heads.len()))
+    }
+
+    /// The blocks whose keys begin with this head; none are where they would be.
+    fn alike(&self, wanted: u64) -> (usize, usize) {
+        let (start, end) = self.between_landmarks(wanted);
+        // The places that may be wanted next come with them.
+        touch(&self.places[start..=end]);
         let low = start + self.heads[start..end].iter().filter(|head| **head < wanted).count();
         let rest = &self.heads[low..];
         let few = rest.iter().take(LANDMARK_BLOCKS).take_while(|head| **head == wanted).count();
@@ -120,6 +132,11 @@ impl BlockIndex {
         index.end(fields.u64()?);
         (index.count() > 0).then_some(index)
     }
+}
+
+/// Brings each line of these into the processor's cache.
+fn touch(numbers: &[u64]) {
+    black_box(numbers.iter().step_by(8).chain(numbers.last()).fold(0, |all, number| all ^ number));
 }
 
 fn head(key: &[u8]) -> u64 {

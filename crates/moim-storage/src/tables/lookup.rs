@@ -1,7 +1,9 @@
-//! Looking for one key in the tables.
+//! Looking for keys in the tables.
 //!
 //! Whoever asks keeps what it is told, in less room than a block takes. So a block is kept here only if it brings many
 //! other entries as well, or had to be waited for; any other is unpacked where the next one will be.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,7 +14,7 @@ use super::store::Store;
 use super::table::{self, Buffers, Table};
 use super::version::TableRef;
 use crate::files::Files;
-use crate::{Cached, Family, StorageError};
+use crate::{Cached, CopyValue, Family, StorageError};
 
 /// A block of so many entries is worth keeping.
 const MANY_ENTRIES: usize = 8;
@@ -25,14 +27,13 @@ const BUFFERS_BYTES_MAX: usize = 64 << 10;
 pub(super) struct BufferPool(Mutex<Vec<Buffers>>);
 
 impl BufferPool {
-    fn take(&self) -> Buffers {
-        self.0.lock().pop().unwrap_or_default()
-    }
-
-    fn give(&self, buffers: Buffers) {
+    fn lend<T>(&self, read: impl FnOnce(&mut Buffers) -> T) -> T {
+        let mut buffers = self.0.lock().pop().unwrap_or_default();
+        let found = read(&mut buffers);
         if buffers.bytes() <= BUFFERS_BYTES_MAX {
             self.0.lock().push(buffers);
         }
+        found
     }
 }
 
@@ -45,6 +46,15 @@ enum TableLookup {
     OnDisk,
 }
 
+/// A key that is looked for, and how.
+#[derive(Clone, Copy)]
+struct Query<'key> {
+    key: &'key [u8],
+    hash: KeyHash,
+    may_wait: bool,
+    copy: CopyValue,
+}
+
 impl<F: Files> Store<F> {
     /// What the tables know of a key; without waiting for the disk, if that is asked for.
     pub(super) fn find(
@@ -53,19 +63,65 @@ impl<F: Files> Store<F> {
         key: &[u8],
         may_wait: bool,
     ) -> Result<Cached, StorageError> {
-        let hash = KeyHash::of(key);
+        let query = Query { key, hash: KeyHash::of(key), may_wait, copy: Bytes::copy_from_slice };
         let version = self.version();
+        self.buffers
+            .lend(|buffers| self.find_among(version.of(family).holders(key), query, buffers))
+    }
+
+    /// What they know of many without waiting for the disk. Filters and indexes are far larger than the processor's caches: all
+    /// filters are looked at together, then all indexes, then one block after the other is read.
+    pub(super) fn find_many(
+        &self,
+        family: Family,
+        keys: &[&[u8]],
+        copy: CopyValue,
+    ) -> Vec<Result<Cached, StorageError>> {
+        let version = self.version();
+        let mut holders = Vec::with_capacity(4 * keys.len());
+        let mut queries = Vec::with_capacity(keys.len());
+        for &key in keys {
+            let first = holders.len();
+            holders.extend(version.of(family).holders(key));
+            let query = Query { key, hash: KeyHash::of(key), may_wait: false, copy };
+            queries.push((query, first..holders.len()));
+        }
+        let holders = |range: &Range<usize>| holders[range.clone()].iter().copied();
+        for (query, range) in &queries {
+            holders(range).for_each(|holder| holder.table.prefetch_filter(query.hash));
+        }
+        for (query, range) in &queries {
+            if let Some(holder) = holders(range).find(|holder| holder.table.may_hold(query.hash)) {
+                holder.table.prefetch_index(query.key);
+            }
+        }
+        self.buffers.lend(|buffers| {
+            let find = |(query, range)| self.find_among(holders(&range), query, buffers);
+            queries.into_iter().map(find).collect()
+        })
+    }
+
+    /// What the first of these says that knows the key.
+    fn find_among<'table>(
+        &self,
+        holders: impl Iterator<Item = &'table TableRef<F>>,
+        query: Query<'_>,
+        buffers: &mut Buffers,
+    ) -> Result<Cached, StorageError>
+    where
+        F: 'table,
+    {
         let (mut spared, mut in_vain) = (0, 0);
         let mut found = Cached::Known(None);
-        for table in version.of(family).holders(key) {
-            if !table.table.may_hold(hash) {
+        for holder in holders {
+            if !holder.table.may_hold(query.hash) {
                 spared += 1;
                 continue;
             }
-            if !table.erased.is_empty() && table.erased.covers(key) {
+            if !holder.erased.is_empty() && holder.erased.covers(query.key) {
                 continue;
             }
-            match self.find_in(table, key, may_wait)? {
+            match self.counters.noted(self.find_in(&holder.table, query, buffers))? {
                 TableLookup::BlockEntry(value) => {
                     found = Cached::Known(value);
                     break;
@@ -83,47 +139,32 @@ impl<F: Files> Store<F> {
 
     fn find_in(
         &self,
-        table: &TableRef<F>,
-        key: &[u8],
-        may_wait: bool,
-    ) -> Result<TableLookup, StorageError> {
-        let table = &*table.table;
-        let number = table.seek(key);
-        if let Some(block) = self.cache.get(table.number, number) {
-            return look_up(&block, key, table.number);
-        }
-        let mut buffers = self.buffers.take();
-        let found = self.read(table, (number, key), may_wait, &mut buffers);
-        self.buffers.give(buffers);
-        found
-    }
-
-    /// Looks for a key in a block that is not kept.
-    fn read(
-        &self,
         table: &Table<F>,
-        (number, key): (usize, &[u8]),
-        may_wait: bool,
+        query: Query<'_>,
         buffers: &mut Buffers,
     ) -> Result<TableLookup, StorageError> {
+        let number = table.seek(query.key);
+        if let Some(block) = self.cache.get(table.number, number) {
+            return look_up(&block, query, table.number);
+        }
         if let Some(block) = table.block_at_once(number, buffers)? {
             if block.count() >= MANY_ENTRIES {
                 self.cache.insert(table.number, number, block.to_shared());
             }
-            return look_up(&block, key, table.number);
+            return look_up(&block, query, table.number);
         }
-        if !may_wait {
+        if !query.may_wait {
             return Ok(TableLookup::OnDisk);
         }
         let block = table.block(number, buffers)?;
         self.cache.insert(table.number, number, block.to_shared());
-        look_up(&block, key, table.number)
+        look_up(&block, query, table.number)
     }
 }
 
 fn look_up<C: AsRef<[u8]>>(
     block: &Block<C>,
-    key: &[u8],
+    Query { key, copy, .. }: Query<'_>,
     table: u64,
 ) -> Result<TableLookup, StorageError> {
     let contradicts =
@@ -136,5 +177,5 @@ fn look_up<C: AsRef<[u8]>>(
     if block.key(entry) != key {
         return Ok(TableLookup::Nothing);
     }
-    Ok(TableLookup::BlockEntry(block.value(entry).map(Bytes::copy_from_slice)))
+    Ok(TableLookup::BlockEntry(block.value(entry).map(copy)))
 }

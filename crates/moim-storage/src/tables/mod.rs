@@ -54,8 +54,8 @@ use self::schedule::{Compactor, Schedule};
 use self::store::Store;
 use crate::files::Files;
 use crate::{
-    Batch, Cached, CompactionThrottle, Durability, Engine, EngineStats, Family, ReclaimRule,
-    Snapshot, StorageError,
+    Batch, Cached, CompactionThrottle, CopyValue, Durability, Engine, EngineStats, Family,
+    ReclaimRule, Snapshot, StorageError,
 };
 
 /// Sizes of the tables. Start from [`TableOptions::default`].
@@ -130,14 +130,23 @@ impl<F: Files + 'static> TableEngine<F> {
 
 impl<F: Files + 'static> Engine for TableEngine<F> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        match self.store.counters.noted(self.store.find(family, key, true))? {
+        match self.store.find(family, key, true)? {
             Cached::Known(value) => Ok(value),
             Cached::NeedsDisk => unreachable!("it may wait for the disk"),
         }
     }
 
     fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached, StorageError> {
-        self.store.counters.noted(self.store.find(family, key, false))
+        self.store.find(family, key, false)
+    }
+
+    fn get_many_cached(
+        &self,
+        family: Family,
+        keys: &[&[u8]],
+        copy: CopyValue,
+    ) -> Vec<Result<Cached, StorageError>> {
+        self.store.find_many(family, keys, copy)
     }
 
     /// Takes nothing but whole runs and ranges: there is no log here.

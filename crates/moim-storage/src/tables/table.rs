@@ -107,6 +107,16 @@ impl<F: Files> Table<F> {
         self.filter.may_hold(key)
     }
 
+    /// It is about to be asked whether it may hold a key.
+    pub(super) fn prefetch_filter(&self, key: KeyHash) {
+        self.filter.prefetch(key);
+    }
+
+    /// A key is about to be sought.
+    pub(super) fn prefetch_index(&self, key: &[u8]) {
+        self.index.prefetch(key);
+    }
+
     /// The only block that may hold a key.
     pub(super) fn seek(&self, key: &[u8]) -> usize {
         self.index.seek(key)

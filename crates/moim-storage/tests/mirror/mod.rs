@@ -1,8 +1,9 @@
 //! Random batches on an engine and on a plain map, compared after every step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use moim_storage::{Batch, Durability, Family, PageLimit, PutMany, Write};
+use bytes::Bytes;
+use moim_storage::{Batch, Cached, Durability, Family, PageLimit, PutMany, Write};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -82,6 +83,7 @@ type Map = BTreeMap<(Family, Vec<u8>), Vec<u8>>;
 fn compare(open: Open, steps: Vec<Step>, limit: PageLimit) -> Result<(), TestCaseError> {
     let mut it = open(None);
     let mut map = Map::new();
+    let mut ever = BTreeSet::new();
     for step in steps {
         match step {
             Step::Apply(batches, durability) => {
@@ -109,6 +111,30 @@ fn compare(open: Open, steps: Vec<Step>, limit: PageLimit) -> Result<(), TestCas
         }
         for ((family, key), value) in &map {
             prop_assert_eq!(it.get(*family, key), Some(value.clone()));
+        }
+        ever.extend(map.keys().map(|(_, key)| key.clone()));
+        for family in Family::ALL {
+            compare_together(&it, family, &ever, &map)?;
+        }
+    }
+    Ok(())
+}
+
+/// Keys that are asked for together, deleted ones and those of other families among them.
+fn compare_together(
+    it: &Subject,
+    family: Family,
+    keys: &BTreeSet<Vec<u8>>,
+    map: &Map,
+) -> Result<(), TestCaseError> {
+    let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
+    let found = it.engine().get_many_cached(family, &keys, Bytes::copy_from_slice);
+    prop_assert_eq!(found.len(), keys.len());
+    for (key, found) in keys.into_iter().zip(found) {
+        let expected = map.get(&(family, key.to_vec()));
+        match found.unwrap() {
+            Cached::Known(value) => prop_assert_eq!(value.as_deref(), expected.map(Vec::as_slice)),
+            Cached::NeedsDisk => prop_assert!(expected.is_none(), "it has just been read"),
         }
     }
     Ok(())
