@@ -1,4 +1,4 @@
-//! A pool of buffers: memory of values that were overwritten, for values to come.
+//! A pool of buffers: memory of values that were overwritten, or read from a table and sent, for values to come.
 //!
 //! A busy store gives back as many values of a size as it takes, on every replica. Between the two an allocator puts the
 //! block at the end of its page's list, writes a link into it, and reads another block's: two cache lines that were
@@ -80,18 +80,25 @@ pub(crate) fn buffer(bytes: usize) -> BytesMut {
     let pooled = POOL
         .with_borrow_mut(|pooled| pooled.take(at))
         .and_then(|pooled| pooled.try_into_mut().ok());
-    let Some(mut buffer) = pooled else { return shared(bytes) };
+    let Some(mut buffer) = pooled else { return shared(bytes_of(at)) };
     buffer.clear();
-    // It may lack some bytes where a part of it was given back. Then this is another one.
+    // It may lack some bytes where it was not made here. Then this is another one.
     buffer.reserve(bytes);
     buffer
 }
 
 /// Gives back a value that nobody wants any more, if it is the last to share its memory.
 pub(crate) fn give_back(value: Bytes) {
-    let Some(at) = size_of_block(value.len()) else { return };
-    if value.is_unique() {
-        POOL.with_borrow_mut(|pooled| pooled.give(at, value));
+    if size_of_block(value.len()).is_none() {
+        return;
+    }
+    let Ok(mut buffer) = value.try_into_mut() else { return };
+    // A value is the end of its object, whose header may have made it a block of the next size. Whoever asks for more than is
+    // left gets what lies in front, too, if there is any.
+    buffer.clear();
+    _ = buffer.try_reclaim(buffer.capacity() + 1);
+    if let Some(at) = size_of_block(buffer.capacity()) {
+        POOL.with_borrow_mut(|pooled| pooled.give(at, buffer.freeze()));
     }
 }
 
@@ -144,6 +151,8 @@ const fn bytes_of(at: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::out::Out;
+    use crate::out::tests::arrived;
 
     fn value(bytes: usize) -> Bytes {
         copy(&vec![7; bytes])
@@ -179,6 +188,18 @@ mod tests {
         let object = draft.into_value();
         assert_eq!(object, &[8; 2_000][..]);
         assert_eq!(object.as_ptr() as usize, at as usize + Draft::bytes_for(b""));
+    }
+
+    #[test]
+    fn a_value_that_was_sent_is_used_again_for_the_size_of_its_object() {
+        POOL.set(BufferPool::default());
+        let object = value(2_101);
+        let (at, mut out) = (object.as_ptr(), Out::default());
+        out.share(object.slice(53..));
+        drop(object);
+        assert_eq!(arrived(out, usize::MAX).len(), 2_048);
+        POOL.with_borrow(|pooled| assert_eq!(pooled.bytes, 2_560));
+        assert_eq!(value(2_500).as_ptr(), at);
     }
 
     #[test]

@@ -8,6 +8,8 @@ use std::io::IoSlice;
 
 use bytes::{Buf as _, Bytes};
 
+use crate::buffer_pool;
+
 /// Parts that one call to the kernel may name; the system's own limit is 1024.
 const PARTS_MAX: usize = 256;
 
@@ -98,10 +100,11 @@ impl Out {
             let step = match self.shared.front_mut() {
                 Some((place, object)) if *place == self.taken => {
                     let step = bytes.min(object.len());
-                    object.advance(step);
                     self.shared_bytes -= step;
-                    if object.is_empty() {
-                        self.shared.pop_front();
+                    if step < object.len() {
+                        object.advance(step);
+                    } else if let Some((_, object)) = self.shared.pop_front() {
+                        buffer_pool::give_back(object);
                     }
                     step
                 }

@@ -4,7 +4,7 @@
 use moim_node::api::BatchId;
 use moim_storage::{Batch, Family, Write};
 
-use super::Read;
+use super::{Load, Read};
 
 /// Buckets of keys. Two keys of one bucket make a read wait in vain, for one sync at the most, when the other was
 /// written in that very moment.
@@ -49,10 +49,16 @@ impl Barrier {
         }
     }
 
-    /// The batch that must be applied before this read.
-    pub(super) fn before(&self, read: &Read) -> BatchId {
+    /// The batch that this read must wait for, when all up to `applied` are.
+    pub(super) fn awaited(&self, read: &Read, applied: BatchId) -> Option<BatchId> {
+        // Buckets are far from the processor: they are not looked at while nothing is on its way.
+        (self.last > applied).then(|| self.before(read)).filter(|&batch| batch > applied)
+    }
+
+    /// The last batch that may have touched what is read.
+    fn before(&self, read: &Read) -> BatchId {
         match read {
-            Read::Load { family, key, .. } => {
+            Read::Load(Load { family, key, .. }) => {
                 let ranges = self.range.max(self.many[*family as usize]);
                 self.buckets[bucket(*family, key)].max(ranges)
             }

@@ -17,6 +17,7 @@ mod group;
 mod group_commit;
 mod injected_latency;
 mod readers;
+mod reads;
 mod room;
 
 #[cfg(test)]
@@ -28,21 +29,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_node::Input;
-use moim_node::api::{BatchId, ListedPage, ReadId};
-use moim_storage::{Batch, Cached, Durability, Engine, Family, PageLimit, StorageError};
+use moim_node::api::{BatchId, ReadId};
+use moim_storage::{Batch, Durability, Engine, Family};
 
-use self::barrier::Barrier;
 use self::committer::{Committer, Observers};
 pub(crate) use self::compaction::{CompactionLimiter, JUDGE_EVERY};
 pub(crate) use self::faults::{Damage, Faults};
 pub(crate) use self::injected_latency::InjectedLatency;
 use self::readers::{ReadObserver, Readers};
+use self::reads::{Load, Read, Reads};
 pub(crate) use self::room::Room;
 use crate::inbox::Inbox;
 use crate::stats::DiskStats;
-
-/// Bytes of one page of a list, so that a partition of large values does not fill the memory.
-const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// When what is written is synced, and so survives the machine and not only the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,17 +68,7 @@ pub(crate) struct Disk {
 /// What an engine that may block needs.
 struct Threads {
     committer: Committer,
-    readers: Readers,
-    barrier: Barrier,
-    /// Reads that wait until a batch is applied.
-    held: Vec<(BatchId, Read)>,
-}
-
-/// One read.
-#[derive(Debug)]
-enum Read {
-    Load { id: ReadId, family: Family, key: Bytes },
-    List { id: ReadId, family: Family, from: Bytes, to: Bytes, limit: usize },
+    reads: Reads,
 }
 
 impl std::fmt::Debug for Disk {
@@ -120,9 +108,7 @@ impl Disk {
         };
         let threads = Threads {
             committer: Committer::start(Arc::clone(&engine), inbox.mailbox(), observers, syncing)?,
-            readers: Readers::start(&engine, &inbox.mailbox(), &observer)?,
-            barrier: Barrier::default(),
-            held: Vec::new(),
+            reads: Reads::new(Readers::start(&engine, &inbox.mailbox(), &observer)?),
         };
         let (threads, compaction) = (Some(threads), Arc::default());
         Ok(Self { engine, inbox, threads, room, faults, stats, injected_latency, compaction })
@@ -164,7 +150,7 @@ impl Disk {
     pub(crate) fn commit(&mut self, id: BatchId, batch: Batch) {
         match &mut self.threads {
             Some(threads) => {
-                threads.barrier.committed(id, &batch);
+                threads.reads.committed(id, &batch);
                 threads.committer.turn.push((id, batch));
             }
             None => self.inbox.push(match self.engine.apply(&[batch], Durability::Synced) {
@@ -174,9 +160,9 @@ impl Disk {
         }
     }
 
-    /// Reads one key; answers [`Input::Loaded`].
+    /// Reads one key; answers [`Input::Loaded`]. Begins with [`Self::flush`] at the latest.
     pub(crate) fn load(&mut self, id: ReadId, family: Family, key: Bytes) {
-        self.read(Read::Load { id, family, key });
+        self.read(Read::Load(Load { id, family, key }));
     }
 
     /// Reads a page of keys; answers [`Input::Listed`].
@@ -197,83 +183,23 @@ impl Disk {
         }
     }
 
-    /// Hands commits of this turn to the committer as one, and lets reads go whose barrier has fallen.
+    /// Hands commits of this turn to the committer as one, and makes the reads whose barrier has fallen.
     pub(crate) fn flush(&mut self) {
         let Some(threads) = &mut self.threads else { return };
         threads.committer.flush();
-        if threads.held.is_empty() {
-            return;
-        }
-        let (applied, stuck) = (threads.committer.applied(), self.room.is_stuck());
-        for (_, read) in threads.held.extract_if(.., |(after, _)| stuck || *after <= applied) {
-            let answered = at_once(&*self.engine, &self.faults, read);
-            deliver(&self.inbox, &threads.readers, answered);
-        }
+        let applied = applied(&threads.committer, &self.room);
+        threads.reads.make(applied, &*self.engine, &self.faults, &self.inbox);
     }
 
     fn read(&mut self, read: Read) {
-        let Some(threads) = &mut self.threads else {
-            return self.inbox.push(read.run(&*self.engine, &self.faults));
-        };
-        let after = threads.barrier.before(&read);
-        if after > threads.committer.applied() && !self.room.is_stuck() {
-            threads.held.push((after, read));
-        } else {
-            let answered = at_once(&*self.engine, &self.faults, read);
-            deliver(&self.inbox, &threads.readers, answered);
+        match &mut self.threads {
+            Some(threads) => threads.reads.ask(read, applied(&threads.committer, &self.room)),
+            None => self.inbox.push(read.run(&*self.engine, &self.faults)),
         }
     }
 }
 
-/// Answers from memory if that can be done; otherwise the read is for a thread.
-fn at_once(engine: &dyn Engine, faults: &Faults, read: Read) -> Result<Input, Read> {
-    let Read::Load { id, family, key } = read else { return Err(read) };
-    match engine.get_cached(family, &key) {
-        Ok(Cached::Known(value)) => Ok(Input::Loaded(id, Ok(value))),
-        Ok(Cached::NeedsDisk) => Err(Read::Load { id, family, key }),
-        Err(error) => Ok(Input::Loaded(id, Err(told(&error, faults)))),
-    }
-}
-
-fn deliver(inbox: &Inbox, readers: &Readers, answered: Result<Input, Read>) {
-    match answered {
-        Ok(input) => inbox.push(input),
-        Err(read) => {
-            if let Read::Load { id, .. } = read {
-                inbox.push(Input::Reading(id));
-            }
-            readers.push(read);
-        }
-    }
-}
-
-/// Takes note of a failed read, and says it in words.
-fn told(error: &StorageError, faults: &Faults) -> String {
-    faults.read(error);
-    error.to_string()
-}
-
-impl Read {
-    /// May block.
-    fn run(&self, engine: &dyn Engine, faults: &Faults) -> Input {
-        let told = |error: StorageError| told(&error, faults);
-        match self {
-            Self::Load { id, family, key } => {
-                Input::Loaded(*id, engine.get(*family, key).map_err(told))
-            }
-            Self::List { id, family, from, to, limit } => {
-                Input::Listed(*id, page(engine, (*family, from, to), *limit).map_err(told))
-            }
-        }
-    }
-}
-
-fn page(
-    engine: &dyn Engine,
-    (family, from, to): (Family, &[u8], &[u8]),
-    limit: usize,
-) -> Result<ListedPage, StorageError> {
-    let limit = PageLimit { entries_max: limit, bytes_max: LIST_BYTES_MAX };
-    let page = engine.scan(family, from..to, limit)?;
-    Ok(ListedPage { entries: page.entries, more: page.more })
+/// Up to which batch reads need not wait: for none while one waits for room.
+fn applied(committer: &Committer, room: &Room) -> BatchId {
+    if room.is_stuck() { BatchId(u64::MAX) } else { committer.applied() }
 }

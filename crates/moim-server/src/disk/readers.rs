@@ -1,12 +1,15 @@
 //! Threads for reads that have to wait for the disk.
+//!
+//! The reader that fell idle last is woken first. The allocator keeps pages for each thread that has used it, some 3 MB for one
+//! that lists keys: so only as many readers have theirs as were ever needed at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
 
 use moim_node::Input;
 use moim_storage::Engine;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Mutex, MutexGuard};
 use tracing::error;
 
 use super::{Faults, InjectedLatency, Read};
@@ -18,19 +21,15 @@ const READERS: usize = 8;
 
 /// The loop's side. The queue needs no bound of its own: a node asks for one read a request, and bounds requests.
 pub(super) struct Readers {
-    shared: Arc<ReadState>,
+    queue: Arc<Mutex<PendingReads>>,
     threads: Vec<JoinHandle<()>>,
-}
-
-#[derive(Default)]
-struct ReadState {
-    queue: Mutex<PendingReads>,
-    arrived: Condvar,
 }
 
 #[derive(Default)]
 struct PendingReads {
     reads: VecDeque<Read>,
+    /// Readers that sleep, in the order in which they began to.
+    idle: Vec<Thread>,
     closing: bool,
 }
 
@@ -47,33 +46,43 @@ impl Readers {
         mailbox: &Arc<Mailbox>,
         observer: &ReadObserver,
     ) -> std::io::Result<Self> {
-        let shared = Arc::<ReadState>::default();
-        let mut readers = Self { shared: Arc::clone(&shared), threads: Vec::new() };
+        let queue = Arc::default();
+        let mut readers = Self { queue: Arc::clone(&queue), threads: Vec::new() };
         for number in 0..READERS {
             let (engine, mailbox) = (Arc::clone(engine), Arc::clone(mailbox));
-            let (observer, shared) = (observer.clone(), Arc::clone(&shared));
+            let (observer, queue) = (observer.clone(), Arc::clone(&queue));
             let thread = std::thread::Builder::new()
                 .name(format!("moim-read-{number}"))
-                .spawn(move || run(&*engine, &mailbox, &observer, &shared))?;
+                .spawn(move || run(&*engine, &mailbox, &observer, &queue))?;
             readers.threads.push(thread);
         }
         Ok(readers)
     }
 
     pub(super) fn push(&self, read: Read) {
-        self.shared.queue.lock().reads.push_back(read);
-        self.shared.arrived.notify_one();
+        let mut queue = self.queue.lock();
+        queue.reads.push_back(read);
+        let idle = queue.idle.pop();
+        drop(queue);
+        if let Some(reader) = idle {
+            reader.unpark();
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn are_idle(&self) -> bool {
+        self.queue.lock().idle.len() == READERS
     }
 }
 
 impl Drop for Readers {
     fn drop(&mut self) {
-        let mut queue = self.shared.queue.lock();
+        let mut queue = self.queue.lock();
         queue.closing = true;
         queue.reads.clear();
         drop(queue);
-        self.shared.arrived.notify_all();
         for thread in self.threads.drain(..) {
+            thread.thread().unpark();
             if thread.join().is_err() {
                 error!("a reader had died");
             }
@@ -81,24 +90,32 @@ impl Drop for Readers {
     }
 }
 
-impl ReadState {
-    fn next(&self) -> Option<Read> {
-        let mut queue = self.queue.lock();
-        loop {
-            if queue.closing {
-                return None;
-            }
-            match queue.reads.pop_front() {
-                Some(read) => return Some(read),
-                None => self.arrived.wait(&mut queue),
-            }
+/// Waits for a read; `None` when the disk closes.
+fn next(queue: &Mutex<PendingReads>) -> Option<Read> {
+    let mut queue = queue.lock();
+    loop {
+        if queue.closing {
+            return None;
         }
+        if let Some(read) = queue.reads.pop_front() {
+            return Some(read);
+        }
+        let own = std::thread::current();
+        queue.idle.push(own.clone());
+        MutexGuard::unlocked(&mut queue, std::thread::park);
+        // It may wake without having been called.
+        queue.idle.retain(|idle| idle.id() != own.id());
     }
 }
 
-fn run(engine: &dyn Engine, mailbox: &Mailbox, observer: &ReadObserver, shared: &ReadState) {
+fn run(
+    engine: &dyn Engine,
+    mailbox: &Mailbox,
+    observer: &ReadObserver,
+    queue: &Mutex<PendingReads>,
+) {
     let _guard = PanicGuard(mailbox);
-    while let Some(read) = shared.next() {
+    while let Some(read) = next(queue) {
         observer.injected_latency.before_read();
         mailbox.push(read.run(engine, &observer.faults));
     }

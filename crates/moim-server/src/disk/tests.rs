@@ -1,11 +1,13 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use moim_node::api::DiskRoom;
 use moim_node::keyspace::{META_BATCH, META_CLOCK_BOUND};
 use moim_storage::faulty::FaultyEngine;
 use moim_storage::memory::MemoryEngine;
-use moim_storage::{EngineStats, Snapshot, Write};
+use moim_storage::{Cached, EngineStats, Snapshot, StorageError, Write};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::Path;
 
@@ -22,6 +24,8 @@ struct SlowEngine {
     /// Syncs beside those.
     syncs: AtomicUsize,
     sync_fails: AtomicBool,
+    /// The thread of each read.
+    readers: Mutex<Vec<ThreadId>>,
 }
 
 impl SlowEngine {
@@ -34,12 +38,14 @@ impl SlowEngine {
             synced: AtomicUsize::new(0),
             syncs: AtomicUsize::new(0),
             sync_fails: AtomicBool::new(false),
+            readers: Mutex::default(),
         })
     }
 }
 
 impl Engine for SlowEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.readers.lock().push(std::thread::current().id());
         self.inner.get(family, key)
     }
 
@@ -169,6 +175,40 @@ fn a_read_waits_for_the_batch_that_wrote_its_key_but_not_for_others() {
     let rest = format!("{:?}", &inputs[2..]);
     assert!(rest.contains(r#"Loaded(ReadId(1), Ok(Some(b"new")))"#), "{rest}");
     assert!(rest.contains(r#"entries: [(b"written", b"new")]"#), "{rest}");
+}
+
+#[test]
+fn the_loads_of_a_turn_are_each_answered_with_their_own() {
+    let engine = Arc::new(MemoryEngine::new(None));
+    // Long runs of one family, and short ones; the same keys in both.
+    let family = |number| if number % 50 < 47 { Family::Data } else { Family::Hints };
+    let key = |number: u64| Bytes::from(format!("key {}", number % 47));
+    let value = |number| Bytes::from(format!("{:?} of {:?}", key(number), family(number)));
+    let put = |at| Write::Put { family: family(at), key: key(at), value: value(at) };
+    engine.apply(&[(0..200).map(put).collect()], Durability::Written).unwrap();
+    let mut fixture = Fixture::new(&engine);
+    (0..200).for_each(|at| fixture.disk.load(ReadId(at), family(at), key(at)));
+    fixture.disk.flush();
+    let mut inputs = Vec::new();
+    fixture.inbox.take(&mut inputs);
+    let expected: Vec<_> =
+        (0..200).map(|at| Input::Loaded(ReadId(at), Ok(Some(value(at))))).collect();
+    assert_eq!(format!("{inputs:?}"), format!("{expected:?}"));
+}
+
+#[test]
+fn reads_one_after_the_other_are_made_by_one_reader() {
+    let engine = SlowEngine::new(0);
+    let mut fixture = Fixture::new(&engine);
+    for number in 0..20 {
+        while !fixture.disk.threads.as_ref().unwrap().reads.are_readers_idle() {
+            std::thread::yield_now();
+        }
+        fixture.disk.load(ReadId(number), Family::Data, Bytes::from_static(b"a"));
+        fixture.until(|inputs| inputs.len() == 1);
+    }
+    let readers = engine.readers.lock();
+    assert_eq!(*readers, [readers[0]; 20]);
 }
 
 #[test]

@@ -1,0 +1,137 @@
+//! Reads on their way to the engine: held until what they must see is applied, then answered from memory if that can be done, and
+//! otherwise by a reader. Keys that a turn asks for are looked for together.
+
+use bytes::Bytes;
+use moim_node::Input;
+use moim_node::api::{BatchId, ListedPage, ReadId};
+use moim_storage::{Batch, Cached, Engine, Family, PageLimit, StorageError};
+
+use super::Faults;
+use super::barrier::Barrier;
+use super::readers::Readers;
+use crate::buffer_pool;
+use crate::inbox::Inbox;
+
+/// Bytes of one page of a list, so that a partition of large values does not fill the memory.
+const LIST_BYTES_MAX: usize = 4 << 20;
+
+/// Keys that the engine looks for together: enough for their waits to overlap, few enough that what finds the last is still in the
+/// processor's cache when the blocks of the others have been read.
+const LOADS_TOGETHER: usize = 32;
+
+/// One read.
+#[derive(Debug)]
+pub(super) enum Read {
+    Load(Load),
+    List { id: ReadId, family: Family, from: Bytes, to: Bytes, limit: usize },
+}
+
+/// A read of one key.
+#[derive(Clone, Debug)]
+pub(super) struct Load {
+    pub(super) id: ReadId,
+    pub(super) family: Family,
+    pub(super) key: Bytes,
+}
+
+/// See the module's documentation.
+pub(super) struct Reads {
+    readers: Readers,
+    barrier: Barrier,
+    /// Reads that wait until a batch is applied.
+    held: Vec<(BatchId, Read)>,
+    /// Those of keys that wait for the end of the turn.
+    loads: Vec<Load>,
+}
+
+impl Reads {
+    pub(super) fn new(readers: Readers) -> Self {
+        Self { readers, barrier: Barrier::default(), held: Vec::new(), loads: Vec::new() }
+    }
+
+    /// A batch is on its way to the disk.
+    pub(super) fn committed(&mut self, id: BatchId, batch: &Batch) {
+        self.barrier.committed(id, batch);
+    }
+
+    /// Takes a read, when all batches up to this one are applied.
+    pub(super) fn ask(&mut self, read: Read, applied: BatchId) {
+        match self.barrier.awaited(&read, applied) {
+            Some(after) => self.held.push((after, read)),
+            None => begin(read, &mut self.loads, &self.readers),
+        }
+    }
+
+    /// Makes all reads that need no later batch than this.
+    pub(super) fn make(
+        &mut self,
+        applied: BatchId,
+        engine: &dyn Engine,
+        faults: &Faults,
+        inbox: &Inbox,
+    ) {
+        for (_, read) in self.held.extract_if(.., |(after, _)| *after <= applied) {
+            begin(read, &mut self.loads, &self.readers);
+        }
+        let by_family = self.loads.chunk_by(|one, next| one.family == next.family);
+        for loads in by_family.flat_map(|loads| loads.chunks(LOADS_TOGETHER)) {
+            let keys: Vec<_> = loads.iter().map(|load| &load.key[..]).collect();
+            let found = engine.get_many_cached(loads[0].family, &keys, buffer_pool::copy);
+            for (load, found) in loads.iter().zip(found) {
+                match found {
+                    Ok(Cached::Known(value)) => inbox.push(Input::Loaded(load.id, Ok(value))),
+                    Ok(Cached::NeedsDisk) => {
+                        inbox.push(Input::Reading(load.id));
+                        self.readers.push(Read::Load(load.clone()));
+                    }
+                    Err(error) => inbox.push(Input::Loaded(load.id, Err(told(&error, faults)))),
+                }
+            }
+        }
+        self.loads.clear();
+    }
+
+    #[cfg(test)]
+    pub(super) fn are_readers_idle(&self) -> bool {
+        self.readers.are_idle()
+    }
+}
+
+/// Nothing holds this read back any more.
+fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
+    match read {
+        Read::Load(load) => loads.push(load),
+        list @ Read::List { .. } => readers.push(list),
+    }
+}
+
+/// Takes note of a failed read, and says it in words.
+fn told(error: &StorageError, faults: &Faults) -> String {
+    faults.read(error);
+    error.to_string()
+}
+
+impl Read {
+    /// May block.
+    pub(super) fn run(&self, engine: &dyn Engine, faults: &Faults) -> Input {
+        let told = |error: StorageError| told(&error, faults);
+        match self {
+            Self::Load(Load { id, family, key }) => {
+                Input::Loaded(*id, engine.get(*family, key).map_err(told))
+            }
+            Self::List { id, family, from, to, limit } => {
+                Input::Listed(*id, page(engine, (*family, from, to), *limit).map_err(told))
+            }
+        }
+    }
+}
+
+fn page(
+    engine: &dyn Engine,
+    (family, from, to): (Family, &[u8], &[u8]),
+    limit: usize,
+) -> Result<ListedPage, StorageError> {
+    let limit = PageLimit { entries_max: limit, bytes_max: LIST_BYTES_MAX };
+    let page = engine.scan(family, from..to, limit)?;
+    Ok(ListedPage { entries: page.entries, more: page.more })
+}
