@@ -6,7 +6,7 @@
 //! have cut fallbacks off, too, before anybody knew: so a request looks again after as long, and asks the next.
 //!
 //! What R means: a fallback that keeps the key answers like an owner. One that does not knows nothing: its answer counts
-//! only beside that of an owner, or of a fallback that keeps the key. So a key is never reported as missing because
+//! only beside that of an owner in force, or of somebody who has the key. So a key is never reported as missing because
 //! everybody who could know was away.
 
 use moim_core::NodeId;

@@ -282,7 +282,23 @@ impl ReadOp {
                 HolderReply::Digest(_) | HolderReply::Object(_) => heard.empty_handed += 1,
             }
         }
+        if self.job.admitted.sets.is_moving() && self.is_answered_in_ignorance(heard) {
+            heard.empty_handed += std::mem::take(&mut heard.known);
+        }
         heard
+    }
+
+    /// Whether the level is made up by those alone who would not know: fallbacks without the key, and owners without it to whom its
+    /// partition is still on its way.
+    fn is_answered_in_ignorance(&self, heard: ReplyCounts) -> bool {
+        let Admitted { owners, sets, .. } = self.admitted();
+        let is_in_force = |node| owners.iter().take(sets.in_force.into()).any(|&it| it == node);
+        let would_know = |holder: &Holder| match holder.reply.state() {
+            CopyState::Known(held) => held.is_some() || is_in_force(holder.node),
+            CopyState::Unknown => false,
+        };
+        heard.answered() >= usize::from(self.admitted().needs_r())
+            && !self.holders.iter().any(would_know)
     }
 
     /// Whether owners alone do not make up the level.
