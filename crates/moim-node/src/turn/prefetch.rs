@@ -79,11 +79,13 @@ impl Turn {
             Input::Loaded(id, Ok(Some(value))) => Some((*id, value)),
             _ => None,
         });
+        // One alone has nobody to wait with.
         if loaded.clone().nth(1).is_none() {
             return;
         }
-        let seen = |(_, value): (_, &Bytes)| (value.first().copied(), value.is_unique());
-        loaded.clone().for_each(|load| _ = std::hint::black_box(seen(load)));
+        for (_, value) in loaded.clone() {
+            std::hint::black_box((value.first().copied(), value.is_unique()));
+        }
         self.store.prefetch_keys(loaded.filter_map(|(id, _)| key_of(id)));
     }
 

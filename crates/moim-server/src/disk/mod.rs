@@ -199,7 +199,7 @@ impl Disk {
     }
 }
 
-/// Up to which batch reads need not wait: for none while one waits for room.
+/// The last batch that reads need not wait for. While one waits for room they wait for none.
 fn applied(committer: &Committer, room: &Room) -> BatchId {
     if room.is_stuck() { BatchId(u64::MAX) } else { committer.applied() }
 }
