@@ -172,6 +172,11 @@ const FOUND_IN_CHANGES: &[(u64, Profile, &str)] = &[
     (1036, Profile::OneCopy, "a write that owed its level to a fallback was not counted as sloppy"),
     (1286, Profile::StandIns, "the same, where a sibling seemed lost"),
     (656, Profile::HourOff, "a read of all owners was expected to do without one of them"),
+    (
+        2456,
+        Profile::Centres,
+        "an update that met one from another data centre ended in a timeout before the owners there had answered",
+    ),
 ];
 
 #[test]

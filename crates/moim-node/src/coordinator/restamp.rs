@@ -72,6 +72,16 @@ impl Coordinator {
         }
     }
 
+    /// Whether owners that have not answered yet can still say that nobody has read a change which was outranked, as those of another
+    /// data centre do. Then it is decided anew, where its client would be told now that nobody knows what became of it.
+    pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
+        let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
+        let least = Self::least_read(&op.admitted);
+        matches!(op.origin, Some(Origin::Serial(serial, _)) if self.decides_again(serial))
+            && op.slots.got() < least
+            && op.slots.may_hold() >= least
+    }
+
     /// Too few took it because they hold later versions: stamp above those and send again. What was decided on the strength
     /// of what was read is decided anew instead, and a read reads again.
     pub(super) fn outranked(&mut self, id: OpId, turn: &mut Turn) {

@@ -381,6 +381,9 @@ impl Coordinator {
             }
             Verdict::Reached => op.take_answer(WriteOp::outcome),
             Verdict::Impossible if op.is_open() && (outranked || complete && contested) => {
+                if self.is_in_doubt(id) {
+                    return;
+                }
                 return self.outranked(id, turn);
             }
             // The others are still heard, so that the error can say how many hold the write.
