@@ -282,15 +282,15 @@ impl ReadOp {
                 HolderReply::Digest(_) | HolderReply::Object(_) => heard.empty_handed += 1,
             }
         }
-        if self.job.admitted.sets.is_moving() && self.is_answered_in_ignorance(heard) {
+        if self.job.admitted.sets.is_moving() && self.is_quorum_empty_handed(heard) {
             heard.empty_handed += std::mem::take(&mut heard.known);
         }
         heard
     }
 
-    /// Whether the level is made up by those alone who would not know: fallbacks without the key, and owners without it to whom its
-    /// partition is still on its way.
-    fn is_answered_in_ignorance(&self, heard: ReplyCounts) -> bool {
+    /// Whether enough have answered, but none of them has the key or is an owner in force. An owner whose partition is still on its
+    /// way knows as little as a fallback.
+    fn is_quorum_empty_handed(&self, heard: ReplyCounts) -> bool {
         let Admitted { owners, sets, .. } = self.admitted();
         let is_in_force = |node| owners.iter().take(sets.in_force.into()).any(|&it| it == node);
         let would_know = |holder: &Holder| match holder.reply.state() {

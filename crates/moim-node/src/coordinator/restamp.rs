@@ -72,8 +72,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether owners that have not answered yet can still say that nobody has read a change which was outranked, as those of another
-    /// data centre do. Then it is decided anew, where its client would be told now that nobody knows what became of it.
+    /// Whether it depends on owners that have not answered yet if an outranked update may have been read. They are worth waiting for,
+    /// even in another data centre: one that nobody has read is decided anew, and any other ends with an unknown outcome.
     pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
         let least = Self::least_read(&op.admitted);
