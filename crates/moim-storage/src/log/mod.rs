@@ -16,7 +16,9 @@
 //!   synced group has none until another follows it: damage to just that one looks like a torn write.
 //!
 //! What is to be durable at once goes past the operating system's cache, in whole blocks (`files::blocks`): the block in
-//! which the last record ends is written again with the next, as a sync of the cache would.
+//! which the last record ends is written again with the next, as a sync of the cache would. A record that touches one block
+//! fewer from the next block on begins there: a session that is synced alone then costs the disk one block, not one and a half.
+//! What is left out is less than the record.
 //!
 //! Invariants: a record is acknowledged as synced only after a sync of its file that came after its write, or after a
 //! write through to the disk, of it and all before it;
@@ -323,8 +325,11 @@ impl<F: Files> CommitLog<F> {
         if self.buffer.capacity() > BUFFER_BYTES_MAX {
             self.buffer = Blocks::default();
         }
-        let record_bytes_max = record::payload_bytes(batches) + 2 * HEAD_BYTES;
-        let buffer = self.buffer.reset(BLOCK_BYTES + record_bytes_max);
+        let record_bytes = record::record_bytes(record::payload_bytes(batches));
+        if durability == Durability::Synced {
+            self.spare_block(record_bytes);
+        }
+        let buffer = self.buffer.reset(BLOCK_BYTES + record_bytes);
         // Its first block holds the end of the last record.
         buffer.extend_from_slice(&self.block);
         record::encode(buffer, batches);
@@ -359,6 +364,18 @@ impl<F: Files> CommitLog<F> {
             self.synced = self.next;
         }
         Ok(())
+    }
+
+    /// Goes on with the next block if a record of so many bytes touches fewer from there, and leaves room for a closing mark.
+    fn spare_block(&mut self, record_bytes: usize) {
+        let last = self.segments.back_mut().expect("there is a place for it");
+        let blocks = |before: usize| (before + record_bytes).div_ceil(BLOCK_BYTES);
+        let next = last.position.next_multiple_of(BLOCK_BYTES as u64);
+        let has_room = next + (record_bytes + HEAD_BYTES) as u64 <= last.bytes;
+        if has_room && blocks(0) < blocks(self.block.len()) {
+            last.position = next;
+            self.block.clear();
+        }
     }
 
     /// Begins a segment.

@@ -1,6 +1,7 @@
 //! Records: how a group of batches lies in a segment.
 //!
-//! A record begins at a multiple of [`ALIGN_BYTES`] with a head of [`HEAD_BYTES`]:
+//! A record begins where the one before ends, at a multiple of [`ALIGN_BYTES`], or with the next block of 4 KiB. Its head has
+//! [`HEAD_BYTES`]:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -81,8 +82,13 @@ impl Head {
 
     /// What the record takes in its segment.
     pub(crate) fn record_bytes(&self) -> usize {
-        (HEAD_BYTES + self.payload_bytes).next_multiple_of(ALIGN_BYTES)
+        record_bytes(self.payload_bytes)
     }
+}
+
+/// What a record with such a payload takes in its segment.
+pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
+    (HEAD_BYTES + payload_bytes).next_multiple_of(ALIGN_BYTES)
 }
 
 /// Makes a record of what is in `bytes` from `start` on: room for a head, and the payload.

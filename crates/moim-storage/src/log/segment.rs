@@ -104,11 +104,14 @@ impl Reader {
 
     /// The next record, if it is whole and has this number.
     pub(crate) fn next(&mut self, sequence: u64) -> NextRecord<'_> {
-        let rest = self.content.get(self.at..).unwrap_or_default();
-        let head = Head::parse(self.life, rest).filter(|head| head.sequence == sequence);
-        match head.and_then(|head| Some((head, head.payload(rest)?))) {
-            Some((head, payload)) => {
-                self.at += head.record_bytes();
+        let record_at = |at: usize| {
+            let rest = self.content.get(at..)?;
+            let head = Head::parse(self.life, rest).filter(|head| head.sequence == sequence)?;
+            Some((at, head, head.payload(rest)?))
+        };
+        match record_at(self.at).or_else(|| record_at(self.at.next_multiple_of(BLOCK_BYTES))) {
+            Some((at, head, payload)) => {
+                self.at = at + head.record_bytes();
                 NextRecord::Record(head, payload)
             }
             None => NextRecord::End,
