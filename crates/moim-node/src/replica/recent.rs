@@ -5,9 +5,12 @@
 //! for the answer: it remembers that it had a version which it has replaced since, and for how long it has held something later
 //! than one that it never had.
 
+use std::hash::BuildHasher as _;
+
+use foldhash::fast::FixedState;
 use moim_core::object::{Stamp, Version};
 
-/// Versions remembered at the most, some 7 MB: as many as one node takes in a second. Who is forgotten sooner is said to be
+/// Versions remembered at the most, some 4 MB: as many as one node takes in a second. Who is forgotten sooner is said to be
 /// outranked, as if it had never been here, and by something that has always been here.
 const VERSIONS_MAX: usize = 65_536;
 
@@ -36,12 +39,39 @@ pub(crate) struct RecentVersions {
 
 #[derive(Debug)]
 struct RecentVersion {
-    stamp: Stamp,
-    /// What it replaced, if there was anything.
-    replaced: Option<Stamp>,
+    stamp: ShortStamp,
+    /// What it replaced; the least of stamps if there was nothing.
+    replaced: ShortStamp,
     taken_mono_ms: u64,
     /// The number of the one before it in its chain.
     before: u64,
+}
+
+const _: () = assert!(size_of::<RecentVersion>() == 56, "there are many");
+
+/// A stamp in half the room. Its time and node are exact, and decide its order: within a run, a node's clock never says the same
+/// twice. A hash of the rest tells it from what another run may have written at that time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(Rust, packed(4))]
+struct ShortStamp {
+    written: u64,
+    node: u64,
+    rest: u32,
+}
+
+impl ShortStamp {
+    fn of(Stamp { written, dot }: Stamp) -> Self {
+        let hash = FixedState::with_seed(0).hash_one((dot.actor.epoch, dot.counter));
+        let [a, b, c, d, ..] = hash.to_be_bytes();
+        let rest = u32::from_be_bytes([a, b, c, d]);
+        Self { written: written.as_u64(), node: dot.actor.node.0, rest }
+    }
+
+    /// `None` where only the hashes differ.
+    fn is_later_than(self, other: Self) -> Option<bool> {
+        let order = (self.written, self.node).cmp(&(other.written, other.node));
+        (order.is_ne() || self == other).then_some(order.is_gt())
+    }
 }
 
 impl RecentVersions {
@@ -53,20 +83,21 @@ impl RecentVersions {
         now_mono_ms: u64,
     ) {
         let (stamp, base) = (version.stamp(), version.base());
+        let replaced = replaced.map(ShortStamp::of).unwrap_or_default();
         // What a revision goes back to was here as well, or is as good as that.
         if base != stamp {
-            self.push(base, replaced, now_mono_ms);
+            self.push(ShortStamp::of(base), replaced, now_mono_ms);
         }
-        self.push(stamp, replaced, now_mono_ms);
+        self.push(ShortStamp::of(stamp), replaced, now_mono_ms);
     }
 
-    fn push(&mut self, stamp: Stamp, replaced: Option<Stamp>, taken_mono_ms: u64) {
+    fn push(&mut self, stamp: ShortStamp, replaced: ShortStamp, taken_mono_ms: u64) {
         if self.latest.is_empty() {
             self.latest = vec![0; CHAINS];
         }
         let at = place(self.noted);
         self.noted += 1;
-        let before = std::mem::replace(&mut self.latest[chain(&stamp)], self.noted);
+        let before = std::mem::replace(&mut self.latest[chain(stamp)], self.noted);
         let entry = RecentVersion { stamp, replaced, taken_mono_ms, before };
         if at == self.entries.len() {
             if at == VERSIONS_FEW {
@@ -81,7 +112,7 @@ impl RecentVersions {
 
     /// Whether it was here a moment ago.
     pub(crate) fn has<V>(&self, version: &Version<V>) -> bool {
-        self.find(&version.stamp(), u64::MAX).is_some()
+        self.find(ShortStamp::of(version.stamp()), u64::MAX).is_some()
     }
 
     /// For how long there has been something later than `version` here, at the most, where `held` is. `None` if that is not known.
@@ -90,24 +121,25 @@ impl RecentVersions {
         (version, held): (Stamp, Stamp),
         now_mono_ms: u64,
     ) -> Option<u32> {
-        let (mut later, mut number) = (held, u64::MAX);
+        let (version, mut later, mut number) =
+            (ShortStamp::of(version), ShortStamp::of(held), u64::MAX);
         for _ in 0..STEPS_MAX {
-            let (found, entry) = self.find(&later, number)?;
-            match entry.replaced {
-                Some(replaced) if replaced > version => (later, number) = (replaced, found),
-                _ => return u32::try_from(now_mono_ms - entry.taken_mono_ms).ok(),
+            let (found, entry) = self.find(later, number)?;
+            if !entry.replaced.is_later_than(version)? {
+                return u32::try_from(now_mono_ms - entry.taken_mono_ms).ok();
             }
+            (later, number) = (entry.replaced, found);
         }
         None
     }
 
     /// The latest entry of a version with a number below this one.
-    fn find(&self, stamp: &Stamp, below: u64) -> Option<(u64, &RecentVersion)> {
+    fn find(&self, stamp: ShortStamp, below: u64) -> Option<(u64, &RecentVersion)> {
         let mut number = self.latest.get(chain(stamp)).copied().unwrap_or(0);
         // Whoever is older has lost its place to another.
         while number > self.noted.saturating_sub(VERSIONS_MAX as u64) {
             let entry = &self.entries[place(number - 1)];
-            if entry.stamp == *stamp && number < below {
+            if entry.stamp == stamp && number < below {
                 return Some((number, entry));
             }
             debug_assert!(entry.before < number, "a chain leads back to where it began");
@@ -122,9 +154,9 @@ fn place(index: u64) -> usize {
     usize::try_from(index % VERSIONS_MAX as u64).expect("it is below the bound")
 }
 
-fn chain(stamp: &Stamp) -> usize {
+fn chain(stamp: ShortStamp) -> usize {
     // Hybrid time has milliseconds above a counter: a multiplication spreads both over the upper bits.
-    let mixed = stamp.written.as_u64().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mixed = stamp.written.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     usize::try_from(mixed >> (u64::BITS - CHAINS.ilog2())).expect("there are fewer chains")
 }
 
@@ -177,6 +209,25 @@ mod tests {
         let mut old = RecentVersions::default();
         old.note(&version(9), Some(stamp(5)), 30);
         assert_eq!((since(&old, 7, 9), since(&old, 3, 9)), (Some(30), None));
+    }
+
+    #[test]
+    fn versions_of_one_moment_are_told_apart() {
+        let by = |node, run| {
+            let mut version = version(5);
+            version.dot.actor = Actor { node: NodeId(node), epoch: Epoch { run, serial: 0 } };
+            version
+        };
+        let mut recent = RecentVersions::default();
+        recent.note(&by(2, 1), None, 10);
+        recent.note(&version(9), Some(by(2, 1).stamp()), 30);
+        assert_eq!(
+            [by(2, 1), by(2, 2), by(3, 1)].map(|one| recent.has(&one)),
+            [true, false, false]
+        );
+        let held_ms = |one: Version| recent.outranked_ms((one.stamp(), stamp(9)), 100);
+        assert_eq!([by(1, 1), by(2, 1), by(3, 1)].map(held_ms), [Some(90), Some(70), Some(70)]);
+        assert_eq!(held_ms(by(2, 2)), None, "which run is the later is not known");
     }
 
     #[test]
