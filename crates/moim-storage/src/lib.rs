@@ -231,6 +231,12 @@ pub struct PageLimit {
 }
 
 impl PageLimit {
+    /// Entries that a page gets room for at once. A list that doubles passes through many sizes, and the allocator keeps half a
+    /// megabyte for each of them in each thread.
+    pub(crate) fn room(self) -> usize {
+        self.entries_max.min(1 << 10)
+    }
+
     /// Whether a page that holds `entries` with `bytes` may take one more of `next_bytes`.
     pub(crate) const fn admits(self, entries: usize, bytes: usize, next_bytes: usize) -> bool {
         entries == 0 || (entries < self.entries_max && bytes + next_bytes <= self.bytes_max)

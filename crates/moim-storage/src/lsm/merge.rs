@@ -77,7 +77,8 @@ pub(super) fn page(
     limit: PageLimit,
 ) -> Result<(Page, Bytes), StorageError> {
     let overlay = Overlay::of(slices, &range.end);
-    let mut builder = PageBuilder { page: Page::default(), bytes: 0, limit };
+    let page = Page { entries: Vec::with_capacity(limit.room()), more: false };
+    let mut builder = PageBuilder { page, bytes: 0, limit };
     let mut newer = overlay.entries.into_iter().peekable();
     let mut from = range.start;
     loop {

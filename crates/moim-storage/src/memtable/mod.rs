@@ -345,7 +345,8 @@ impl Memtable {
     /// The beginning of a range: what a page of `limit` can need of it, and perhaps not the whole.
     pub(crate) fn slice(&self, family: Family, range: &Range<Bytes>, limit: PageLimit) -> Slice {
         let table = self.table(family);
-        let mut slice = Slice { until: range.end.clone(), ..Slice::default() };
+        let entries = Vec::with_capacity(limit.room() + 1);
+        let mut slice = Slice { entries, until: range.end.clone(), ..Slice::default() };
         let deletions_max = limit.entries_max.max(DELETIONS_PER_SLICE);
         // One more than the page takes, so that it is known whether there is more; and the one that is not taken.
         let at_most = limit.entries_max.saturating_add(deletions_max).saturating_add(3);

@@ -80,8 +80,8 @@ impl Order {
         at_most: usize,
         entries: &'a Entries,
     ) -> impl Iterator<Item = &'a Entry> {
-        let recent = self.recent.iter().filter(|place| place.is_within(from, to, entries));
-        let mut recent: Vec<OrderEntry> = recent.copied().collect();
+        let mut recent = Vec::<OrderEntry>::with_capacity(self.recent.capacity());
+        recent.extend(self.recent.iter().filter(|place| place.is_within(from, to, entries)));
         if recent.len() > at_most {
             recent.select_nth_unstable_by(at_most, |a, b| a.compare(b, entries));
             recent.truncate(at_most);
