@@ -366,7 +366,7 @@ impl Cache {
         }
         let mut shared = usize::from(ends);
         for (number, bytes) in encoded {
-            shared += usize::from(bytes.is_unique());
+            shared += usize::from(bytes.is_unique()) + usize::from(bytes[0]);
             met(number, (hlc_of(bytes).millis(), expiry_of(bytes)));
         }
         std::hint::black_box(shared);

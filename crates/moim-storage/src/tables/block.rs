@@ -9,6 +9,7 @@ use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};
 
 use super::fields::{Fields, length};
+use super::index::compare;
 use super::mutation::Mutation;
 use crate::StorageError;
 
@@ -166,7 +167,7 @@ impl<C: AsRef<[u8]>> Block<C> {
         let (mut low, mut high) = (0, self.count);
         while low < high {
             let middle = usize::midpoint(low, high);
-            if self.key(self.entry(middle)?) < key {
+            if compare(self.key(self.entry(middle)?), key).is_lt() {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -178,8 +179,7 @@ impl<C: AsRef<[u8]>> Block<C> {
 
 fn checksum((table, place): Origin, stored: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&table.to_be_bytes());
-    hasher.update(&place.to_be_bytes());
+    hasher.update([table, place].map(u64::to_be_bytes).as_flattened());
     hasher.update(stored);
     hasher.finalize()
 }

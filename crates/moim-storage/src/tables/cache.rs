@@ -5,6 +5,8 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
 use super::block::Block;
+use super::table::Table;
+use crate::files::Files;
 
 /// Parts with a lock each.
 const SHARDS: usize = 16;
@@ -49,12 +51,13 @@ impl BlockCache {
         Self { blocks, bytes_max }
     }
 
-    pub(super) fn get(&self, table: u64, block: usize) -> Option<Block> {
-        self.blocks.get(&(table, block))
+    pub(super) fn get<F: Files>(&self, table: &Table<F>, block: usize) -> Option<Block> {
+        table.was_cached().then(|| self.blocks.get(&(table.number, block)))?
     }
 
-    pub(super) fn insert(&self, table: u64, number: usize, block: Block) {
-        self.blocks.insert((table, number), block);
+    pub(super) fn insert<F: Files>(&self, table: &Table<F>, number: usize, block: Block) {
+        table.note_cached();
+        self.blocks.insert((table.number, number), block);
     }
 
     /// Forgets a table that is gone.

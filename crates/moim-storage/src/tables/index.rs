@@ -3,6 +3,7 @@
 //! Of the first key of a block only so much is kept as tells it from the last of the block before. The first eight bytes
 //! stand apart as numbers: a search goes through few lines of the processor's cache, and seldom through the keys.
 
+use std::cmp::Ordering;
 use std::hint::black_box;
 
 use super::fields::{Fields, length, put_text};
@@ -139,16 +140,41 @@ fn touch(numbers: &[u64]) {
     black_box(numbers.iter().step_by(8).chain(numbers.last()).fold(0, |all, number| all ^ number));
 }
 
+/// The order of two keys. Hardly two begin alike, and their heads are compared without a call.
+pub(super) fn compare(one: &[u8], other: &[u8]) -> Ordering {
+    head(one).cmp(&head(other)).then_with(|| one.cmp(other))
+}
+
 fn head(key: &[u8]) -> u64 {
+    if let Some(head) = key.first_chunk() {
+        return u64::from_be_bytes(*head);
+    }
     let mut head = [0; 8];
-    let bytes = key.len().min(8);
-    head[..bytes].copy_from_slice(&key[..bytes]);
+    head[..key.len()].copy_from_slice(key);
     u64::from_be_bytes(head)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_compare_as_their_bytes_do() {
+        let keys: [&[u8]; 9] = [
+            b"",
+            b"\0",
+            b"a",
+            b"a\0",
+            b"abcdefg",
+            b"abcdefg\0",
+            b"abcdefgh",
+            b"abcdefghi",
+            b"\xff",
+        ];
+        for (one, other) in keys.into_iter().flat_map(|one| keys.map(|other| (one, other))) {
+            assert_eq!(compare(one, other), one.cmp(other), "{one:?} {other:?}");
+        }
+    }
 
     #[test]
     fn a_key_is_sought_where_it_would_be() {

@@ -144,12 +144,12 @@ impl<F: Files> Store<F> {
         buffers: &mut Buffers,
     ) -> Result<TableLookup, StorageError> {
         let number = table.seek(query.key);
-        if let Some(block) = self.cache.get(table.number, number) {
+        if let Some(block) = self.cache.get(table, number) {
             return look_up(&block, query, table.number);
         }
         if let Some(block) = table.block_at_once(number, buffers)? {
             if block.count() >= MANY_ENTRIES {
-                self.cache.insert(table.number, number, block.to_shared());
+                self.cache.insert(table, number, block.to_shared());
             }
             return look_up(&block, query, table.number);
         }
@@ -157,7 +157,7 @@ impl<F: Files> Store<F> {
             return Ok(TableLookup::OnDisk);
         }
         let block = table.block(number, buffers)?;
-        self.cache.insert(table.number, number, block.to_shared());
+        self.cache.insert(table, number, block.to_shared());
         look_up(&block, query, table.number)
     }
 }

@@ -4,7 +4,7 @@
 //! asked for; the rest is read once and stays in memory, for it says which block to read, and mostly that none is worth it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use bytes::Bytes;
 
@@ -50,6 +50,8 @@ pub(super) struct Table<F: Files> {
     file: Arc<F::File>,
     /// The part that was found to have expired, in hundredths.
     expired: AtomicU8,
+    /// Whether any of its blocks was put into the block cache. Otherwise nobody needs to look there.
+    was_cached: AtomicBool,
 }
 
 impl<F: Files> Table<F> {
@@ -83,8 +85,20 @@ impl<F: Files> Table<F> {
         let last = Bytes::copy_from_slice(fields.text()?);
         let index = BlockIndex::read(&mut fields)?;
         let filter = Filter::read(fields.0)?;
-        let expired = AtomicU8::new(0);
-        Some(Self { number, bytes, first, last, entries, deletions, index, filter, file, expired })
+        let (expired, was_cached) = Default::default();
+        Some(Self {
+            number,
+            bytes,
+            first,
+            last,
+            entries,
+            deletions,
+            index,
+            filter,
+            file,
+            expired,
+            was_cached,
+        })
     }
 
     /// How much of it was found to have expired, in hundredths.
@@ -95,6 +109,14 @@ impl<F: Files> Table<F> {
     pub(super) fn note_expired(&self, hundredths: u8) {
         debug_assert!(hundredths <= 100, "more than there is");
         self.expired.store(hundredths, Ordering::Relaxed);
+    }
+
+    pub(super) fn was_cached(&self) -> bool {
+        self.was_cached.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_cached(&self) {
+        self.was_cached.store(true, Ordering::Relaxed);
     }
 
     /// What it takes in memory, blocks apart.
@@ -327,6 +349,7 @@ impl<F: Files> TableWriter<F> {
             filter,
             file: self.file,
             expired: AtomicU8::new(0),
+            was_cached: AtomicBool::new(false),
         })
     }
 }

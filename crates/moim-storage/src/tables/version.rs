@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::index::compare;
 use super::table::Table;
 use crate::Family;
 use crate::files::Files;
@@ -86,7 +87,7 @@ impl<F: Files> TableRef<F> {
 
     /// Whether it may hold anything from one key up to another, that one included.
     pub(super) fn meets(&self, first: &[u8], last: &[u8]) -> bool {
-        self.first <= last && first <= &self.table.last[..]
+        compare(&self.first, last).is_le() && compare(first, self.last()).is_le()
     }
 }
 
@@ -133,7 +134,7 @@ impl<F: Files> Levels<F> {
     pub(super) fn holders<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a TableRef<F>> {
         let runs = self.0[0].iter();
         let below = self.0[1..].iter().filter_map(move |level| {
-            let at = level.partition_point(|table| &table.last()[..] < key);
+            let at = level.partition_point(|table| compare(table.last(), key).is_lt());
             level.get(at)
         });
         runs.chain(below).filter(move |table| table.meets(key, key))
