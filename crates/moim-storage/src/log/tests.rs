@@ -13,6 +13,9 @@ use crate::{Durability, Family, Write};
 
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 10, log_bytes_max: 48 << 10 };
 
+/// Segments of several blocks, so that records may begin with the next.
+const WIDE: LogOptions = LogOptions { segment_bytes: 20 << 10, log_bytes_max: 80 << 10 };
+
 /// A group that can be told from all others.
 fn group(number: u64, bytes: usize) -> Vec<Batch> {
     let value = [&number.to_be_bytes()[..], &vec![number.to_be_bytes()[7]; bytes]].concat();
@@ -29,8 +32,12 @@ fn number(batch: &Batch) -> u64 {
 type Opened = Result<(CommitLog<MemoryFiles>, Vec<u64>), StorageError>;
 
 fn open(files: &MemoryFiles) -> Opened {
+    open_with(files, OPTIONS)
+}
+
+fn open_with(files: &MemoryFiles, options: LogOptions) -> Opened {
     let mut numbers = Vec::new();
-    let log = CommitLog::open(files.clone(), OPTIONS, |batch| numbers.push(number(&batch)))?;
+    let log = CommitLog::open(files.clone(), options, |batch| numbers.push(number(&batch)))?;
     Ok((log, numbers))
 }
 
@@ -48,6 +55,7 @@ fn chance(seed: u64) -> impl FnMut(u64) -> u64 {
 /// A log, and what must be in it.
 struct History {
     files: MemoryFiles,
+    options: LogOptions,
     log: Option<CommitLog<MemoryFiles>>,
     /// Numbers of groups that are not in tables.
     groups: VecDeque<u64>,
@@ -61,11 +69,15 @@ struct History {
 
 impl History {
     fn new() -> Self {
+        Self::with(OPTIONS)
+    }
+
+    fn with(options: LogOptions) -> Self {
         let files = MemoryFiles::default();
-        let log = open(&files).unwrap().0;
+        let log = open_with(&files, options).unwrap().0;
         let (groups, log) = (VecDeque::new(), Some(log));
         let released = Vec::new();
-        Self { files, log, groups, released, synced: 0, appended: 0, witnessed: [0; 2] }
+        Self { files, options, log, groups, released, synced: 0, appended: 0, witnessed: [0; 2] }
     }
 
     fn log(&mut self) -> &mut CommitLog<MemoryFiles> {
@@ -154,7 +166,7 @@ impl History {
     fn crash(&mut self, fate: Fate, seed: u64) {
         self.log = None;
         self.files.crash(fate, chance(seed));
-        let (log, recovered) = open(&self.files).unwrap();
+        let (log, recovered) = open_with(&self.files, self.options).unwrap();
         self.log = Some(log);
         let before: Vec<u64> = self.groups.iter().copied().collect();
         assert!(before.starts_with(&recovered), "{recovered:?} is not the beginning of {before:?}");
@@ -179,7 +191,7 @@ impl History {
         // Most of a segment is not yet written: the beginning is where the bits are that matter.
         let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
         files.flip(name, bit % (used * 8));
-        match open(&files) {
+        match open_with(&files, self.options) {
             Err(StorageError::Corruption(_)) => {}
             Err(other) => panic!("{other}"),
             Ok((_, recovered)) => {
@@ -226,8 +238,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn play(steps: &[Step]) -> History {
-    let mut history = History::new();
+fn options() -> impl Strategy<Value = LogOptions> {
+    prop_oneof![Just(OPTIONS), Just(WIDE)]
+}
+
+fn play(options: LogOptions, steps: &[Step]) -> History {
+    let mut history = History::with(options);
     for step in steps {
         match *step {
             Step::Append(bytes) => history.append(bytes),
@@ -250,15 +266,16 @@ fn config(cases: u32) -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(config(1_500))]
+    #![proptest_config(config(3_000))]
 
     #[test]
     fn a_crash_leaves_a_prefix_with_all_that_was_synced(
+        options in options(),
         steps in prop::collection::vec(step(), 1..60),
         fate in prop_oneof![1 => Just(Fate::Lost), 1 => Just(Fate::Kept), 3 => Just(Fate::Torn)],
         seed in any::<u64>(),
     ) {
-        let mut history = play(&steps);
+        let mut history = play(options, &steps);
         history.crash(fate, seed);
         history.append(100);
         history.crash(Fate::Kept, seed);
@@ -266,14 +283,15 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(150))]
+    #![proptest_config(config(300))]
 
     #[test]
     fn a_flipped_bit_is_noticed_where_anything_bears_witness(
+        options in options(),
         steps in prop::collection::vec(step(), 1..40),
         flips in prop::collection::vec((any::<usize>(), any::<usize>()), 40),
     ) {
-        let history = play(&steps);
+        let history = play(options, &steps);
         // The flip may hit the last record, and with it what it says of those before.
         let at_least = history.witnessed[0];
         for (file, bit) in flips {
@@ -283,10 +301,11 @@ proptest! {
 
     #[test]
     fn a_flipped_bit_in_a_closed_log_is_harmless_or_noticed(
+        options in options(),
         steps in prop::collection::vec(step(), 1..40),
         flips in prop::collection::vec((any::<usize>(), any::<usize>()), 40),
     ) {
-        let mut history = play(&steps);
+        let mut history = play(options, &steps);
         history.append(50);
         history.log().close().unwrap();
         for (file, bit) in flips {
@@ -351,15 +370,12 @@ fn what_a_failed_sync_has_left_in_the_cache_is_written_again_by_the_next_start()
 /// A log with one segment of so many blocks for records, after these groups, each synced alone.
 fn synced_alone(blocks: u64, groups: &[usize]) -> (MemoryFiles, CommitLog<MemoryFiles>) {
     let segment_bytes = (blocks + 1) * BLOCK_BYTES as u64;
-    let (files, options) = (MemoryFiles::default(), LogOptions { segment_bytes, ..OPTIONS });
-    let mut log = CommitLog::open(files.clone(), options, drop).unwrap();
-    for (number, bytes) in (1..).zip(groups) {
-        let group = group(number, *bytes);
-        assert_eq!(log.make_room(&group).unwrap(), Room::Ready);
-        log.append(&group, Durability::Synced).unwrap();
+    let mut history = History::with(LogOptions { segment_bytes, ..OPTIONS });
+    for bytes in groups {
+        history.append_synced(*bytes);
     }
-    assert_eq!(log.segments.len(), 1);
-    (files, log)
+    assert_eq!(history.log().segments.len(), 1);
+    (history.files, history.log.unwrap())
 }
 
 #[test]
