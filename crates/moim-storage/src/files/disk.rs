@@ -144,7 +144,7 @@ impl DiskFile {
     fn new(file: fs::File, path: PathBuf) -> Self {
         // Or each read would look at the clock, and some would write. Only a file's owner may ask for it, and nothing depends on it.
         #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+        rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME).ok();
         Self { file, path, through: OnceLock::new(), is_opaque: AtomicBool::new(false) }
     }
 

@@ -80,6 +80,7 @@ impl Order {
         at_most: usize,
         entries: &'a Entries,
     ) -> impl Iterator<Item = &'a Entry> {
+        // All room at once, for the reason that `PageLimit::room` gives.
         let mut recent = Vec::<OrderEntry>::with_capacity(self.recent.capacity());
         recent.extend(self.recent.iter().filter(|place| place.is_within(from, to, entries)));
         if recent.len() > at_most {
