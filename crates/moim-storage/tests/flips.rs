@@ -55,9 +55,14 @@ fn in_the_log() {
     let (segment, end) = written("segment");
     let bits = (0..FLIPS).map(|flip| (flip * (end - 1) / (FLIPS - 1), 1 << (flip % 8)));
     let heads = (4096..4096 + 32).chain(end - 32..end).map(|at| (at, 1 << (at % 8)));
-    let bits = bits.chain(heads);
+    flip_each(&home, &segment, bits.chain(heads), refused_or_whole);
+    // Half of those fell between records, each of which begins a block. These do not.
+    let content = fs::read(&segment).unwrap();
+    let used: Vec<usize> = (4096..end - 32).filter(|at| content[*at] != 0).collect();
+    let bits =
+        (0..FLIPS).map(|flip| (used[flip * (used.len() - 1) / (FLIPS - 1)], 1 << (flip % 8)));
     let seen = flip_each(&home, &segment, bits, refused_or_whole);
-    assert!(seen.refused > seen.flips / 2, "{seen:?}: most of the log is values");
+    assert_eq!(seen.refused, seen.flips, "each record is needed");
     let (control, end) = written("control");
     let bits = (0..52).chain(4096..end.max(4096)).map(|position| (position, 1 << (position % 8)));
     flip_each(&home, &control, bits, refused_or_whole);
