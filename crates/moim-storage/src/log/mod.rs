@@ -39,6 +39,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 pub(crate) use self::control::NAME as CONTROL_NAME;
 
 pub(crate) use self::prepare::Prepared;
@@ -53,13 +55,15 @@ use crate::{Batch, Durability, StorageError};
 /// A buffer that a large group has grown is not kept above this.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Sizes of a log.
+/// Sizes of a log, and its seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogOptions {
     /// Bytes of a segment. One larger group gets a segment of its own size.
     pub(crate) segment_bytes: u64,
     /// Bytes of all segments in use.
     pub(crate) log_bytes_max: u64,
+    /// What the salt of each life is drawn from.
+    pub(crate) seed: u64,
 }
 
 /// See the module's documentation.
@@ -335,7 +339,7 @@ impl<F: Files> CommitLog<F> {
         record::encode(buffer, batches);
         let last = self.segments.back_mut().expect("there is a place for it");
         let before = self.block.len();
-        record::seal(self.buffer.filled(before), last.life, kind, (self.next, self.synced));
+        record::seal(self.buffer.filled(before), last.checksums(), kind, (self.next, self.synced));
         let bytes = self.buffer.content().len() - before;
         // Whole blocks both ways: to write a part of one that its cache has not, the operating system would read it first.
         let start = last.position - before as u64;
@@ -383,8 +387,9 @@ impl<F: Files> CommitLog<F> {
         let mut segment = self.take_segment(bytes)?;
         let previous = self.segments.back().map_or(0, |last| last.life);
         let life = self.next_life;
-        let header =
-            Header { life, previous, first: self.next, synced: self.synced, bytes: segment.bytes };
+        let salt = xxh3_64_with_seed(&life.to_be_bytes(), self.options.seed);
+        let (first, synced) = (self.next, self.synced);
+        let header = Header { life, previous, first, synced, bytes: segment.bytes, salt };
         match segment.file.write(0, &header.encode()) {
             Ok(()) => {}
             // A disk that never writes in place can be full for that too.
@@ -404,8 +409,7 @@ impl<F: Files> CommitLog<F> {
         }
         self.has_begun = true;
         self.free_void()?;
-        segment.life = life;
-        segment.position = HEADER_BLOCK_BYTES as u64;
+        segment.begin(&header);
         segment.end = self.next;
         segment.is_clean = true;
         self.segments.push_back(segment);

@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_segment_is_wanted_when_much_is_written_and_none_is_ready() {
-        let options = LogOptions { segment_bytes: 8 << 20, log_bytes_max: 64 << 20 };
+        let options = LogOptions { segment_bytes: 8 << 20, log_bytes_max: 64 << 20, seed: 1 };
         let mut log = CommitLog::open(MemoryFiles::default(), options, |_| {}).unwrap();
         let (key, value) = ("k".into(), vec![7; 1 << 20].into());
         let group = [vec![Write::Put { family: Family::Data, key, value }]];

@@ -12,8 +12,9 @@
 //! | 16 | 8 | sequence number |
 //! | 24 | 8 | synced: all records below this number were durable when this one was written |
 //!
-//! The life is in the checksum, so that what a segment holds from a former life never passes for a record. The head has
-//! a checksum of its own, so that a damaged payload can be stepped over and what follows it bears witness.
+//! The life is in the checksum, so that what a segment holds from a former life never passes for a record. Nor does a value
+//! that was made to look like one: the two checksums go on from the upper and the lower half of the life's salt, which no client
+//! knows. The head has a checksum of its own, so that a damaged payload can be stepped over and what follows it bears witness.
 //!
 //! The payload of a group is its writes one after the other: operation u8 (0 put, 1 delete, 2 delete range), family u8,
 //! length of key u32, length of value u32 (of the range's end; 0 for a deletion), key, value. All integers big endian.
@@ -44,24 +45,49 @@ pub(crate) enum Kind {
     Closed,
 }
 
+/// What makes the checksums of one life its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Checksums {
+    pub(crate) life: u64,
+    pub(crate) salt: u64,
+}
+
+impl Checksums {
+    fn of_head(self, head: &[u8; HEAD_BYTES]) -> u32 {
+        let [upper @ .., _, _, _, _] = self.salt.to_be_bytes();
+        let mut crc = crc32fast::Hasher::new_with_initial(u32::from_be_bytes(upper));
+        crc.update(&self.life.to_be_bytes());
+        crc.update(&head[4..]);
+        crc.finalize()
+    }
+
+    fn of_payload(self, payload: &[u8]) -> u32 {
+        let [_, _, _, _, lower @ ..] = self.salt.to_be_bytes();
+        let mut crc = crc32fast::Hasher::new_with_initial(u32::from_be_bytes(lower));
+        crc.update(payload);
+        crc.finalize()
+    }
+}
+
 /// A record's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) kind: Kind,
     pub(crate) sequence: u64,
     pub(crate) synced: u64,
+    checksums: Checksums,
     payload_crc: u32,
     pub(crate) payload_bytes: usize,
 }
 
 impl Head {
-    /// The head that begins here, if one of this `life` does.
-    pub(crate) fn parse(life: u64, bytes: &[u8]) -> Option<Self> {
+    /// The head that begins here, if one with these checksums does.
+    pub(crate) fn parse(checksums: Checksums, bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         let u32_at =
             |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
-        if u32_at(0) != head_crc(life, head) {
+        if u32_at(0) != checksums.of_head(head) {
             return None;
         }
         let kind = match u32_at(12) {
@@ -71,13 +97,13 @@ impl Head {
         };
         let payload_bytes = usize::try_from(u32_at(8)).ok()?;
         let (sequence, synced) = (u64_at(16), u64_at(24));
-        Some(Self { kind, sequence, synced, payload_crc: u32_at(4), payload_bytes })
+        Some(Self { kind, sequence, synced, checksums, payload_crc: u32_at(4), payload_bytes })
     }
 
     /// The payload that follows the head which begins here, if it is whole.
     pub(crate) fn payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
         let payload = bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)?;
-        (crc32fast::hash(payload) == self.payload_crc).then_some(payload)
+        (self.checksums.of_payload(payload) == self.payload_crc).then_some(payload)
     }
 
     /// What the record takes in its segment.
@@ -94,7 +120,7 @@ pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
 /// Makes a record of what is in `bytes` from `start` on: room for a head, and the payload.
 pub(crate) fn seal(
     (bytes, start): (&mut Vec<u8>, usize),
-    life: u64,
+    checksums: Checksums,
     kind: Kind,
     (sequence, synced): (u64, u64),
 ) {
@@ -107,23 +133,16 @@ pub(crate) fn seal(
     };
     let mut head = [0; HEAD_BYTES];
     let mut rest = &mut head[4..];
-    rest.put_u32(crc32fast::hash(payload));
+    rest.put_u32(checksums.of_payload(payload));
     rest.put_u32(length);
     rest.put_u32(kind);
     rest.put_u64(sequence);
     rest.put_u64(synced);
-    let crc = head_crc(life, &head).to_be_bytes();
+    let crc = checksums.of_head(&head).to_be_bytes();
     head[..4].copy_from_slice(&crc);
     bytes[start..start + HEAD_BYTES].copy_from_slice(&head);
     let record_bytes = (bytes.len() - start).next_multiple_of(ALIGN_BYTES);
     bytes.resize(start + record_bytes, 0);
-}
-
-fn head_crc(life: u64, head: &[u8; HEAD_BYTES]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&life.to_be_bytes());
-    crc.update(&head[4..]);
-    crc.finalize()
 }
 
 /// Bytes that the payload of these batches takes.
@@ -215,6 +234,8 @@ mod tests {
     use super::*;
     use crate::PutMany;
 
+    const OWN: Checksums = Checksums { life: 7, salt: 0x0123_4567_89ab_cdef };
+
     fn batch() -> Batch {
         vec![
             Write::Put { family: Family::Data, key: "k".into(), value: "value".into() },
@@ -227,14 +248,14 @@ mod tests {
         let mut record = Vec::new();
         encode(&mut record, &[batch(), batch()]);
         assert_eq!(record.len(), HEAD_BYTES + payload_bytes(&[batch(), batch()]));
-        seal((&mut record, 0), 7, Kind::Group, (12, 11));
+        seal((&mut record, 0), OWN, Kind::Group, (12, 11));
         record
     }
 
     #[test]
     fn a_record_says_what_was_put_in() {
         let record = record();
-        let head = Head::parse(7, &record).unwrap();
+        let head = Head::parse(OWN, &record).unwrap();
         assert_eq!((head.kind, head.sequence, head.synced), (Kind::Group, 12, 11));
         assert_eq!(head.record_bytes(), record.len());
         let writes = decode(head.payload(&record).unwrap()).unwrap();
@@ -262,17 +283,26 @@ mod tests {
 
     #[test]
     fn a_record_of_another_life_is_none() {
-        assert_eq!(Head::parse(8, &record()), None);
+        assert_eq!(Head::parse(Checksums { life: 8, ..OWN }, &record()), None);
+    }
+
+    #[test]
+    fn each_bit_of_the_salt_has_to_be_known() {
+        let record = record();
+        for bit in 0..u64::BITS {
+            let head = Head::parse(Checksums { salt: OWN.salt ^ 1 << bit, ..OWN }, &record);
+            assert_eq!(head.and_then(|head| head.payload(&record)), None, "bit {bit}");
+        }
     }
 
     #[test]
     fn every_flipped_bit_is_noticed() {
         let whole = record();
-        let used = HEAD_BYTES + Head::parse(7, &whole).unwrap().payload_bytes;
+        let used = HEAD_BYTES + Head::parse(OWN, &whole).unwrap().payload_bytes;
         for bit in 0..used * 8 {
             let mut record = whole.clone();
             record[bit / 8] ^= 1 << (bit % 8);
-            let payload = Head::parse(7, &record).and_then(|head| head.payload(&record));
+            let payload = Head::parse(OWN, &record).and_then(|head| head.payload(&record));
             assert_eq!(payload, None, "bit {bit}");
         }
     }
@@ -280,7 +310,7 @@ mod tests {
     #[test]
     fn a_payload_cut_off_anywhere_is_refused_not_believed() {
         let record = record();
-        let payload = Head::parse(7, &record).unwrap().payload(&record).unwrap();
+        let payload = Head::parse(OWN, &record).unwrap().payload(&record).unwrap();
         let writes = batch().len() * 2;
         for end in 0..payload.len() {
             if let Ok(decoded) = decode(&payload[..end]) {

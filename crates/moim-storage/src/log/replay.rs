@@ -119,8 +119,7 @@ impl<F: File> LogDirectory<F> {
             let name = &segment.name;
             return Err(damage(&format!("{name} has {bytes} of its {} bytes", header.bytes)));
         }
-        segment.life = header.life;
-        segment.position = HEADER_BLOCK_BYTES as u64;
+        segment.begin(&header);
         if let Some((_, twin)) = self.lives.insert(header.life, (header, segment)) {
             return Err(damage(&format!("{} and another have the same life", twin.name)));
         }

@@ -1,23 +1,27 @@
 //! Segments: the files that a log consists of, each reused in one life after the other.
 //!
 //! A life begins with a header at the start of the file, alone in its block, so that no write to a record can tear it:
-//! `MoimLog1`, life u64, life of the segment before u64 (0: none), sequence number of the first record u64, synced u64
-//! (as in a record), bytes of the file u64, CRC-32 of all that u32. Segments are linked by life, so that one that is gone
-//! is missed, and so is the end of a file that was cut short.
+//! `MoimLog2`, life u64, life of the segment before u64 (0: none), sequence number of the first record u64, synced u64
+//! (as in a record), bytes of the file u64, salt u64 (of its records' checksums), CRC-32 of all that u32. Segments are linked
+//! by life, so that one that is gone is missed, and so is the end of a file that was cut short.
+//!
+//! Disk format 1 has `MoimLog1` and no salt, which reads as 0.
 
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::record::{ALIGN_BYTES, HEAD_BYTES, Head};
+use super::record::{ALIGN_BYTES, Checksums, HEAD_BYTES, Head};
 use crate::StorageError;
 use crate::files::File;
 use crate::files::blocks::BLOCK_BYTES;
 
 /// Where records begin: a block of its own for the header.
 pub(crate) const HEADER_BLOCK_BYTES: usize = BLOCK_BYTES;
-const MAGIC: &[u8; 8] = b"MoimLog1";
-const HEADER_BYTES: usize = 52;
+const MAGIC: &[u8; 8] = b"MoimLog2";
+const HEADER_BYTES: usize = 60;
+const UNSALTED_MAGIC: &[u8; 8] = b"MoimLog1";
+const UNSALTED_HEADER_BYTES: usize = 52;
 
 /// What a life of a segment begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +32,13 @@ pub(crate) struct Header {
     pub(crate) first: u64,
     pub(crate) synced: u64,
     pub(crate) bytes: u64,
+    pub(crate) salt: u64,
 }
 
 impl Header {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        for field in [self.life, self.previous, self.first, self.synced, self.bytes] {
+        for field in [self.life, self.previous, self.first, self.synced, self.bytes, self.salt] {
             bytes.put_u64(field);
         }
         bytes.put_u32(crc32fast::hash(&bytes));
@@ -41,14 +46,19 @@ impl Header {
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let (covered, crc) = bytes.get(..HEADER_BYTES)?.split_at(HEADER_BYTES - 4);
-        let (magic, mut fields) = covered.split_at(MAGIC.len());
-        if magic != MAGIC || crc != crc32fast::hash(covered).to_be_bytes() {
+        let header_bytes = match bytes.first_chunk()? {
+            MAGIC => HEADER_BYTES,
+            UNSALTED_MAGIC => UNSALTED_HEADER_BYTES,
+            _ => return None,
+        };
+        let (covered, crc) = bytes.get(..header_bytes)?.split_last_chunk()?;
+        if *crc != crc32fast::hash(covered).to_be_bytes() {
             return None;
         }
-        let mut next = || fields.get_u64();
+        let mut fields = &covered[MAGIC.len()..];
+        let mut next = || fields.try_get_u64().unwrap_or(0);
         let (life, previous, first, synced) = (next(), next(), next(), next());
-        Some(Self { life, previous, first, synced, bytes: next() })
+        Some(Self { life, previous, first, synced, bytes: next(), salt: next() })
     }
 }
 
@@ -59,6 +69,7 @@ pub(crate) struct Segment<F> {
     pub(crate) file: Arc<F>,
     pub(crate) bytes: u64,
     pub(crate) life: u64,
+    pub(crate) salt: u64,
     /// Where its records end.
     pub(crate) position: u64,
     /// The number after that of its last record.
@@ -73,7 +84,18 @@ pub(crate) struct Segment<F> {
 impl<F> Segment<F> {
     /// One that has no life yet.
     pub(crate) fn blank(name: String, file: Arc<F>, bytes: u64) -> Self {
-        Self { name, file, bytes, life: 0, position: 0, end: 0, is_clean: false, is_filled: false }
+        let (is_clean, is_filled) = (false, false);
+        Self { name, file, bytes, life: 0, salt: 0, position: 0, end: 0, is_clean, is_filled }
+    }
+
+    /// It has this life, and no record yet.
+    pub(crate) fn begin(&mut self, header: &Header) {
+        (self.life, self.salt) = (header.life, header.salt);
+        self.position = HEADER_BLOCK_BYTES as u64;
+    }
+
+    pub(crate) fn checksums(&self) -> Checksums {
+        Checksums { life: self.life, salt: self.salt }
     }
 }
 
@@ -85,7 +107,7 @@ pub(crate) enum NextRecord<'bytes> {
 
 /// Reads a segment's records in their order.
 pub(crate) struct Reader {
-    life: u64,
+    checksums: Checksums,
     content: Vec<u8>,
     at: usize,
 }
@@ -94,7 +116,7 @@ impl Reader {
     pub(crate) fn new<F: File>(segment: &Segment<F>) -> Result<Self, StorageError> {
         let bytes = usize::try_from(segment.bytes).unwrap_or(usize::MAX);
         let content = segment.file.read(0, bytes)?;
-        Ok(Self { life: segment.life, content, at: HEADER_BLOCK_BYTES })
+        Ok(Self { checksums: segment.checksums(), content, at: HEADER_BLOCK_BYTES })
     }
 
     /// Where the records that were read end.
@@ -106,7 +128,8 @@ impl Reader {
     pub(crate) fn next(&mut self, sequence: u64) -> NextRecord<'_> {
         let record_at = |at: usize| {
             let rest = self.content.get(at..)?;
-            let head = Head::parse(self.life, rest).filter(|head| head.sequence == sequence)?;
+            let head =
+                Head::parse(self.checksums, rest).filter(|head| head.sequence == sequence)?;
             Some((at, head, head.payload(rest)?))
         };
         match record_at(self.at).or_else(|| record_at(self.at.next_multiple_of(BLOCK_BYTES))) {
@@ -124,7 +147,7 @@ impl Reader {
         let mut synced = 0;
         let mut at = self.at;
         while let Some(rest) = self.content.get(at..).filter(|rest| rest.len() >= HEAD_BYTES) {
-            let step = match Head::parse(self.life, rest) {
+            let step = match Head::parse(self.checksums, rest) {
                 // A head alone is no witness: its record may be half written.
                 Some(head) if head.payload(rest).is_some() => {
                     synced = synced.max(head.synced);
@@ -145,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_header_is_what_it_was_or_none() {
-        let header = Header { life: 3, previous: 2, first: 77, synced: 70, bytes: 9 };
+        let header = Header { life: 3, previous: 2, first: 77, synced: 70, bytes: 9, salt: 5 };
         let bytes = header.encode();
         assert_eq!(bytes.len(), HEADER_BYTES);
         assert_eq!(Header::parse(&bytes), Some(header));

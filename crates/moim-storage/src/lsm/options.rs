@@ -21,8 +21,9 @@ pub struct LsmOptions {
     /// written the log is cleaned of what was overwritten, or the memory table is written out where too little was. Default
     /// 1 GiB, which takes about 2 s to replay. At least four segments.
     pub log_bytes_max: u64,
-    /// Seeds the hashes of keys in memory tables. Default 0: the same in every run. Whoever serves strangers draws it, so
-    /// that none can choose keys whose hashes meet, each of which would make all of them slower to find.
+    /// Seeds the hashes of keys in memory tables, and the log's checksums. Default 0: the same in every run. Whoever serves
+    /// strangers draws it, so that none can choose keys whose hashes meet, each of which would make all of them slower to find,
+    /// or values that pass for records of the log.
     pub hash_seed: u64,
     /// After so long with hardly a write the memory table is written out and the log's segments go back to the disk, if
     /// there is a flusher ([`super::LsmEngine::start_flusher`]): what is idle is small, and soon replayed. Default five
@@ -65,6 +66,6 @@ impl LsmOptions {
     pub(super) fn log(&self) -> LogOptions {
         let segment_bytes = self.segment_bytes.next_multiple_of(BLOCK_BYTES as u64);
         let log_bytes_max = self.log_bytes_max.max(4 * segment_bytes);
-        LogOptions { segment_bytes, log_bytes_max }
+        LogOptions { segment_bytes, log_bytes_max, seed: self.hash_seed }
     }
 }

@@ -3,6 +3,7 @@
 //! damaged; nothing else.
 
 mod blocks;
+mod salt;
 
 use std::collections::VecDeque;
 
@@ -13,10 +14,10 @@ use super::*;
 use crate::files::memory::{Fate, Fault, MemoryFiles};
 use crate::{Durability, Family, Write};
 
-const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 10, log_bytes_max: 48 << 10 };
+const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 10, log_bytes_max: 48 << 10, seed: 1 };
 
 /// Segments of several blocks, so that records may begin with the next.
-const WIDE: LogOptions = LogOptions { segment_bytes: 20 << 10, log_bytes_max: 80 << 10 };
+const WIDE: LogOptions = LogOptions { segment_bytes: 20 << 10, log_bytes_max: 80 << 10, seed: 1 };
 
 /// A group that can be told from all others.
 fn group(number: u64, bytes: usize) -> Vec<Batch> {
@@ -448,7 +449,7 @@ fn a_segment_that_was_prepared_is_taken_before_others() {
     let used = |history: &History, name: &str| {
         let contents = history.files.contents();
         let (_, content) = contents.iter().find(|(known, _)| known == name).unwrap();
-        content.starts_with(b"MoimLog1")
+        content.starts_with(b"MoimLog2")
     };
     assert!(!used(&history, &prepared), "it has no life yet");
     let segments = history.files.contents().len();
