@@ -10,12 +10,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use moim_node::keyspace;
 use moim_storage::files::memory::{Fate, MemoryFiles};
 use moim_storage::lsm::{LsmEngine, LsmOptions};
 use moim_storage::tables::{TableEngine, TableOptions};
 use moim_storage::{
-    Batch, Durability, Engine, Family, PageLimit, Reclaim, ReclaimRule, StorageError, Write,
+    Batch, Cached, Durability, Engine, Family, PageLimit, Reclaim, ReclaimRule, StorageError, Write,
 };
 use parking_lot::Mutex;
 
@@ -73,8 +74,8 @@ impl Logged {
         let engine = expect(open(&files, &reclaimed));
         let put = |((family, key), value): (&(Family, _), &_)| Write::Put {
             family: *family,
-            key: bytes::Bytes::clone(key),
-            value: bytes::Bytes::clone(value),
+            key: Bytes::clone(key),
+            value: Bytes::clone(value),
         };
         let batch: Batch = state.iter().map(put).collect();
         expect(engine.apply(&[batch], Durability::Synced));
@@ -88,12 +89,13 @@ impl Logged {
 
     /// A sync is over that covered these.
     pub(crate) fn synced(&mut self, batches: &[&Batch]) {
-        // In groups of any size, as a committer makes them.
+        // In groups of any size, as a committer makes them; some go through to the disk.
         let mut rest = batches;
         while !rest.is_empty() {
             let (group, others) = rest.split_at(1 + self.random.index(rest.len()));
             let mut group: Vec<Batch> = group.iter().copied().cloned().collect();
-            expect(self.engine.exchange(&mut group, Durability::Written));
+            let durability = *self.random.pick(&[Durability::Written, Durability::Synced]);
+            expect(self.engine.exchange(&mut group, durability));
             rest = others;
         }
         expect(self.engine.sync());
@@ -146,6 +148,7 @@ impl Logged {
             let page = expect(self.engine.scan(family, b""..TOP, WHOLE));
             held.extend(page.entries.into_iter().map(|(key, value)| ((family, key), value)));
         }
+        self.check_reads(&held);
         let mut wanted = state.clone();
         if let Some((wall_ms, grace_ms)) = self.latest() {
             super::disk::compact(&mut held, wall_ms, grace_ms);
@@ -155,6 +158,23 @@ impl Logged {
         assert!(differs.is_none(), "the engine brings back {differs:?}");
         let missing = wanted.keys().find(|key| !held.contains_key(*key));
         assert!(missing.is_none(), "the engine does not bring back {missing:?}");
+    }
+
+    /// What a scan has found is found as a server reads: many keys together from memory, and the others from the disk.
+    fn check_reads(&self, held: &State) {
+        for family in Family::ALL {
+            let entries = || held.iter().filter(|((of, _), _)| *of == family);
+            let keys: Vec<&[u8]> = entries().map(|((_, key), _)| &key[..]).collect();
+            let cached = self.engine.get_many_cached(family, &keys, Bytes::copy_from_slice);
+            assert_eq!(cached.len(), keys.len(), "each key is answered");
+            for (((_, key), value), cached) in entries().zip(cached) {
+                let read = match expect(cached) {
+                    Cached::Known(read) => read,
+                    Cached::NeedsDisk => expect(self.engine.get(family, key)),
+                };
+                assert_eq!(read.as_ref(), Some(value), "a read of {key:?} differs from a scan");
+            }
+        }
     }
 }
 

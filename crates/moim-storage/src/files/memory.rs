@@ -415,6 +415,14 @@ impl File for MemoryFile {
         Ok(content[start..end].to_vec())
     }
 
+    /// It has what begins in every other sector, so that a reader goes both ways.
+    fn read_cached(&self, offset: u64, content: &mut [u8]) -> bool {
+        let is_cached = (offset / SECTOR_BYTES as u64).is_multiple_of(2);
+        let read = self.read(offset, content.len()).ok();
+        let read = read.filter(|read| is_cached && read.len() == content.len());
+        read.map(|read| content.copy_from_slice(&read)).is_some()
+    }
+
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let mut disk = self.disk.lock();
         disk.change(Some(Fault::Writes))?;

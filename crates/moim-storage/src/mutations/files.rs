@@ -339,6 +339,10 @@ impl File for MachineFile {
         self.file.read(offset, bytes)
     }
 
+    fn read_cached(&self, offset: u64, content: &mut [u8]) -> bool {
+        self.file.read_cached(offset, content)
+    }
+
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.directory.machine.change()?;
         let (offset, bytes) = self.misdirect(offset, bytes);
