@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};
+use lz4rip_decode::decompress_into;
 
 use super::fields::{Fields, length};
 use super::index::compare;
@@ -45,8 +46,9 @@ impl Block {
         let content = if bytes == 0 {
             stored.slice(HEAD_BYTES..)
         } else {
-            let unpacked = lz4_flex::block::decompress(packed, bytes).ok();
-            unpacked.ok_or_else(|| damaged(origin, "a block cannot be unpacked"))?.into()
+            let mut content = vec![0; bytes];
+            unpack_exactly(packed, &mut content, origin)?;
+            content.into()
         };
         Self::of(content).ok_or_else(|| damaged(origin, "a block is none"))
     }
@@ -63,14 +65,9 @@ impl<'content> Block<&'content [u8]> {
         let content = if bytes == 0 {
             packed
         } else {
-            let buffer = room(buffer, bytes);
-            let unpacked = lz4_flex::block::decompress_into(packed, buffer).ok();
-            let is_whole = unpacked == Some(bytes);
-            if is_whole {
-                buffer
-            } else {
-                return Err(damaged(origin, "a block cannot be unpacked"));
-            }
+            let content = room(buffer, bytes);
+            unpack_exactly(packed, content, origin)?;
+            content
         };
         Self::of(content).ok_or_else(|| damaged(origin, "a block is none"))
     }
@@ -88,6 +85,12 @@ pub(super) fn room(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
         buffer.resize(bytes, 0);
     }
     &mut buffer[..bytes]
+}
+
+/// Fills all of `content`, so that nothing is left of what it held.
+fn unpack_exactly(packed: &[u8], content: &mut [u8], origin: Origin) -> Result<(), StorageError> {
+    let is_whole = decompress_into(packed, content).is_ok_and(|bytes| bytes == content.len());
+    if is_whole { Ok(()) } else { Err(damaged(origin, "a block cannot be unpacked")) }
 }
 
 fn damaged(origin: Origin, what: &str) -> StorageError {
@@ -262,6 +265,79 @@ impl Packer {
             _ => {
                 out.truncate(start);
                 false
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const ORIGIN: Origin = (7, 4_096);
+
+    /// Short ones most of all: each length up to a few words is copied in a way of its own.
+    fn span() -> impl Strategy<Value = usize> {
+        prop_oneof![4 => 0..40_usize, 2 => 40..300_usize, 1 => 300..3_000_usize]
+    }
+
+    /// What LZ4 is made of: new bytes, then so many that repeat what is so far back, which may be themselves.
+    fn value() -> impl Strategy<Value = Vec<u8>> {
+        let new = span().prop_flat_map(|bytes| vec(any::<u8>(), bytes / 4));
+        vec((new, span(), span()), 0..24).prop_map(|sequences| {
+            let mut value = vec![0];
+            for (new, back, repeated) in sequences {
+                value.extend(new);
+                let from = value.len() - 1 - back % value.len();
+                for at in from..from + repeated {
+                    value.push(value[at]);
+                }
+            }
+            value
+        })
+    }
+
+    fn stored(values: &[Vec<u8>]) -> Vec<u8> {
+        let (mut builder, mut stored) = (BlockBuilder::default(), Vec::new());
+        for (key, value) in (0_u8..).zip(values) {
+            builder.add(&[key], Some(value));
+        }
+        builder.finish(ORIGIN, &mut stored);
+        stored
+    }
+
+    fn values_of<C: AsRef<[u8]>>(block: &Block<C>) -> Vec<Vec<u8>> {
+        let value = |number| block.value(block.entry(number).unwrap()).unwrap().to_vec();
+        (0..block.count()).map(value).collect()
+    }
+
+    proptest! {
+        /// One library packs and another unpacks, and the checksum is of what lies between the two.
+        #[test]
+        fn what_was_packed_is_unpacked(values in vec(value(), 1..4)) {
+            let (stored, mut used) = (stored(&values), vec![0xaa; 8 << 10]);
+            let in_buffer = Block::unpack_into(&mut used, &stored, ORIGIN).unwrap();
+            prop_assert_eq!(&values_of(&in_buffer), &values);
+            prop_assert_eq!(values_of(&Block::unpack(&stored.into(), ORIGIN).unwrap()), values);
+        }
+    }
+
+    #[test]
+    fn a_block_of_another_length_than_it_says_is_damaged() {
+        let right = stored(&[vec![7; 500]]);
+        let (_, bytes) = checked(&right, ORIGIN).unwrap();
+        for said in [bytes - 1, bytes + 1] {
+            let mut stored = right.clone();
+            stored[4..HEAD_BYTES].copy_from_slice(&length(said).to_be_bytes());
+            let sum = checksum(ORIGIN, &stored[4..]);
+            stored[..4].copy_from_slice(&sum.to_be_bytes());
+            let in_buffer = Block::unpack_into(&mut Vec::new(), &stored, ORIGIN).unwrap_err();
+            let shared = Block::unpack(&stored.into(), ORIGIN).unwrap_err();
+            for error in [in_buffer, shared] {
+                assert!(error.to_string().contains("cannot be unpacked"), "{said}: {error}");
             }
         }
     }
