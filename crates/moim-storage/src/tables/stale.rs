@@ -6,13 +6,19 @@
 //! Values become due in bursts, a slice of time at once, and in all tables alike. So where a table has more that has expired than at
 //! the last look, the next is looked at without a rest. Where nothing expires, that never happens.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use super::store::Store;
-use super::table::{Buffers, Table};
+use super::table::{Ahead, Table};
 use crate::files::Files;
 use crate::{Family, Reclaim, ReclaimRule, StorageError};
 
-/// Blocks that are looked at of a table, evenly spread.
-const BLOCKS: usize = 16;
+/// Places that are looked at of a table, evenly spread: each is a wait for the disk.
+const PLACES: usize = 16;
+
+/// What is looked at in each, in blocks of the usual size. One holds too few sessions: chance would say which table is written anew,
+/// and those with most that has expired would stay.
+const PLACE_BLOCKS: usize = 4;
 
 /// How far the round has got.
 #[derive(Debug, Default)]
@@ -42,29 +48,45 @@ impl<F: Files> Store<F> {
         };
         patrol.tables += 1;
         // Damage is told to whoever needs the block.
-        if let Ok(expired) = expired(&table.table, rule) {
+        if let Ok(expired) = expired(&table.table, rule, PLACE_BLOCKS * self.options.block_bytes) {
             patrol.is_finding = expired > table.table.expired();
             table.table.note_expired(expired);
         }
     }
 }
 
-/// About how much of a table has expired, in hundredths.
-fn expired<F: Files>(table: &Table<F>, rule: &ReclaimRule) -> Result<u8, StorageError> {
-    let (mut seen, mut expired, mut buffers) = (0, 0, Buffers::default());
-    let step = table.blocks().div_ceil(BLOCKS).max(1);
-    for number in (0..table.blocks()).step_by(step) {
-        let block = table.block(number, &mut buffers)?;
-        for entry in (0..block.count()).filter_map(|number| block.entry(number)) {
-            let (key, Some(value)) = (block.key(entry), block.value(entry)) else { continue };
-            seen += key.len() + value.len();
-            let judge = std::panic::AssertUnwindSafe(|| rule(key, value));
-            expired += match std::panic::catch_unwind(judge) {
-                Ok(Reclaim::Remove) => key.len() + value.len(),
-                Ok(Reclaim::Replace(left)) => value.len().saturating_sub(left.len()),
-                Ok(Reclaim::Keep) | Err(_) => 0,
-            };
+/// About how much of a table has expired, in hundredths, by so many bytes in each place.
+fn expired<F: Files>(
+    table: &Table<F>,
+    rule: &ReclaimRule,
+    place_bytes: usize,
+) -> Result<u8, StorageError> {
+    let (mut seen, mut expired, mut ahead) = (0, 0, Ahead::default());
+    let step = table.blocks().div_ceil(PLACES).max(1);
+    for first in (0..table.blocks()).step_by(step) {
+        let mut read_bytes = 0;
+        for number in first..table.blocks().min(first + step) {
+            // The last block ends beyond what is enough.
+            let block = table.block_ahead(number, (&mut ahead, place_bytes + place_bytes / 2))?;
+            for entry in (0..block.count()).filter_map(|number| block.entry(number)) {
+                let (key, Some(value)) = (block.key(entry), block.value(entry)) else { continue };
+                seen += key.len() + value.len();
+                expired += expired_bytes(rule, key, value);
+            }
+            read_bytes += block.bytes();
+            if read_bytes >= place_bytes {
+                break;
+            }
         }
     }
     Ok(u8::try_from(expired * 100 / seen.max(1)).unwrap_or(100))
+}
+
+/// What would go of an entry. A rule that panics has not judged.
+fn expired_bytes(rule: &ReclaimRule, key: &[u8], value: &[u8]) -> usize {
+    match catch_unwind(AssertUnwindSafe(|| rule(key, value))) {
+        Ok(Reclaim::Remove) => key.len() + value.len(),
+        Ok(Reclaim::Replace(left)) => value.len().saturating_sub(left.len()),
+        Ok(Reclaim::Keep) | Err(_) => 0,
+    }
 }

@@ -1,6 +1,6 @@
 //! What compactions achieve where they may go through just so much for each byte that is written.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::rules::{files_bytes, noise};
 use super::*;
@@ -119,4 +119,34 @@ fn what_is_written_again_is_compacted_few_times() {
             (write_all(any, 2 * SESSIONS) - filled) * 100 / (2 * SESSIONS * SESSION_BYTES);
         assert!(percent <= percent_max, "{percent} % of what was written, in {runs} runs");
     }
+}
+
+/// Of tables that are alike, none is written anew long before the others, or long after, because of what a look at it happened to
+/// meet.
+#[test]
+fn what_has_expired_of_large_values_is_known_closely() {
+    let is_due = Arc::new(AtomicBool::new(false));
+    let clock = Arc::clone(&is_due);
+    let rule: ReclaimRule = Arc::new(move |key, _| {
+        let is_one_of_five = xxhash_rust::xxh3::xxh3_64(key).is_multiple_of(5);
+        if is_one_of_five && clock.load(Ordering::Relaxed) {
+            Reclaim::Remove
+        } else {
+            Reclaim::Keep
+        }
+    });
+    // Two values to a block, as of sessions.
+    let options = TableOptions { block_bytes: 140, table_bytes: 40_000, ..options() };
+    let tables = TableEngine::open(MemoryFiles::default(), options, Some(rule)).unwrap();
+    bring(&tables, &(0..24_000).map(|key| put(key, noise(key, 60))).collect::<Vec<_>>()).unwrap();
+    tables.store.compact_all().unwrap();
+    is_due.store(true, Ordering::Relaxed);
+    let (version, mut patrol) = (tables.store.version(), stale::Patrol::default());
+    let mut off = Vec::new();
+    for table in version.of(Family::Data).tables() {
+        tables.store.patrol(&mut patrol);
+        off.push(usize::from(table.table.expired().abs_diff(20)));
+    }
+    assert!(off.len() > 30, "{} tables", off.len());
+    assert!(off.iter().sum::<usize>() < 4 * off.len(), "hundredths beside a fifth: {off:?}");
 }
