@@ -19,7 +19,7 @@ const RATE_MIN: u64 = 16 << 20;
 
 /// Bytes to go through for each that is written: what is new is rewritten some three times on its way down, and where everything
 /// expires sooner or later, four times as much as that is written anew without what has. Slower, the disk would fill with it: at
-/// seven by a third more than lives, where eight take a fifth. The rest is for steps that the disk holds up.
+/// seven by a third more than lives, where eight take a fifth. The rest is for disks that stall for long.
 const BYTES_PER_WRITTEN: u64 = 10;
 
 /// How often compactions learn how clients fare: as often as the node judges it.
@@ -38,8 +38,11 @@ const RISE: u64 = 4;
 /// After a large value, too, a compaction soon looks up again: at whether writers wait for it, and whether it is to end.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// A step takes no longer than that, unless there was nothing to do before it.
-const WORK_MICROS_MAX: u64 = 20_000;
+/// So much of the time by which steps were held up is made up for. What takes longer cannot be told from having nothing to do.
+const BEHIND_MICROS_MAX: u64 = 1_000_000 / JUDGEMENTS_PER_SECOND;
+
+/// No step has been made that the next would follow.
+const NOT_DUE: u64 = u64::MAX;
 
 /// See the module's documentation.
 #[derive(Debug)]
@@ -68,7 +71,7 @@ impl Default for CompactionLimiter {
             written: AtomicU64::new(0),
             written_each: AtomicU64::new(0),
             begun: Instant::now(),
-            due_micros: AtomicU64::new(0),
+            due_micros: AtomicU64::new(NOT_DUE),
         }
     }
 }
@@ -79,14 +82,14 @@ impl CompactionLimiter {
         self.pause_at(bytes, u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// What its work took counts as rest: where many want the processor, it would fall behind.
+    /// What its work took counts as rest: where many want the processor, or the disk stalls, it would fall behind.
     fn pause_at(&self, bytes: u64, now_micros: u64) -> Duration {
         self.is_at_work.store(true, Ordering::Relaxed);
         if self.is_free.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
         let began = self.due_micros.load(Ordering::Relaxed);
-        let began = began.clamp(now_micros.saturating_sub(WORK_MICROS_MAX), now_micros);
+        let began = began.clamp(now_micros.saturating_sub(BEHIND_MICROS_MAX), now_micros);
         let due = began + bytes.saturating_mul(1_000_000) / self.rate();
         self.due_micros.store(due, Ordering::Relaxed);
         Duration::from_micros(due.saturating_sub(now_micros)).min(PAUSE_MAX)
@@ -101,11 +104,11 @@ impl CompactionLimiter {
         let was_free = self.is_free.load(Ordering::Relaxed);
         let suffers = limiter.is_suffered_by_clients();
         self.is_free.store(suffers.is_none(), Ordering::Relaxed);
-        let Some(suffers) = suffers else { return };
-        // What was done while nobody asked says nothing of what clients bear.
+        // What was done while nobody asked says nothing of what clients bear, and rest is not made up for.
         if !was_at_work || was_free {
-            return;
+            return self.due_micros.store(NOT_DUE, Ordering::Relaxed);
         }
+        let Some(suffers) = suffers else { return };
         let limit = self.limit.load(Ordering::Relaxed);
         let rate = if suffers { limit / 2 } else { limit + limit / RISE };
         self.limit.store(rate.clamp(RATE_MIN, RATE_MAX), Ordering::Relaxed);
@@ -155,6 +158,15 @@ mod tests {
         }
     }
 
+    /// How long steps and their rests take together, of which the floor allows 64 a second, and whose work takes so long.
+    fn steps(limiter: &CompactionLimiter, from: u64, work: impl IntoIterator<Item = u64>) -> u64 {
+        let step = |now: u64, work: u64| {
+            let pause = limiter.pause_at(RATE_MIN / 64, now + work);
+            now + work + u64::try_from(pause.as_micros()).expect("short")
+        };
+        work.into_iter().fold(from, step) - from
+    }
+
     #[test]
     fn it_rises_while_clients_are_well_and_yields_when_they_suffer() {
         let limiter = CompactionLimiter::default();
@@ -172,12 +184,26 @@ mod tests {
         run(&limiter, 20, Some(9));
         assert_eq!(limiter.pause_at(RATE_MIN, 1_000_000), PAUSE_MAX, "a large value");
         // Steps that take 4 ms each, 64 for a second at the floor, below which it never goes.
-        let step = |now: u64| {
-            let pause = limiter.pause_at(RATE_MIN / 64, now + 4_000);
-            now + 4_000 + u64::try_from(pause.as_micros()).expect("short")
-        };
-        let micros = (0..640).fold(2_000_000, |now, _| step(now));
-        assert!((11_900_000..12_100_000).contains(&micros), "{micros}");
+        let micros = steps(&limiter, 1_500_000, [4_000; 640]);
+        assert!((9_900_000..10_100_000).contains(&micros), "{micros}");
+    }
+
+    #[test]
+    fn a_stall_of_the_disk_is_made_up_for() {
+        let limiter = CompactionLimiter::default();
+        run(&limiter, 3, Some(50));
+        let stalling = (0..640).map(|step| if step % 64 == 1 { 300_000 } else { 4_000 });
+        let micros = steps(&limiter, 0, stalling);
+        assert!((9_900_000..10_100_000).contains(&micros), "{micros}");
+    }
+
+    #[test]
+    fn rest_is_not_made_up_for() {
+        let limiter = CompactionLimiter::default();
+        run(&limiter, 3, Some(50));
+        limiter.judge(&view(Some(50)), 0);
+        let micros = steps(&limiter, 60_000_000, [4_000; 64]);
+        assert!((990_000..1_010_000).contains(&micros), "{micros}");
     }
 
     #[test]
