@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions, TryLockError};
 #[cfg(target_os = "linux")]
 use std::io::IoSliceMut;
 use std::io::{Error, ErrorKind};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,6 +25,10 @@ const LOCK_NAME: &str = "lock";
 
 /// Zeros that are written at once when the operating system cannot set space aside.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+
+/// Given back at once. A file system may tell the disk of what is freed (`discard`), and a sync of the log waits for that: a
+/// millisecond for this much, fifty for a table.
+const RELEASE_BYTES: u64 = 1 << 20;
 
 /// A directory on disk.
 #[derive(Debug)]
@@ -221,6 +225,13 @@ impl File for DiskFile {
         self.write(offset, bytes)?;
         self.sync()
     }
+
+    fn release(&self) {
+        let nameless = self.file.metadata().ok().filter(|metadata| metadata.nlink() == 0);
+        let parts = nameless.map_or(0, |metadata| metadata.len().div_ceil(RELEASE_BYTES));
+        // What an error leaves goes when the file is closed.
+        drop((0..parts).rev().try_for_each(|part| self.file.set_len(part * RELEASE_BYTES)));
+    }
 }
 
 /// Space that is the file's from the beginning: later writes to it find room, and their syncs have no size to keep.
@@ -279,5 +290,20 @@ mod tests {
         drop(DiskFiles::open(&tables).unwrap());
         assert_eq!(unnamed(&tables), [&*tables]);
         assert_eq!(unnamed(Path::new("no such/place")).len(), 2);
+    }
+
+    #[test]
+    fn a_file_is_released_only_when_it_has_no_name_anywhere() {
+        const BYTES: u64 = 5 * RELEASE_BYTES / 2;
+        let home = tempfile::tempdir().unwrap();
+        let files = DiskFiles::open(&home.path().join(TABLES_DIRECTORY)).unwrap();
+        let copy = files.beside(&home.path().join("copy")).unwrap();
+        let file = files.create("table", BYTES).unwrap();
+        files.link("table", &copy).unwrap();
+        for (directory, bytes_left) in [(files, BYTES), (copy, 0)] {
+            directory.remove("table").unwrap();
+            file.release();
+            assert_eq!(file.bytes().unwrap(), bytes_left);
+        }
     }
 }

@@ -76,4 +76,8 @@ pub trait File: Send + Sync {
         self.write(offset, bytes)?;
         self.sync()
     }
+
+    /// Gives the disk back the space of a file that was removed and that nobody reads any more, so that others need not wait for
+    /// it long. Does nothing to a file that still has a name anywhere ([`Files::link`]).
+    fn release(&self) {}
 }

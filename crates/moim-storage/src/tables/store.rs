@@ -268,6 +268,7 @@ impl<F: Files> Store<F> {
             self.cache.forget(table.number, table.blocks());
             // What stays is found and removed at the next start.
             drop(self.files.remove(&table::name(table.number)));
+            table.release();
         }
         for number in discarded {
             drop(self.files.remove(&table::name(number)));

@@ -119,6 +119,11 @@ impl<F: Files> Table<F> {
         self.was_cached.store(true, Ordering::Relaxed);
     }
 
+    /// Its file was removed, and nobody reads it any more.
+    pub(super) fn release(&self) {
+        self.file.release();
+    }
+
     /// What it takes in memory, blocks apart.
     pub(super) fn memory_bytes(&self) -> u64 {
         (size_of::<Self>() + self.index.bytes() + self.filter.bytes().len()) as u64

@@ -29,7 +29,10 @@ fn open(files: &MemoryFiles) -> TableEngine<MemoryFiles> {
 }
 
 /// Brings entries in as a flush does.
-fn bring(tables: &TableEngine<MemoryFiles>, writes: &[Write]) -> Result<u64, StorageError> {
+fn bring<F: Files + 'static>(
+    tables: &TableEngine<F>,
+    writes: &[Write],
+) -> Result<u64, StorageError> {
     let mut table = Memtable::new(0);
     for write in writes {
         table.apply(write);

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
+use crate::files::disk::DiskFiles;
 use crate::files::memory::Fate;
 use crate::{PageLimit, Reclaim};
 
@@ -98,6 +99,28 @@ fn a_deleted_range_gives_its_space_back() {
     assert!(files_bytes(&files) < before / 3, "{} of {before}", files_bytes(&files));
     let page = tables.scan(Family::Data, b""..&[0xff], WHOLE).unwrap();
     assert_eq!(page.entries.len(), 50);
+}
+
+/// On a real disk, where what is given back is cut off for all who have the file open.
+#[test]
+fn a_table_is_released_when_neither_a_reader_nor_a_checkpoint_has_it() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = |name: &str| home.path().join(name).join("tables");
+    let open = |name| TableEngine::open(DiskFiles::open(&directory(name))?, options(), None);
+    let tables = open("own").unwrap();
+    bring(&tables, &[put(1, "old")]).unwrap();
+    tables.checkpoint(&home.path().join("copy")).unwrap();
+    bring(&tables, &[put(1, "new")]).unwrap();
+    let newest = tables.store.version().tables().map(|table| table.table.number).max().unwrap();
+    let newest = std::fs::File::open(directory("own").join(table::name(newest))).unwrap();
+    let view = tables.snapshot();
+    tables.drop_range(Family::Data, b""..&[0xff]).unwrap();
+    assert_eq!(view.scan(Family::Data, b""..&[0xff], WHOLE).unwrap().entries[0].1, "new");
+    drop(view);
+    tables.store.sweep();
+    assert_eq!(newest.metadata().unwrap().len(), 0);
+    let copied = open("copy").unwrap().get(Family::Data, &1_u64.to_be_bytes());
+    assert_eq!(copied.unwrap().unwrap(), "old");
 }
 
 /// A range that is deleted while a compaction runs stays deleted in what that makes.
