@@ -128,6 +128,7 @@ impl TurnTask {
         for Ended(reply, outcome) in self.ended.drain(..) {
             reply(outcome);
         }
+        self.disk.end_pass();
         shared.inbox.end_pass();
     }
 

@@ -1,7 +1,7 @@
 //! The disk of one node: commits and reads asked for as effects, done beside the loop, answered as inputs.
 //!
 //! A committer thread makes groups durable, as [`Syncing`] says; whatever arrives meanwhile is the next group. Reads that
-//! the engine can answer from memory are answered in the same pass, others by reader threads. An engine that keeps everything
+//! the engine can answer from memory are answered in the same pass, others later ([`reads`]). An engine that keeps everything
 //! in memory needs no threads: all is done in the pass that asks for it.
 //!
 //! Invariants: batches reach the engine in the order of their ids; after a failure nothing more is applied; a read sees
@@ -189,6 +189,13 @@ impl Disk {
         threads.committer.flush();
         let applied = applied(&threads.committer, &self.room);
         threads.reads.make(applied, &*self.engine, &self.faults, &self.inbox);
+    }
+
+    /// A pass of the loop is over. Loads that need the disk go on with the first [`Self::flush`] of the next, which this sets off.
+    pub(crate) fn end_pass(&mut self) {
+        if let Some(threads) = &mut self.threads {
+            threads.reads.end_pass(&self.inbox);
+        }
     }
 
     fn read(&mut self, read: Read) {

@@ -24,7 +24,9 @@ struct SlowEngine {
     /// Syncs beside those.
     syncs: AtomicUsize,
     sync_fails: AtomicBool,
-    /// The thread of each read.
+    /// Whether reads need no disk.
+    is_cached: AtomicBool,
+    /// The thread of each read that does.
     readers: Mutex<Vec<ThreadId>>,
 }
 
@@ -38,6 +40,7 @@ impl SlowEngine {
             synced: AtomicUsize::new(0),
             syncs: AtomicUsize::new(0),
             sync_fails: AtomicBool::new(false),
+            is_cached: AtomicBool::new(false),
             readers: Mutex::default(),
         })
     }
@@ -49,7 +52,10 @@ impl Engine for SlowEngine {
         self.inner.get(family, key)
     }
 
-    fn get_cached(&self, _: Family, _: &[u8]) -> Result<Cached, StorageError> {
+    fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached, StorageError> {
+        if self.is_cached.load(Ordering::SeqCst) {
+            return self.inner.get_cached(family, key);
+        }
         Ok(Cached::NeedsDisk)
     }
 
@@ -127,6 +133,7 @@ impl Fixture {
                 return inputs;
             }
             self.disk.flush();
+            self.disk.end_pass();
             std::thread::sleep(Duration::from_millis(1));
         }
         panic!("only {inputs:?} arrived");
@@ -194,6 +201,27 @@ fn the_loads_of_a_turn_are_each_answered_with_their_own() {
     let expected: Vec<_> =
         (0..200).map(|at| Input::Loaded(ReadId(at), Ok(Some(value(at))))).collect();
     assert_eq!(format!("{inputs:?}"), format!("{expected:?}"));
+}
+
+#[test]
+fn what_the_disk_has_brought_by_the_next_pass_needs_no_reader() {
+    let engine = SlowEngine::new(0);
+    engine.apply(&[put("a", "1")], Durability::Written).unwrap();
+    let mut fixture = Fixture::new(&engine);
+    fixture.disk.load(ReadId(1), Family::Data, Bytes::from_static(b"a"));
+    // Two turns of one pass.
+    fixture.disk.flush();
+    fixture.disk.flush();
+    fixture.disk.end_pass();
+    assert!(fixture.inbox.has_more(), "nothing else need set off the next pass");
+    engine.is_cached.store(true, Ordering::SeqCst);
+    let inputs = fixture.until(|inputs| !inputs.is_empty());
+    assert!(
+        matches!(&inputs[..], [Input::Loaded(ReadId(1), Ok(Some(value)))] if value == "1"),
+        "{inputs:?}"
+    );
+    assert_eq!(fixture.readings, 1, "it counts as a read from disk");
+    assert_eq!(*engine.readers.lock(), []);
 }
 
 #[test]
