@@ -53,7 +53,7 @@ class Driver:
         server = subject.server
         # What the kernel has not written yet of others' files would be written beside this run.
         os.sync()
-        before, written = meter.cpu_us(server.pids()), meter.written_bytes(server.pids())
+        before, transferred = meter.cpu_us(server.pids()), meter.transferred_bytes(server.pids())
         if isinstance(server, Etcd):
             figures = self.load_etcd(subject, test, keys, size, seconds)
         else:
@@ -70,8 +70,9 @@ class Driver:
         if not answered or figures["failed"] > FAILED_SHARE_MAX * answered:
             raise Trouble(f"{subject.label}, {test.name}: {answered} answered, failed: {figures['errors']}")
         user, system = ((after[at] - before[at]) / answered for at in (0, 1))
-        return {"cpu_us": user + system, "user_us": user, "rate": rate,
-                "written_bytes": (meter.written_bytes(server.pids()) - written) / answered,
+        read, written = ((now - then) / answered
+                         for now, then in zip(meter.transferred_bytes(server.pids()), transferred))
+        return {"cpu_us": user + system, "user_us": user, "rate": rate, "read_bytes": read, "written_bytes": written,
                 "resident_bytes": meter.resident_bytes(server.pids()), **figures}
 
     def bench(self, subject, load, more, timeout, addresses=None):

@@ -24,13 +24,15 @@ def resident_bytes(pids):
     return total
 
 
-def written_bytes(pids: list[int]) -> int:
-    """What these processes have sent to disks so far, as the kernel counts it: in whole blocks."""
-    total = 0
+def transferred_bytes(pids: list[int]) -> tuple[int, int]:
+    """What these processes have read from disks so far, and sent to them, as the kernel counts it: in whole blocks."""
+    read = written = 0
     for pid in pids:
         with open(f"/proc/{pid}/io") as lines:
-            total += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
-    return total
+            counters = dict(line.split(":") for line in lines)
+        read += int(counters["read_bytes"])
+        written += int(counters["write_bytes"])
+    return read, written
 
 
 def disk_bytes(directory):

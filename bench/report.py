@@ -45,8 +45,10 @@ def stage(results, name):
             kind = "reads" if middle("reads", "p50_ms") is not None else "writes"
             rows.append([results.label(name, subject), number(middle("cpu_us")), f"{min(costs):.1f}–{max(costs):.1f}",
                          number(middle("user_us")), rate(middle("ops_s"), middle("rate")),
-                         *(number(middle(kind, at), 2) for at in ("p50_ms", "p99_ms", "p999_ms"))])
-        heading = [test, "CPU µs/op", "of rounds", "user µs/op", "op/s", "p50 ms", "p99", "p99.9"]
+                         *(number(middle(kind, at), 2) for at in ("p50_ms", "p99_ms", "p999_ms")),
+                         *(number(middle(at), 0) for at in ("read_bytes", "written_bytes"))])
+        heading = [test, "CPU µs/op", "of rounds", "user µs/op", "op/s", "p50 ms", "p99", "p99.9",
+                   "disk read B/op", "written"]
         parts.append(table(heading, rows))
     return "\n".join(parts)
 
