@@ -184,13 +184,16 @@ mod tests {
     use moim_core::ring::Member;
     use moim_core::{MachineId, NamespaceId, NodeId};
     use moim_node::Request;
-    use moim_node::api::{Action, Expiry, Failure, Found};
+    use moim_node::api::{Action, Expiry, Failure, Found, ReadId};
     use moim_node::membership::MemberInfo;
+    use moim_storage::Family;
+    use moim_storage::faulty::FaultyEngine;
     use moim_storage::memory::MemoryEngine;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::task::LocalSet;
 
     use super::*;
+    use crate::disk::Syncing;
 
     fn boot() -> Boot {
         let member = Member {
@@ -290,6 +293,28 @@ mod tests {
             assert!(links.is_closed());
             let outcome = handle.request(request(Action::Get)).await;
             assert!(matches!(outcome, Outcome::Failed(Failure::Stopped(_))), "{outcome:?}");
+        });
+    }
+
+    #[test]
+    fn a_load_that_needs_the_disk_is_answered() {
+        run(|handle| async move {
+            // A loop of its own, whose engine answers nothing from memory.
+            let inbox = Rc::clone(&handle.shared().inbox);
+            let engine = Arc::new(FaultyEngine::new(MemoryEngine::new(None)));
+            let disk = Disk::threaded(engine, Rc::clone(&inbox), Syncing::EveryGroup).unwrap();
+            let mut task = TurnTask::new(handle.clone(), disk, handle.links(Trust::in_anybody()));
+            let id = ReadId(u64::MAX);
+            task.disk.load(id, Family::Data, Bytes::from_static(b"key"));
+            task.pass();
+            task.disk.flush();
+            let mut inputs = Vec::new();
+            let is_answered = (0..5_000).any(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+                inbox.take(&mut inputs);
+                inputs.iter().any(|input| matches!(input, Input::Loaded(of, Ok(None)) if *of == id))
+            });
+            assert!(is_answered, "{inputs:?}");
         });
     }
 
