@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::command::{Command, Flag};
@@ -19,7 +20,7 @@ pub(crate) struct SlowCommand {
     pub(crate) ended_s: u64,
     pub(crate) micros: u64,
     pub(crate) command: &'static str,
-    pub(crate) peer: String,
+    pub(crate) peer: SocketAddr,
     pub(crate) client: String,
 }
 
@@ -64,7 +65,7 @@ impl SlowLog {
         self.entries.borrow_mut().truncate(entries_max);
     }
 
-    /// A command has ended.
+    /// A command has ended. On a node that is too busy all are slow, so nothing is put into words here.
     pub(crate) fn ended(&self, connection: &Connection, command: &'static Command, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let is_slow = |limit: i64| u64::try_from(limit).is_ok_and(|limit| micros >= limit);
@@ -78,7 +79,7 @@ impl SlowLog {
             ended_s: connection.server.store.now().wall_ms / 1_000,
             micros,
             command: command.name,
-            peer: connection.peer.to_string(),
+            peer: connection.peer,
             client: connection.session.borrow().name.clone(),
         });
         entries.truncate(self.entries_max.get());

@@ -94,7 +94,7 @@ pub(super) fn slowlog_get(call: &Call<'_>) -> Decided {
             Reply::count(slow.ended_s),
             Reply::count(slow.micros),
             Reply::Array(words.collect()),
-            Reply::text(slow.peer),
+            Reply::text(slow.peer.to_string()),
             Reply::text(slow.client),
         ])
     };
