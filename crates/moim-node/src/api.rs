@@ -311,6 +311,14 @@ pub enum Failure {
         /// How long was waited.
         waited_ms: u32,
     },
+    /// The node that serialises the key gave up, because other writes outranked what it wrote, which may have
+    /// been read or built upon (`-TIMEOUT`, 504).
+    Outranked {
+        /// Which node.
+        node: NodeId,
+        /// How long it tried.
+        waited_ms: u32,
+    },
     /// A queue is full (`-OVERLOADED`, 503).
     Overloaded {
         /// Which queue.

@@ -291,7 +291,9 @@ impl Coordinator {
         }
         match &outcome {
             Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
-            Outcome::Failed(Failure::Timeout { .. }) => turn.stats.timeouts += 1,
+            Outcome::Failed(Failure::Timeout { .. } | Failure::Outranked { .. }) => {
+                turn.stats.timeouts += 1;
+            }
             Outcome::Failed(Failure::Overloaded { .. }) => turn.stats.overloaded += 1,
             _ => {}
         }

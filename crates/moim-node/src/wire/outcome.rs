@@ -110,10 +110,11 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
                 put_why(out, why);
             }
         }
-        Failure::Timeout { node, waited_ms } => {
+        Failure::Timeout { node, waited_ms } | Failure::Outranked { node, waited_ms } => {
             out.put_u8(2);
             out.put_u64(node.0);
             out.put_u32(*waited_ms);
+            out.put_u8(u8::from(matches!(failure, Failure::Outranked { .. })));
         }
         Failure::Overloaded { queue, limit } => {
             out.put_u8(3);
@@ -183,7 +184,7 @@ fn queue_code(queue: Queue) -> u8 {
 fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
     Ok(match reader.u8("failure")? {
         1 => unavailable(reader)?,
-        2 => Failure::Timeout { node: NodeId(reader.u64("node")?), waited_ms: reader.u32("wait")? },
+        2 => timeout(reader)?,
         3 => {
             let queue = match reader.u8("queue")? {
                 0 => Queue::Operations,
@@ -227,6 +228,17 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
             limit_percent: reader.u8("limit")?,
         },
         _ => return Err(DecodeError::Invalid("failure")),
+    })
+}
+
+fn timeout(reader: &mut Reader) -> Result<Failure, DecodeError> {
+    let (node, waited_ms) = (NodeId(reader.u64("node")?), reader.u32("wait")?);
+    // The first version ends here, and knows timeouts only.
+    let is_outranked = reader.remaining() > 0 && reader.u8("outranked")? == 1;
+    Ok(if is_outranked {
+        Failure::Outranked { node, waited_ms }
+    } else {
+        Failure::Timeout { node, waited_ms }
     })
 }
 
@@ -279,4 +291,20 @@ pub(super) fn why(reader: &mut Reader) -> Result<Why, DecodeError> {
         // 7, and reasons of newer versions.
         _ => Why::Unsupported,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn to_the_first_version_an_outranked_change_is_a_timeout() {
+        let (node, waited_ms) = (NodeId(7), 5);
+        let first = Bytes::from_static(&[3, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 5]);
+        let mut bytes = Vec::new();
+        put(&mut bytes, &Outcome::Failed(Failure::Outranked { node, waited_ms }));
+        assert!(bytes.starts_with(&first), "{bytes:?}");
+        let timeout = Outcome::Failed(Failure::Timeout { node, waited_ms });
+        assert_eq!(take(&mut Reader::new(first)), Ok(timeout));
+    }
 }

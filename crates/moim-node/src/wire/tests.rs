@@ -76,6 +76,7 @@ fn failures() -> Vec<Failure> {
             missing,
         },
         Failure::Timeout { node: NodeId(1), waited_ms: 5 },
+        Failure::Outranked { node: NodeId(1), waited_ms: 5 },
         Failure::Overloaded { queue: Queue::UpdatesPerKey, limit: 3 },
         Failure::Overloaded { queue: Queue::HintStore, limit: 3 },
         Failure::TooLarge { pair_bytes: 10_241, limit_bytes: 10_240 },

@@ -18,7 +18,15 @@ pub(super) fn problem(
 ) -> Refusal {
     match failure {
         Failure::Unavailable { .. } => unavailable(failure, intent, address),
-        Failure::Timeout { node, waited_ms } => timeout(*node, *waited_ms, intent, &address),
+        Failure::Timeout { node, waited_ms } => {
+            timeout(*node, &format!("gave no answer in {waited_ms} ms"), intent, &address)
+        }
+        Failure::Outranked { node, waited_ms } => {
+            let what = format!(
+                "gave up after {waited_ms} ms, as other writes of the key came between"
+            );
+            timeout(*node, &what, intent, &address)
+        }
         Failure::Overloaded { queue, limit } => overloaded(*queue, *limit, intent),
         Failure::TooLarge { pair_bytes, limit_bytes } => {
             too_large(*pair_bytes, *limit_bytes, "NAME")
@@ -123,13 +131,13 @@ fn aftermath(intent: Intent) -> &'static str {
 
 fn timeout(
     node: NodeId,
-    waited_ms: u32,
+    what: &str,
     intent: Intent,
     address: impl Fn(NodeId) -> Option<String>,
 ) -> Refusal {
     let place = address(node).map_or(String::new(), |at| format!(" at {at}"));
     let mut problem = Kind::Timeout.because(format!(
-        "node {node}{place}, which serialises this key, gave no answer in {waited_ms} ms{}",
+        "node {node}{place}, which serialises this key, {what}{}",
         match intent {
             Intent::Read => "",
             Intent::Write => ". It may have applied the write: read the key before you repeat it",
@@ -304,6 +312,7 @@ mod tests {
         let founding = NotReady::Founding { met: 1, expected: 3 };
         for (failure, status) in [
             (Failure::Timeout { node: NodeId(1), waited_ms: 5 }, 504),
+            (Failure::Outranked { node: NodeId(1), waited_ms: 5 }, 504),
             (Failure::Overloaded { queue: Queue::Operations, limit: 1 }, 503),
             (Failure::Overloaded { queue: Queue::UnsyncedBytes, limit: 1 }, 503),
             (Failure::Overloaded { queue: Queue::UpdatesPerKey, limit: 1 }, 429),

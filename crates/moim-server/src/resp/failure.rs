@@ -17,6 +17,11 @@ pub(crate) fn reply(failure: &Failure, namespace: NamespaceId, store: &Store) ->
             "TIMEOUT {} did not answer in {waited_ms} ms; it may or may not have been done",
             name(*node, store)
         ),
+        Failure::Outranked { node, waited_ms } => format!(
+            "TIMEOUT {} gave up after {waited_ms} ms, as other writes of the key came between; it may or may not \
+             have been done: read the key before you repeat it",
+            name(*node, store)
+        ),
         Failure::Overloaded { queue, limit } => {
             format!(
                 "OVERLOADED the limit of {limit} {queue} is reached; it was not done, try again later"

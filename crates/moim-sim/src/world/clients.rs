@@ -454,7 +454,7 @@ fn vector_of(context: Context) -> VersionVector {
 fn is_definite(failure: &Failure) -> bool {
     match failure {
         Failure::Unavailable { intent, .. } => *intent == Intent::Read,
-        Failure::Timeout { .. } | Failure::Stopped(_) => false,
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Stopped(_) => false,
         Failure::Overloaded { .. }
         | Failure::DiskFull { .. }
         | Failure::TooLarge { .. }

@@ -36,7 +36,7 @@ impl Coordinator {
         }
         // Whether it is part of what stands now, nobody can tell: done again, it might be done twice.
         if pending.parts.iter().any(|part| part.is_read) {
-            return self.serial_timed_out(id, turn);
+            return self.give_up_serial(id, turn);
         }
         match pending.task.clone() {
             Command::Update(update) => self.decide_update(id, &update, turn),

@@ -246,11 +246,15 @@ impl Coordinator {
         if let Some(reason) = turn.halted.clone().filter(|_| is_new) {
             return self.end_serial(id, Outcome::Failed(Failure::Stopped(reason)), turn);
         }
-        let deadline_mono_ms = pending.admitted.deadline_mono_ms;
         // Its turn may come after its time: an operation that cannot end is not begun.
-        if deadline_mono_ms <= turn.now.mono_ms || pending.attempts >= ATTEMPTS_MAX {
-            turn.stats.expired += u64::from(deadline_mono_ms <= turn.now.mono_ms);
-            return self.serial_timed_out(id, turn);
+        if pending.admitted.deadline_mono_ms <= turn.now.mono_ms {
+            turn.stats.expired += 1;
+            let waited_ms = pending.admitted.waited_ms(turn.now.mono_ms);
+            let failure = Failure::Timeout { node: own, waited_ms };
+            return self.end_serial(id, Outcome::Failed(failure), turn);
+        }
+        if pending.attempts >= ATTEMPTS_MAX {
+            return self.give_up_serial(id, turn);
         }
         self.read_parts(id, turn);
     }
@@ -317,7 +321,7 @@ impl Coordinator {
         match pending.failed.take() {
             // An earlier attempt may be held somewhere: nobody knows whether it was done.
             Some(Outcome::Failed(Failure::Overloaded { .. })) if pending.attempts > 1 => {
-                self.serial_timed_out(id, turn);
+                self.give_up_serial(id, turn);
             }
             Some(failed) => self.end_serial(id, failed, turn),
             None => match reply {
@@ -348,10 +352,11 @@ impl Coordinator {
         self.run_serial(id, turn);
     }
 
-    fn serial_timed_out(&mut self, id: SerialId, turn: &mut Turn) {
+    /// Ends a change that was outranked and is not tried again.
+    fn give_up_serial(&mut self, id: SerialId, turn: &mut Turn) {
         let Some(pending) = self.serial.by_id.get(&id) else { return };
         let (node, waited_ms) = (turn.own(), pending.admitted.waited_ms(turn.now.mono_ms));
-        self.end_serial(id, Outcome::Failed(Failure::Timeout { node, waited_ms }), turn);
+        self.end_serial(id, Outcome::Failed(Failure::Outranked { node, waited_ms }), turn);
     }
 
     /// Answers a change and begins with those that waited for it.

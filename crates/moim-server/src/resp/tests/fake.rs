@@ -558,6 +558,7 @@ fn failure_of(request: &Request) -> Option<Failure> {
             Failure::Unavailable { intent, level, needed, got: 1.min(needed - 1), missing }
         }
         b"!timeout" => Failure::Timeout { node: NodeId(2), waited_ms: 1_000 },
+        b"!outranked" => Failure::Outranked { node: NodeId(2), waited_ms: 3 },
         b"!overloaded" => Failure::Overloaded { queue: Queue::Operations, limit: 100_000 },
         b"!huge" => Failure::TooLarge { pair_bytes: 17 << 20, limit_bytes: 10_240 },
         b"!founding" => Failure::NotReady(NotReady::Founding { met: 1, expected: 3 }),
