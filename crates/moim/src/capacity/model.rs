@@ -27,8 +27,9 @@ const MEMORY_OF_OBJECTS: f64 = 5.0 / 16.0;
 /// The commit log takes as much as the memory budget (docs/operations.md, Sizing).
 const LOG_OF_MEMORY: f64 = 1.0;
 
-/// What a GET costs, relative to one from memory, by the part of the reads that memory cannot answer (docs/performance.md:
-/// uniform keys, 1, 1.25 and 4 times as much data as memory). The last is the line through those two, drawn on.
+/// What a GET costs, relative to one from memory, by the part of the reads that memory cannot answer: uniform keys, 1, 1.25 and
+/// 4 times as much data as memory, within what docs/performance.md has with pipelines and without. The last is the line through
+/// those two, drawn on.
 const READ_COST_BY_MISSES: [(f64, f64); 4] =
     [(0.0, 1.0), (0.2, 45.0 / 36.0), (0.75, 58.0 / 36.0), (1.0, 64.0 / 36.0)];
 
