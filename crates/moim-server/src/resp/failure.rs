@@ -62,7 +62,7 @@ pub(crate) fn reply(failure: &Failure, namespace: NamespaceId, store: &Store) ->
 
 /// Redis's word for an error of ours, where clients know one: then they ask again by themselves. It stands in front of ours,
 /// and only where nothing was done. `docs/errors.md` has who does what.
-pub(crate) fn known_word(text: &str, port: Port, store: &Store) -> Option<&'static str> {
+pub(crate) fn known_word(text: &[u8], port: Port, store: &Store) -> Option<&'static str> {
     let starts = || {
         matches!(
             store.readiness(),
@@ -74,10 +74,10 @@ pub(crate) fn known_word(text: &str, port: Port, store: &Store) -> Option<&'stat
             ))
         )
     };
-    match (port, text.split(' ').next()?) {
-        (Port::Cluster, "NOTREADY") => Some("CLUSTERDOWN"),
-        (Port::Cluster, "OVERLOADED") => Some("TRYAGAIN"),
-        (Port::Plain, "NOTREADY") if starts() => Some("LOADING"),
+    match (port, text.split(|byte| *byte == b' ').next()?) {
+        (Port::Cluster, b"NOTREADY") => Some("CLUSTERDOWN"),
+        (Port::Cluster, b"OVERLOADED") => Some("TRYAGAIN"),
+        (Port::Plain, b"NOTREADY") if starts() => Some("LOADING"),
         _ => None,
     }
 }
@@ -89,7 +89,7 @@ pub(crate) fn leaving(store: &Store) -> String {
         _ => Failure::NotReady(NotReady::Stopping),
     };
     match reply(&why, NamespaceId(0), store) {
-        Reply::Error(text) => text.into_owned(),
+        Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
         _ => String::new(),
     }
 }

@@ -23,16 +23,12 @@
 //! | `stats`, `settings`, `login`, `glob` | what their names say |
 
 mod answer;
-mod arguments;
 mod command;
 mod connection;
-mod dump;
 mod encode;
 mod failure;
 mod flow;
-mod glob;
 mod login;
-mod number;
 mod order;
 mod parse;
 mod rate;
@@ -46,6 +42,8 @@ mod store;
 mod tests;
 mod topology;
 mod worker;
+
+use moim_commands::{arguments, glob, number, payload as dump};
 
 pub(crate) use arguments::{Arguments, OwnedArguments};
 pub(crate) use command::{

@@ -136,7 +136,7 @@ impl RedisServer {
         match guard {
             Ok(guard) => worker::run(&guard.connection, stream).await,
             Err(refusal) => {
-                let word = failure::known_word(&refusal, port, &self.store);
+                let word = failure::known_word(refusal.as_bytes(), port, &self.store);
                 let refusal = match word {
                     Some(word) => format!("{word} {refusal}"),
                     None => refusal,

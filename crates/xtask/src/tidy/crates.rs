@@ -13,20 +13,22 @@ use serde_json::Value;
 use super::Findings;
 
 /// Our crates, and those of ours that each may depend on.
-const EDGES: [(&str, &[&str]); 8] = [
+const EDGES: [(&str, &[&str]); 9] = [
     // The allocator of the program: the one crate that may call what the compiler cannot.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
     ("moim-storage", &[]),
-    ("moim-node", &["moim-core", "moim-storage"]),
-    ("moim-sim", &["moim-core", "moim-storage", "moim-node"]),
-    ("moim-server", &["moim-core", "moim-storage", "moim-node"]),
+    ("moim-commands", &["moim-core"]),
+    ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
+    ("moim-sim", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
+    ("moim-server", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
     ("moim", &["moim-alloc", "moim-core", "moim-server"]),
     ("xtask", &[]),
 ];
 
 /// Crates that run unchanged in the simulator, and the simulator.
-pub(super) const STRICT: [&str; 4] = ["moim-core", "moim-storage", "moim-node", "moim-sim"];
+pub(super) const STRICT: [&str; 5] =
+    ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-sim"];
 
 const RUNTIMES: [&str; 9] = [
     "async-io",

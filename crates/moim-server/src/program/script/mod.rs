@@ -17,7 +17,6 @@
 
 mod api;
 mod bits;
-mod decimal;
 mod given;
 mod host;
 mod json;
@@ -35,6 +34,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
+use moim_commands::decimal;
 use sha1::{Digest, Sha1};
 
 pub(crate) use host::Limits;

@@ -15,10 +15,10 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Ok(Value::Table(table))
     };
     match reply {
-        Reply::Simple(word) => field("ok", text(word.as_bytes())?),
-        Reply::Error(why) => field("err", text(why.as_bytes())?),
+        Reply::Simple(word) => field("ok", text(&word)?),
+        Reply::Error(why) => field("err", text(&why)?),
         Reply::Integer(number) => Ok(Value::Integer(number)),
-        Reply::Bulk(bytes) => text(&bytes),
+        Reply::Bulk(bytes) | Reply::Formatted(_, bytes) => text(&bytes),
         Reply::Verbatim(words) => text(words.as_bytes()),
         Reply::Double(number) if new => field("double", Value::Number(number)),
         Reply::Double(number) => text(number.to_string().as_bytes()),

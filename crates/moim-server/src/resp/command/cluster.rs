@@ -103,7 +103,9 @@ pub(super) fn not_ready(store: &Store) -> Reply {
 /// The same for whoever asks for the table: cluster clients know Redis's word for it, and ask again.
 fn loading(store: &Store) -> Reply {
     match not_ready(store) {
-        Reply::Error(text) => Reply::error(text.replacen("NOTREADY", "LOADING", 1)),
+        Reply::Error(text) => {
+            Reply::error(String::from_utf8_lossy(&text).replacen("NOTREADY", "LOADING", 1))
+        }
         other => other,
     }
 }

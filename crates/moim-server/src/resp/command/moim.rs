@@ -297,7 +297,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
         Ok(()) => Reply::word("yes"),
         Err(why) => failure::reply(&why, namespace, store),
     };
-    let ready = if let Reply::Error(why) = ready { text(why.into_owned()) } else { ready };
+    let ready = if let Reply::Error(why) = ready { Reply::Bulk(why) } else { ready };
     let millis = |ms: Option<u64>| ms.map_or(Reply::Null, Reply::count);
     let mut facts = vec![
         (Reply::word("moim_version"), Reply::word(env!("CARGO_PKG_VERSION"))),

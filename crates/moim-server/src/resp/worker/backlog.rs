@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use crate::out::Out;
-use crate::resp::encode::{Protocol, Reply};
+use crate::resp::encode::{self, Protocol, Reply};
 use crate::resp::redis_server::{RedisServer, SHARE_BYTES};
 
 /// A piece of replies takes no more once it has so many bytes; with the next reply it still fits into a buffer, unless that
@@ -53,7 +53,7 @@ impl Backlog {
         }
         let last = self.replies.back_mut().expect("there is one now");
         let before = last.memory_bytes();
-        reply.send(protocol, last);
+        encode::send(reply, protocol, last);
         self.reply_bytes += last.memory_bytes() - before;
     }
 

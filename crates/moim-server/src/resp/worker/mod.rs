@@ -29,7 +29,7 @@ use tokio::time::Sleep;
 use crate::out::Out;
 use crate::resp::command::{self, Step, Task, Together};
 use crate::resp::connection::{Closing, Connection};
-use crate::resp::encode::Reply;
+use crate::resp::encode::{self, Reply};
 use crate::resp::failure;
 use crate::resp::flow::CommandNumber;
 use crate::resp::order::{Access, KeyTag};
@@ -182,7 +182,7 @@ impl Worker {
                 && let Some(word) =
                     failure::known_word(text, connection.port, &connection.server.store)
             {
-                *text = format!("{word} {text}").into();
+                *text = [word.as_bytes(), b" ", text].concat().into();
             }
             connection.server.ended(&connection, slot.command, took, reply.error_text());
             if slot.muted {
@@ -199,7 +199,7 @@ impl Worker {
             if self.output.is_empty() {
                 connection.seen.unread_since.set(ended);
             }
-            reply.send(protocol, &mut self.output);
+            encode::send(&reply, protocol, &mut self.output);
         }
         connection.seen.output.set(self.waiting_bytes());
     }

@@ -1,34 +1,34 @@
 //! The arguments of a command: places in the buffer they arrived in, or bytes of their own when they outlive it.
 
 /// Where an argument lies: offset and length.
-pub(super) type ArgumentSpan = (u32, u32);
+pub type ArgumentSpan = (u32, u32);
 
 /// The arguments of a complete command, its name first.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Arguments<'a> {
+pub struct Arguments<'a> {
     bytes: &'a [u8],
     places: &'a [ArgumentSpan],
 }
 
 impl<'a> Arguments<'a> {
     /// From the bytes that hold them and where they lie.
-    pub(super) fn new(bytes: &'a [u8], places: &'a [ArgumentSpan]) -> Self {
+    pub fn new(bytes: &'a [u8], places: &'a [ArgumentSpan]) -> Self {
         Self { bytes, places }
     }
 
     /// How many, the name included.
-    pub(crate) fn len(self) -> usize {
+    pub fn len(self) -> usize {
         self.places.len()
     }
 
     /// One of them; empty if there are not so many, which the check of arity rules out.
-    pub(crate) fn get(self, index: usize) -> &'a [u8] {
+    pub fn get(self, index: usize) -> &'a [u8] {
         let Some(&(offset, length)) = self.places.get(index) else { return &[] };
         &self.bytes[offset as usize..][..length as usize]
     }
 
     /// From one on.
-    pub(crate) fn skip(self, count: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
+    pub fn skip(self, count: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let rest = self.places.get(count..).unwrap_or_default();
         rest.iter().map(move |&(offset, length)| &self.bytes[offset as usize..][..length as usize])
     }
@@ -36,19 +36,19 @@ impl<'a> Arguments<'a> {
 
 /// Arguments that outlive the buffer they arrived in: those of a queued command.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnedArguments {
+pub struct OwnedArguments {
     bytes: Vec<u8>,
     places: Vec<ArgumentSpan>,
 }
 
 impl OwnedArguments {
     /// Copies them.
-    pub(crate) fn copy(arguments: Arguments<'_>) -> Self {
+    pub fn copy(arguments: Arguments<'_>) -> Self {
         Self::gather(arguments.skip(0))
     }
 
     /// Copies arguments from anywhere.
-    pub(crate) fn gather<'a>(arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+    pub fn gather<'a>(arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let bytes = arguments.clone().map(<[u8]>::len).sum();
         // No room is left over, as only what is used is counted.
         let places = Vec::with_capacity(arguments.clone().count());
@@ -61,17 +61,18 @@ impl OwnedArguments {
     }
 
     /// As they were.
-    pub(crate) fn borrow(&self) -> Arguments<'_> {
+    pub fn borrow(&self) -> Arguments<'_> {
         Arguments { bytes: &self.bytes, places: &self.places }
     }
 
     /// Bytes they take.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         self.bytes.len() + self.places.len() * size_of::<ArgumentSpan>()
     }
 }
 
-pub(super) fn place(offset: usize, length: usize) -> ArgumentSpan {
+/// The span of an argument at this offset in its buffer.
+pub fn place(offset: usize, length: usize) -> ArgumentSpan {
     let narrow = |number| u32::try_from(number).expect("the query buffer is limited to 4 GiB");
     (narrow(offset), narrow(length))
 }

@@ -19,7 +19,7 @@ static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
 /// Why something is no dump of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DumpError {
+pub enum DumpError {
     /// It was cut or changed on its way.
     Checksum,
     /// It is of another type than a string.
@@ -31,7 +31,7 @@ pub(crate) enum DumpError {
 }
 
 /// The dump of a value.
-pub(crate) fn encode(value: &[u8]) -> Bytes {
+pub fn encode(value: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(value.len() + 1 + 9 + FOOTER_BYTES);
     out.put_u8(TYPE_STRING);
     match (u8::try_from(value.len()), u16::try_from(value.len()), u32::try_from(value.len())) {
@@ -53,7 +53,7 @@ pub(crate) fn encode(value: &[u8]) -> Bytes {
 }
 
 /// The value of a dump, if it has no more than `bytes_max`.
-pub(crate) fn decode(dump: &[u8], bytes_max: usize) -> Result<Vec<u8>, DumpError> {
+pub fn decode(dump: &[u8], bytes_max: usize) -> Result<Vec<u8>, DumpError> {
     let (content, checksum) = dump.split_last_chunk::<8>().ok_or(DumpError::Checksum)?;
     // Redis writes 0 when it is told to do without.
     let checksum = u64::from_le_bytes(*checksum);

@@ -4,7 +4,7 @@
 const INTEGER_BYTES_MAX: usize = 20;
 
 /// A 64-bit integer in its canonical form: no plus sign, no leading zeros, no spaces.
-pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -25,13 +25,13 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
 }
 
 /// A float as `INCRBYFLOAT` takes it: what Rust reads, without spaces; not a number is none.
-pub(crate) fn float(text: &[u8]) -> Option<f64> {
+pub fn float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse::<f64>().ok().filter(|number| !number.is_nan())
 }
 
 /// Appends the decimal text of an integer.
-pub(crate) fn put_integer(out: &mut Vec<u8>, number: i64) {
+pub fn put_integer(out: &mut Vec<u8>, number: i64) {
     let mut digits = [0_u8; INTEGER_BYTES_MAX];
     let mut at = digits.len();
     let mut rest = number.unsigned_abs();

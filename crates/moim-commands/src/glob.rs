@@ -6,14 +6,14 @@
 //! since nothing is gone back to, reading may pause anywhere. The pattern's length is bounded by [`PATTERN_BYTES_MAX`].
 
 /// The longest pattern, in bytes.
-pub(crate) const PATTERN_BYTES_MAX: usize = 4_096;
+pub const PATTERN_BYTES_MAX: usize = 4_096;
 
 /// A pattern, and how far a text has got in it.
 ///
 /// Place `n` lies behind the first `n` elements; a `*` is no element but lets a place be kept. The longest pattern makes it
 /// 130 KiB large.
 #[derive(Debug)]
-pub(crate) struct Glob {
+pub struct Glob {
     /// For each byte, the places from which it leads to the next one.
     onward: Vec<u64>,
     /// Places that any byte leaves reached: those with a `*`.
@@ -25,7 +25,8 @@ pub(crate) struct Glob {
 }
 
 impl Glob {
-    pub(crate) fn new(pattern: &[u8]) -> Self {
+    /// Compiles a pattern.
+    pub fn new(pattern: &[u8]) -> Self {
         // There are at most as many elements as bytes.
         let words = pattern.len() / 64 + 1;
         let (onward, kept) = (vec![0; 256 * words], vec![0; words]);
@@ -76,20 +77,20 @@ impl Glob {
     }
 
     /// Whether `text` as a whole matches.
-    pub(crate) fn matches(&mut self, text: &[u8]) -> bool {
+    pub fn matches(&mut self, text: &[u8]) -> bool {
         self.begin();
         self.read(text);
         self.ends()
     }
 
     /// A new text begins.
-    pub(crate) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         self.reached.fill(0);
         self.reached[0] = 1;
     }
 
     /// Reads the next part of the text. Says whether what follows can still make a difference.
-    pub(crate) fn read(&mut self, part: &[u8]) -> bool {
+    pub fn read(&mut self, part: &[u8]) -> bool {
         let words = self.reached.len();
         for byte in part {
             if self.is_settled() {
@@ -107,12 +108,12 @@ impl Glob {
     }
 
     /// Whether the text matches if it ends here.
-    pub(crate) fn ends(&self) -> bool {
+    pub fn ends(&self) -> bool {
         is_set(&self.reached, self.last)
     }
 
     /// How many steps it takes to read so many bytes.
-    pub(crate) fn steps(&self, bytes: usize) -> usize {
+    pub fn steps(&self, bytes: usize) -> usize {
         bytes * self.reached.len()
     }
 

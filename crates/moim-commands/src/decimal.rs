@@ -1,7 +1,7 @@
 //! Numbers as C's `%g` writes them, which is how Lua and Redis do.
 
 /// The text of a number with so many digits that mean something.
-pub(super) fn general(number: f64, digits: usize) -> String {
+pub fn general(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         let text = if number.is_nan() { "nan" } else { "inf" };
         return if number < 0.0 { format!("-{text}") } else { text.to_owned() };
