@@ -6,7 +6,7 @@ use std::fmt;
 
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
-use moim_core::ring::Copies;
+use moim_core::ring::{Copies, Slot};
 
 /// How versions that do not know each other become one. Fixed when the namespace is founded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +26,24 @@ impl fmt::Display for Conflict {
     }
 }
 
+/// How the keys of a namespace are assigned to slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Slots {
+    /// Each key has the slot that Redis Cluster gives it.
+    ByKey,
+    /// All keys share one slot, so a script or transaction may use any of them.
+    One,
+}
+
+impl fmt::Display for Slots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ByKey => "by-key",
+            Self::One => "one",
+        })
+    }
+}
+
 /// The policy of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Namespace {
@@ -33,6 +51,8 @@ pub struct Namespace {
     pub name: String,
     /// What becomes of concurrent versions.
     pub conflict: Conflict,
+    /// How its keys are assigned to slots.
+    pub slots: Slots,
     /// Copies wanted; there are never more than machines.
     pub n: Copies,
     /// Copies that it is to have as soon as what moves for that has moved.
@@ -115,6 +135,7 @@ impl Namespace {
             sloppy: NamespaceId::of_name(&name).0 < NamespaceId::NUMBERED,
             name,
             conflict: Conflict::Lww,
+            slots: Slots::ByKey,
             n: Copies::Anywhere(3),
             next_n: None,
             r: Level::Quorum,
@@ -132,6 +153,15 @@ impl Namespace {
             0 => NamespaceId::of_name(&self.name),
             // No name has a line break.
             made => NamespaceId::of_name(&format!("{}\n{made}", self.name)),
+        }
+    }
+
+    /// The slot of a key in this namespace.
+    #[inline]
+    pub fn slot_of(&self, key: &[u8]) -> Slot {
+        match self.slots {
+            Slots::ByKey => Slot::of_key(key),
+            Slots::One => only_slot(self.id()),
         }
     }
 
@@ -165,6 +195,20 @@ impl Namespace {
     /// what it lets in, and replicas take whatever was let in.
     fn said_without_limits(&self) -> String {
         Self { max_pair_bytes: None, ..self.clone() }.said()
+    }
+}
+
+/// The slot of all keys of a namespace with [`Slots::One`]: that of its id in decimal digits. Stored keys depend on it.
+fn only_slot(id: NamespaceId) -> Slot {
+    let (mut digits, mut rest) = ([0_u8; 10], id.0);
+    let mut start = digits.len();
+    loop {
+        start -= 1;
+        digits[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            return Slot::of_key(&digits[start..]);
+        }
     }
 }
 

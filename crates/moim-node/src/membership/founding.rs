@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::NodeId;
 use moim_core::ring::{PartitionCount, Ring, RingError};
 
-use super::{MemberInfo, Record};
+use super::{FeatureLevel, MemberInfo, Record};
 
 /// A node on its way to the first record.
 #[derive(Clone, Debug)]
@@ -21,6 +21,8 @@ pub struct Founding {
     /// Copies that placement spreads: the largest N of any namespace.
     copies: u8,
     met: BTreeMap<NodeId, MemberInfo>,
+    /// The highest level that each of the other founders supports.
+    levels: BTreeMap<NodeId, FeatureLevel>,
     digests: BTreeMap<NodeId, u64>,
     /// What those that have met make; computing it takes milliseconds.
     record: Option<Record>,
@@ -45,7 +47,8 @@ impl Founding {
         assert!(expected > 0, "a cluster is founded by somebody");
         let id = own.member.node;
         let met = BTreeMap::from([(id, own)]);
-        Self { own: id, expected, partitions, copies, met, digests: BTreeMap::new(), record: None }
+        let (levels, digests) = (BTreeMap::new(), BTreeMap::new());
+        Self { own: id, expected, partitions, copies, met, levels, digests, record: None }
     }
 
     /// How many have met, this one included.
@@ -58,10 +61,11 @@ impl Founding {
         self.expected
     }
 
-    /// A member was met (again, perhaps at other addresses).
-    pub fn meet(&mut self, info: &MemberInfo) -> FoundingStep {
-        let changed = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
-        if changed {
+    /// A member was met (again, perhaps at other addresses or with another version). It supports levels up to `level`.
+    pub fn meet(&mut self, info: &MemberInfo, level: FeatureLevel) -> FoundingStep {
+        let has_moved = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
+        let has_other_level = self.levels.insert(info.member.node, level) != Some(level);
+        if has_moved || has_other_level {
             self.begin_anew();
         }
         self.step()
@@ -77,6 +81,7 @@ impl Founding {
         });
         if self.met.len() < before {
             self.digests.retain(|node, _| self.met.contains_key(node));
+            self.levels.retain(|node, _| self.met.contains_key(node));
             self.begin_anew();
         }
     }
@@ -124,9 +129,13 @@ impl Founding {
         let members: Vec<_> = self.met.values().cloned().collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(self.partitions, placed, self.copies)?;
-        let cluster =
-            moim_core::fingerprint(format!("{:?} {members:?}", self.partitions).as_bytes());
-        let record = Record::new(cluster, ring, members);
+        let level = self.levels.values().copied().fold(FeatureLevel::LATEST, FeatureLevel::min);
+        // The level is part of the digest, so all founders agree on it. Older versions compute the digest of the lowest level.
+        let founders = format!("{:?} {members:?}", self.partitions);
+        let text =
+            if level == FeatureLevel::BASE { founders } else { format!("{founders} {level}") };
+        let cluster = moim_core::fingerprint(text.as_bytes());
+        let record = Record { level, ..Record::new(cluster, ring, members) };
         debug_assert!(record.is_in_force(self.own), "a founder is a member of what it founds");
         self.record = Some(record.clone());
         Ok(record)
@@ -161,7 +170,7 @@ mod tests {
     fn only_who_is_replaced_is_forgotten() {
         let mut founding = Founding::new(info(1, "a"), 3, PartitionCount::DEFAULT, 3);
         for (node, address) in [(2, "b"), (3, "c"), (4, "b")] {
-            founding.meet(&info(node, address));
+            founding.meet(&info(node, address), FeatureLevel::LATEST);
         }
         let met = |founding: &Founding| founding.met.keys().map(|id| id.0).collect::<Vec<_>>();
         founding.forget_replaced(|_| true);

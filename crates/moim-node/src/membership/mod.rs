@@ -4,8 +4,10 @@
 //! Left out: who lives (`gossip`, and `peers` for what this node sees by itself), and changes of the record (`ring_change`).
 
 mod founding;
+mod level;
 
 pub use founding::{Founding, FoundingStep};
+pub use level::FeatureLevel;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,7 @@ use moim_core::{NamespaceId, NodeId};
 use crate::namespace::{Agreed, Namespace};
 
 /// Version of the peer protocol. Peers with another major part (the upper byte) are refused.
-pub const PROTOCOL: u16 = 0x0105;
+pub const PROTOCOL: u16 = 0x0106;
 
 /// The version from which on peers take short messages in bundles (`wire::bundle`).
 pub(crate) const BUNDLES_SINCE: u16 = 0x0101;
@@ -88,14 +90,17 @@ pub struct Record {
     pub gone: BTreeSet<NodeId>,
     /// Namespaces that are not as the configuration has them.
     pub namespaces: BTreeMap<NamespaceId, Agreed>,
+    /// Which formats and messages the members may use.
+    pub level: FeatureLevel,
 }
 
 impl Record {
-    /// The first of a cluster.
+    /// The first of a cluster, at the lowest feature level.
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();
         let (disks, gone, namespaces) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Self { cluster, version, ring, next: None, members, disks, gone, namespaces }
+        let level = FeatureLevel::BASE;
+        Self { cluster, version, ring, next: None, members, disks, gone, namespaces, level }
     }
 
     /// The member with this id.

@@ -8,7 +8,9 @@ use super::Node;
 use crate::api::Effect;
 use crate::copies::Refill;
 use crate::keyspace;
-use crate::membership::{FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record};
+use crate::membership::{
+    FeatureLevel, FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record,
+};
 use crate::message::Message;
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
@@ -55,7 +57,7 @@ impl Node {
     /// is one of its members, and has nothing to do with it if not.
     fn meet_founder(&mut self, hello: &Hello) {
         if let Some(founding) = self.turn.founding.as_mut().filter(|_| hello.cluster.is_none()) {
-            founding.meet(&hello.info);
+            founding.meet(&hello.info, FeatureLevel::of_protocol(hello.protocol));
         }
         self.go_on_founding();
     }

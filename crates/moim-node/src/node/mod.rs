@@ -30,7 +30,7 @@ use crate::api::{Effect, Failure, Input, Now};
 use crate::boot::{Boot, BootError};
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
-use crate::membership::{Hello, MemberInfo, PROTOCOL, Record};
+use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, Record};
 use crate::message::Message;
 use crate::replica::Replica;
 use crate::ring_change::RingChange;
@@ -179,6 +179,11 @@ impl Node {
     /// The adopted cluster record.
     pub fn record(&self) -> Option<&Record> {
         self.turn.record()
+    }
+
+    /// The cluster's feature level; the lowest until this node has adopted a record.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.turn.feature_level()
     }
 
     /// Whether this node serves all that it owns, and if not, what it waits for.

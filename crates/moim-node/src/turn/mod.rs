@@ -41,7 +41,7 @@ use crate::copies::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
-use crate::membership::{Founding, MemberInfo, Record};
+use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
 use crate::message::{Message, OpId};
 use crate::options::{Mutation, Options};
 use crate::peers::{Addressed, Peers};
@@ -182,6 +182,11 @@ impl Turn {
     /// The adopted cluster record.
     pub(crate) fn record(&self) -> Option<&Record> {
         self.placement.record().filter(|_| self.adopted)
+    }
+
+    /// The cluster's feature level; the lowest until this node has adopted a record.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.record().map_or(FeatureLevel::BASE, |record| record.level)
     }
 
     /// Whether this node has no cluster yet and joins one that exists.

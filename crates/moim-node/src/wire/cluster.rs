@@ -6,13 +6,16 @@ use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 
 use super::namespace;
-use crate::membership::{Hello, MemberInfo, Proof, Record};
+use crate::membership::{FeatureLevel, Hello, MemberInfo, Proof, Record};
 
 /// A record that has never changed: as the first version writes and reads it.
 const RECORD_FORMAT: u8 = 1;
 
 /// One that has, or is about to.
 const RECORD_FORMAT_CHANGED: u8 = 2;
+
+/// A record above the lowest feature level. The level follows the format byte, and releases 1 and 2 cannot read it.
+const RECORD_FORMAT_LEVELLED: u8 = 3;
 
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     out.put_u16(hello.protocol);
@@ -75,11 +78,17 @@ fn code(reader: &mut Reader, field: &'static str) -> Result<[u8; 32], DecodeErro
 }
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
-    let is_first = record.next.is_none()
+    let is_first = record.level == FeatureLevel::BASE
+        && record.next.is_none()
         && record.disks.is_empty()
         && record.namespaces.is_empty()
         && record.version == record.ring.version();
-    out.put_u8(if is_first { RECORD_FORMAT } else { RECORD_FORMAT_CHANGED });
+    if record.level == FeatureLevel::BASE {
+        out.put_u8(if is_first { RECORD_FORMAT } else { RECORD_FORMAT_CHANGED });
+    } else {
+        out.put_u8(RECORD_FORMAT_LEVELLED);
+        out.put_u8(record.level.get());
+    }
     out.put_u64(record.cluster);
     out.put_u64(record.version);
     out.put_u16(record.ring.partitions().get());
@@ -132,9 +141,13 @@ fn put_ring(out: &mut Vec<u8>, ring: &Ring, members: &[MemberInfo]) {
 
 pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let format = reader.u8("record format")?;
-    if format != RECORD_FORMAT && format != RECORD_FORMAT_CHANGED {
-        return Err(DecodeError::Invalid("record format"));
-    }
+    let level = match format {
+        RECORD_FORMAT | RECORD_FORMAT_CHANGED => FeatureLevel::BASE,
+        RECORD_FORMAT_LEVELLED => FeatureLevel::new(reader.u8("feature level")?)
+            .filter(|&level| level > FeatureLevel::BASE)
+            .ok_or(DecodeError::Invalid("feature level"))?,
+        _ => return Err(DecodeError::Invalid("record format")),
+    };
     let cluster = reader.u64("cluster")?;
     let version = reader.u64("record version")?;
     if version == 0 {
@@ -163,7 +176,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let count = reader.count("members that are gone", MEMBERS_MAX)?;
     let gone = (0..count).map(|_| reader.u64("node id").map(NodeId)).collect::<Result<_, _>>()?;
     let namespaces = namespace::agreed(reader)?;
-    Ok(Record { cluster, version, ring: current, next, members, disks, gone, namespaces })
+    Ok(Record { cluster, version, ring: current, next, members, disks, gone, namespaces, level })
 }
 
 /// A ring, and those of its data centres.

@@ -30,7 +30,7 @@ pub use self::allowance::Allowance;
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
-pub use self::namespaces::{Mode, NamespaceConfig};
+pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
 pub(crate) use self::namespaces::{
     beyond_copies, check_name, how_to_take, where_missed, with_settings,
 };

@@ -3,6 +3,7 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_node::api::Intent;
+use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
 use toml::{Table, Value};
 
@@ -223,6 +224,21 @@ pub(crate) fn how_to_take(pair_bytes: u64, namespace: &str) -> String {
     }
     let enough = pair_bytes.next_multiple_of(PAIR_STEP_BYTES).min(PAIR_BYTES_MAX);
     format!("to raise it, `moim namespace set {namespace} max_pair_bytes={enough}`")
+}
+
+/// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
+pub fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
+    let name = &namespace.name;
+    let raise = if level < FeatureLevel::STEPS {
+        "`moim upgrade finish` once every node runs this version, and then "
+    } else {
+        ""
+    };
+    format!(
+        "to put all keys of namespace '{name}' into one slot, run {raise}`moim namespace set {name} slots=one`; the namespace \
+         must be empty for that, so if it holds keys, delete them first (FLUSHDB), or run the command for an unused database \
+         (0 to 15) and point the application at it"
+    )
 }
 
 /// What to say beside a level that enough replicas have answered for and that is missed all the same.

@@ -9,7 +9,7 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_node::api::{DiskRoom, Failure};
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::Namespaces;
 use moim_node::program::{Program, Running};
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
@@ -146,6 +146,17 @@ impl Store {
             Self::Values(_) => look(None),
             #[cfg(test)]
             Self::Fake(fake) => fake.record(look),
+        }
+    }
+
+    /// The cluster's feature level.
+    #[allow(dead_code, reason = "commands that need a level are on their way")]
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::Node(handle) => handle.view(moim_node::Node::feature_level),
+            Self::Values(_) => FeatureLevel::BASE,
+            #[cfg(test)]
+            Self::Fake(_) => FeatureLevel::STEPS,
         }
     }
 

@@ -1,0 +1,55 @@
+//! The feature level of a cluster: which formats and messages its members may use.
+//!
+//! A node can do more than its cluster's level allows, so that it can run beside older nodes and be replaced by an older version
+//! again. The level is part of the cluster record, and it never goes down.
+
+use std::fmt;
+
+use super::PROTOCOL;
+
+/// See the module's documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FeatureLevel(u8);
+
+/// The oldest peer protocol that can do what a level allows, for each level from the first on.
+const PROTOCOLS: [u16; 2] = [0x0100, 0x0106];
+
+const _: () = assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "this version has every level");
+
+impl FeatureLevel {
+    /// Releases 1 and 2 can read every byte on disk and on the wire.
+    pub const BASE: Self = Self(1);
+
+    /// Adds steps, collections, and namespaces with one slot.
+    pub const STEPS: Self = Self(2);
+
+    /// The highest level that this version supports.
+    pub const LATEST: Self = Self::STEPS;
+
+    /// The level with this number, if this version supports it.
+    pub fn new(number: u8) -> Option<Self> {
+        (Self::BASE.0..=Self::LATEST.0).contains(&number).then_some(Self(number))
+    }
+
+    /// Its number, as operators see it.
+    pub fn get(self) -> u8 {
+        self.0
+    }
+
+    /// The oldest peer protocol that a member may speak at this level.
+    pub const fn protocol(self) -> u16 {
+        PROTOCOLS[self.0 as usize - 1]
+    }
+
+    /// The highest level that both this version and a peer with this protocol support.
+    pub fn of_protocol(protocol: u16) -> Self {
+        let mut levels = (Self::BASE.0..=Self::LATEST.0).rev().map(Self);
+        levels.find(|level| level.protocol() <= protocol).unwrap_or(Self::BASE)
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
