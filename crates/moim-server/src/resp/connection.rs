@@ -16,6 +16,7 @@ use super::command::{Together, reply_too_large};
 use super::encode::Reply;
 use super::flow::{CommandNumber, Flow};
 use super::order::{Access, KeyTag, KeysInProgress};
+use super::redirect::Redirects;
 use super::redis_server::RedisServer;
 use super::session::Session;
 use super::settings::Port;
@@ -44,6 +45,7 @@ pub(crate) struct Connection {
     /// Since when it has had to log in, if it has to.
     pub(crate) stranger_since: Cell<Instant>,
     pub(crate) session: RefCell<Session>,
+    pub(crate) redirects: RefCell<Redirects>,
     pub(crate) flow: RefCell<Flow>,
     pub(crate) keys: RefCell<KeysInProgress>,
     pub(crate) seen: Seen,
@@ -81,7 +83,7 @@ impl Connection {
         (peer, local): (SocketAddr, SocketAddr),
     ) -> Rc<Self> {
         let now = Instant::now();
-        let session = Session::new(server.settings.password.is_none(), server.table_version());
+        let session = Session::new(server.settings.password.is_none());
         let connection = Rc::new(Self {
             server: Rc::clone(server),
             id,
@@ -91,6 +93,7 @@ impl Connection {
             created: now,
             stranger_since: Cell::new(now),
             session: RefCell::new(session),
+            redirects: RefCell::new(Redirects::new(server.table_version())),
             flow: RefCell::default(),
             keys: RefCell::default(),
             seen: Seen {

@@ -16,6 +16,7 @@
 //! | `connection`, `worker` | one connection: the part others reach for, and its task |
 //! | `flow`, `order` | replies in order; commands that wait for one another |
 //! | `session` | what `RESET` forgets |
+//! | `topology`, `redirect` | the slot table of cluster clients; when they get `-MOVED` |
 //! | `parse`, `arguments`, `encode`, `number` | bytes |
 //! | `command` | the commands |
 //! | `answer`, `failure` | outcomes of the node as replies |
@@ -32,6 +33,7 @@ mod login;
 mod order;
 mod parse;
 mod rate;
+mod redirect;
 mod redis_server;
 mod session;
 mod settings;

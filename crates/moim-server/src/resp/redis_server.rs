@@ -18,7 +18,7 @@ use super::settings::{Port, RespSettings};
 use super::slow_log::SlowLog;
 use super::stats::{CommandStats, RespStats};
 use super::store::Store;
-use super::topology::Topology;
+use super::topology::{SlotTable, Topology};
 use super::worker;
 use crate::NodeHandle;
 use crate::memory::Ledger;
@@ -186,7 +186,12 @@ impl RedisServer {
 
     /// Looks whether cluster clients should read the slot table anew; to be called now and then.
     pub fn look_at_peers(&self) {
-        self.topology.look(&self.store);
+        self.slot_table();
+    }
+
+    /// The slot table as it is now; `None` before there is a ring.
+    pub(crate) fn slot_table(&self) -> Option<Rc<SlotTable>> {
+        self.topology.table(&self.store)
     }
 
     /// The version of the slot table, 0 before there is one.

@@ -34,8 +34,6 @@ pub(crate) struct Session {
     pub(crate) transaction: Option<Transaction>,
     /// Keys whose change makes `EXEC` do nothing.
     pub(crate) watched: Vec<Watched>,
-    /// The newest version of the slot table that it has been told of.
-    pub(crate) table_version: u64,
     /// What it set by `CLIENT NO-EVICT` and `NO-TOUCH`: remembered and shown, as Moim never evicts anyway.
     pub(crate) marks: Marks,
 }
@@ -117,7 +115,7 @@ impl Watched {
 
 impl Session {
     /// At the start of a connection, and after `RESET`.
-    pub(crate) fn new(admitted: bool, table_version: u64) -> Self {
+    pub(crate) fn new(admitted: bool) -> Self {
         Self {
             admitted,
             protocol: Protocol::default(),
@@ -129,7 +127,6 @@ impl Session {
             replies: Replies::default(),
             transaction: None,
             watched: Vec::new(),
-            table_version,
             marks: Marks::default(),
         }
     }

@@ -40,7 +40,7 @@ pub struct RespStats {
     pub output_bytes: u64,
     /// Bytes that buffers beyond a connection's share hold now.
     pub buffers_bytes: u64,
-    /// Hints at a changed ring (`-MOVED`).
+    /// Redirections after the slot table changed (`-MOVED`).
     pub moved: u64,
     /// Replies that were errors.
     pub errors: u64,

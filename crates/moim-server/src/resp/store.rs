@@ -235,6 +235,16 @@ impl Store {
         self.record(|record| record.map_or(0, |record| record.ring.version()))
     }
 
+    /// Whether all connected members have adopted this node's cluster record.
+    pub(crate) fn is_record_everywhere(&self) -> bool {
+        match self {
+            Self::Node(handle) => handle.view(moim_node::Node::is_record_everywhere),
+            Self::Values(_) => true,
+            #[cfg(test)]
+            Self::Fake(_) => true,
+        }
+    }
+
     /// The nodes of the slot table: this one, and members that are not agreed to be down, unless this one is cut off.
     pub(crate) fn present(&self) -> Vec<NodeId> {
         match self {

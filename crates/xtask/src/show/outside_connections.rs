@@ -61,7 +61,7 @@ fn perform(python: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// How many hints at a changed slot table a connection gets.
+/// How many reads of many keys are redirected on a connection.
 fn hints(connection: &mut Connection) -> Result<usize> {
     let ask = |number| connection.call(&["GET".to_owned(), format!("hint:{number}")]);
     let replies = (0..KEYS).map(ask).collect::<Result<Vec<_>, _>>()?;
@@ -69,20 +69,16 @@ fn hints(connection: &mut Connection) -> Result<usize> {
     Ok(replies.iter().filter(is_hint).count())
 }
 
-/// A cluster client hears once that a node is back, at the first key for it.
+/// A cluster client is redirected often enough to reload its table when a node is back.
 fn come_back(cluster: &Cluster<'_>) -> Result<()> {
     let mut connection = Connection::open(cluster.cluster_port(1))?;
     ensure!(hints(&mut connection)? == 0, "a connection that has just begun needs no hint");
     cluster.kill(&[3])?;
     cluster.restart(&[3])?;
-    let mut count = 0;
-    await_true(SOON, "nobody hears that node 3 is back", || {
-        count += hints(&mut connection)?;
-        Ok(count > 0)
-    })?;
-    count += hints(&mut connection)?;
-    ensure!(count == 1, "{count} hints for one change");
-    println!("  node 3 is back: a cluster client gets one MOVED, and the table names it again");
+    await_true(SOON, "nobody hears that node 3 is back", || Ok(hints(&mut connection)? > 0))?;
+    let count = hints(&mut connection)?;
+    ensure!(count >= 5, "{count} keys are redirected; redis-py reloads its table after five");
+    println!("  node 3 is back: a cluster client gets MOVED for {count} of {KEYS} keys");
     Ok(())
 }
 

@@ -199,7 +199,7 @@ pub(super) fn reset(call: &Call<'_>) -> Decided {
         // Only then: a stranger gains no time by beginning anew.
         call.connection.stranger_since.set(Instant::now());
     }
-    let mut fresh = Session::new(open, session.table_version);
+    let mut fresh = Session::new(open);
     // As in Redis, its own reply is skipped if the next one was to be.
     if session.replies == Replies::SkipThis {
         fresh.replies = Replies::SkipThis;

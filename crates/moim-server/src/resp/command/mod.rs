@@ -45,6 +45,7 @@ use super::connection::Connection;
 use super::encode::Reply;
 use super::flow::CommandNumber;
 use super::number;
+use super::redirect;
 use super::redis_server::RedisServer;
 use super::settings::Port;
 use crate::buffer_pool;
@@ -153,11 +154,16 @@ pub(crate) fn execute(
     arguments: Arguments<'_>,
 ) -> Step {
     connection.session.borrow_mut().begin_command();
-    let step = match found.verdict {
+    let verdict = match found.verdict {
+        Verdict::Refuse(reply) => Verdict::Refuse(reply),
+        allowed => {
+            redirect::check(connection, found.command, arguments).map_or(allowed, Verdict::Refuse)
+        }
+    };
+    let step = match verdict {
         Verdict::Run => {
             let call = Call { command: found.command, arguments, connection };
-            let hint = cluster::hint(&call).map(Step::Done);
-            hint.unwrap_or_else(|| (found.command.run)(&call).unwrap_or_else(Step::Done))
+            (found.command.run)(&call).unwrap_or_else(Step::Done)
         }
         Verdict::Queue => Step::Done(transaction::queue(connection, arguments)),
         Verdict::Refuse(reply) => {

@@ -68,7 +68,7 @@ impl Walk {
     pub(super) fn new(call: &Call<'_>) -> Result<Self, Reply> {
         let store = &call.server().store;
         let partitions = if call.on_cluster_port() {
-            cluster::led_partitions(store)
+            cluster::led_partitions(call.server())
         } else {
             store.record(|record| record.map(|record| record.ring.partitions().all().collect()))
         };

@@ -1,21 +1,38 @@
-//! What cluster clients hear of nodes that go and come back.
+//! Redirections on the cluster port after the slot table has changed. Of the fake's three nodes, this one leads the key `b`
+//! and node 3 leads the key `a`. Whole conversations are in `tests/resp/cluster.txt`.
+
+use std::rc::Rc;
 
 use moim_node::status::PeerState;
 
 use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
 use crate::resp::RespSettings;
+use crate::resp::redirect::SLOTS_PER_CHANGE;
 
-/// How many of many keys are answered with a hint.
-async fn hints(client: &mut Client) -> usize {
+const MOVED: &str = "-MOVED 15495 127.0.0.1:7103";
+
+/// The replies to reads of many keys that are redirections.
+async fn redirections(client: &mut Client) -> Vec<String> {
     let requests: Vec<String> = (0..100).map(|number| format!("GET {number}")).collect();
     let requests: Vec<&str> = requests.iter().map(String::as_str).collect();
-    let answers = client.ask(&requests).await;
-    answers.iter().filter(|answer| answer.starts_with("-MOVED ")).count()
+    let mut answers = client.ask(&requests).await;
+    answers.retain(|answer| answer.starts_with("-MOVED "));
+    answers
+}
+
+/// A node, and a cluster client that connected before the ring changed.
+async fn after_a_change() -> (Rc<FakeNode>, Ports, Client) {
+    let fake = FakeNode::new();
+    let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+    let mut client = Client::connect(ports.cluster).await;
+    assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
+    fake.set_ring_version(2);
+    (fake, ports, client)
 }
 
 #[test]
-fn each_connection_hears_once_that_a_node_is_back() {
+fn older_connections_are_redirected_when_a_node_is_back() {
     on_loop(async {
         let fake = FakeNode::new();
         let ports = Ports::of_fake(&fake, RespSettings::default()).await;
@@ -25,19 +42,71 @@ fn each_connection_hears_once_that_a_node_is_back() {
         };
         turn(PeerState::Up);
         let mut old = Client::connect(ports.cluster).await;
-        assert_eq!(hints(&mut old).await, 0);
+        assert!(redirections(&mut old).await.is_empty());
         turn(PeerState::Unreachable);
-        assert_eq!(hints(&mut old).await, 0, "whoever was there has noticed");
+        assert!(redirections(&mut old).await.is_empty(), "clients notice a lost node themselves");
         let mut new = Client::connect(ports.cluster).await;
-        assert_eq!(hints(&mut new).await, 0, "it began with this table");
+        assert!(redirections(&mut new).await.is_empty(), "it began with this table");
         turn(PeerState::Up);
         for client in [&mut old, &mut new] {
-            assert_eq!(hints(client).await, 1);
-            assert_eq!(hints(client).await, 0, "one for each change");
+            let first = redirections(client).await;
+            assert!(first.len() >= 5, "redis-py reloads its table after five");
+            assert_eq!(first.len(), SLOTS_PER_CHANGE);
+            assert_eq!(redirections(client).await, first, "the same slots stay redirected");
         }
         let mut plain = Client::connect(ports.plain).await;
         turn(PeerState::Unreachable);
         turn(PeerState::Up);
-        assert_eq!(hints(&mut plain).await, 0, "the plain port never redirects");
+        assert!(redirections(&mut plain).await.is_empty(), "the plain port never redirects");
+    });
+}
+
+#[test]
+fn no_command_with_keys_is_executed_for_a_redirected_slot() {
+    on_loop(async {
+        let (_fake, _ports, mut client) = after_a_change().await;
+        assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
+        for command in crate::resp::command::all().filter(|command| command.keys.0 != 0) {
+            let mut words: Vec<&str> = command.name.split('|').collect();
+            words.resize(usize::from(command.arity.unsigned_abs()), "{a}x");
+            assert_eq!(client.ask(&[&words.join(" ")]).await, [MOVED], "{}", command.name);
+        }
+        for name in ["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO"] {
+            assert_eq!(client.ask(&[&format!("{name} x 2 a {{a}}x b")]).await, [MOVED], "{name}");
+        }
+    });
+}
+
+#[test]
+fn a_change_in_the_middle_of_a_pipeline_waits_for_its_end() {
+    on_loop(async {
+        let (fake, _ports, mut client) = after_a_change().await;
+        // The incomplete second command keeps the pipeline open while the table changes.
+        assert_eq!(client.say(b"SET a old\r\nSET a", 1).await, [MOVED]);
+        fake.set_peer(3, PeerState::Unreachable);
+        fake.set_peer(2, PeerState::Unreachable);
+        assert_eq!(client.say(b" new\r\n", 1).await, [MOVED]);
+
+        assert_eq!(client.say(b"INCR a\r\nINCR", 1).await, [":1"]);
+        fake.set_peer(3, PeerState::Up);
+        fake.set_ring_version(3);
+        assert_eq!(client.say(b" a\r\n", 1).await, [":2"], "a client may repeat both");
+        assert_eq!(client.ask(&["INCR a"]).await, [MOVED]);
+    });
+}
+
+#[test]
+fn a_slot_that_this_node_has_led_since_is_not_sent_back_to_a_node_with_an_older_ring() {
+    on_loop(async {
+        let (fake, ports, mut client) = after_a_change().await;
+        assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
+        for state in [PeerState::Unreachable, PeerState::Up] {
+            fake.set_peer(2, state);
+            fake.set_peer(3, state);
+            ports.server.look_at_peers();
+        }
+        // Node 3 is silent, so it may not have the table that names it again.
+        fake.set_peer(3, PeerState::Silent);
+        assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
     });
 }

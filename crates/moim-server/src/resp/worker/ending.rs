@@ -82,7 +82,8 @@ impl Worker {
             && !self.backlog.has_commands();
         is_last
             && !self.corked
-            && self.connection.server.ends_after_replies()
+            && (self.connection.server.ends_after_replies()
+                || self.connection.redirects.borrow().wants_close())
             && self.connection.is_between_commands()
             && !self.is_inattentive()
     }

@@ -272,6 +272,9 @@ impl Worker {
                 Ok(Progress::Command) => return true,
                 Ok(Progress::More) => {
                     self.starved = true;
+                    if self.begin == self.input.len() && !self.backlog.has_commands() {
+                        self.connection.redirects.borrow_mut().end_batch();
+                    }
                     self.begin += self.parser.pass_over(&self.input[self.begin..]);
                     return false;
                 }
