@@ -1,5 +1,9 @@
 //! The arguments of a command: places in the buffer they arrived in, or bytes of their own when they outlive it.
 
+use bytes::Bytes;
+
+use crate::{Reply, not_an_integer, number};
+
 /// Where an argument lies: offset and length.
 pub type ArgumentSpan = (u32, u32);
 
@@ -27,6 +31,26 @@ impl<'a> Arguments<'a> {
         &self.bytes[offset as usize..][..length as usize]
     }
 
+    /// Whether there is not even a name.
+    pub fn is_empty(self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// Whether an argument is this word, in any case.
+    pub fn is(self, index: usize, word: &str) -> bool {
+        self.get(index).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    /// An argument as an integer, or Redis's error.
+    pub fn integer(self, index: usize) -> Result<i64, Reply> {
+        number::integer(self.get(index)).ok_or_else(not_an_integer)
+    }
+
+    /// A copy of an argument.
+    pub fn bytes(self, index: usize) -> Bytes {
+        Bytes::copy_from_slice(self.get(index))
+    }
+
     /// From one on.
     pub fn skip(self, count: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let rest = self.places.get(count..).unwrap_or_default();
@@ -35,7 +59,7 @@ impl<'a> Arguments<'a> {
 }
 
 /// Arguments that outlive the buffer they arrived in: those of a queued command.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedArguments {
     bytes: Vec<u8>,
     places: Vec<ArgumentSpan>,
@@ -58,6 +82,11 @@ impl OwnedArguments {
             owned.bytes.extend_from_slice(argument);
         }
         owned
+    }
+
+    /// A command from its words.
+    pub fn of<W: AsRef<[u8]>>(words: &[W]) -> Self {
+        Self::gather(words.iter().map(AsRef::as_ref))
     }
 
     /// As they were.

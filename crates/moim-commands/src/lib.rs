@@ -1,11 +1,40 @@
 //! Redis commands as pure functions of their keys.
+//!
+//! Each command that reads or writes keys is one function, `fn(&mut Keys, Arguments) -> Result<Reply, Reply>`, with a
+//! row in the table of its data type. Connections, scripts, transactions and the simulator all call these functions.
+//! The crate has no clock, randomness, thread or socket (INV-1), and it does not know where keys are stored.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
+//! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
+//! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
+//! | [`strings`], [`expiry`], `generic`, `keyspace` | the commands, one file for each group |
+//! | `reply`, [`arguments`], [`number`], [`decimal`], [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
 pub mod decimal;
+mod errors;
+pub mod expiry;
+mod flag;
+mod generic;
 pub mod glob;
+mod keys;
+mod keyspace;
 pub mod number;
 pub mod payload;
+pub mod program;
 mod reply;
+pub mod strings;
+pub mod table;
+#[cfg(test)]
+mod testing;
+pub mod tip;
 
 pub use arguments::{Arguments, OwnedArguments};
-pub use reply::{Protocol, Reply};
+pub use errors::{not_an_integer, syntax_error, wrong_arity};
+pub use expiry::{Expiry, TtlPolicy};
+pub use flag::Flag;
+pub use keys::{Edit, Held, KEYS_MAX, Keys, Refusal, Rules, Value, WRITTEN_BYTES_MAX};
+pub use keyspace::Listings;
+pub use reply::{Protocol, Reply, split_array};

@@ -7,8 +7,8 @@
 use bytes::{BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
 
-/// The format of Redis 7.0. A string is the same in all versions, so later ones are read as well.
-const VERSION: u16 = 10;
+/// The format of Redis 5 to 6.2. A string is the same in all versions, and each Redis reads the versions up to its own.
+const VERSION: u16 = 9;
 
 const TYPE_STRING: u8 = 0;
 
@@ -194,7 +194,7 @@ mod tests {
                 decode(&bytes(dump), BYTES_MAX).map(|value| String::from_utf8(value).unwrap());
             assert_eq!(read.as_deref(), Ok(value), "{dump}");
         }
-        assert_eq!(encode(b"hello"), bytes("000568656c6c6f0a006372df766534200a"));
+        assert_eq!(encode(b"hello"), bytes("000568656c6c6f0900b3808eba31b243bb"));
     }
 
     #[test]

@@ -142,6 +142,11 @@ impl Reply {
         }
     }
 
+    /// Appends the header of an array whose elements the caller appends.
+    pub fn put_array_header(out: &mut Vec<u8>, elements: usize) {
+        put_header(out, b'*', length(elements));
+    }
+
     /// Appends the reply's bytes.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let new = protocol == Protocol::Resp3;
@@ -175,6 +180,40 @@ impl Reply {
             Self::Silence => {}
         }
     }
+}
+
+/// The encoded elements of an encoded array; `None` if the bytes are something else.
+pub fn split_array(encoded: &Bytes) -> Option<Vec<Bytes>> {
+    let (b'*', count, mut at) = header(encoded, 0)? else { return None };
+    let mut elements = Vec::new();
+    for _ in 0..usize::try_from(count?).ok()? {
+        let end = end_of_reply(encoded, at)?;
+        elements.push(encoded.slice(at..end));
+        at = end;
+    }
+    Some(elements)
+}
+
+/// The type byte of the line at `at`, the number that follows it if there is one, and the position of the next line.
+fn header(bytes: &[u8], at: usize) -> Option<(u8, Option<i64>, usize)> {
+    let (&kind, rest) = bytes.get(at..)?.split_first()?;
+    let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
+    Some((kind, number::integer(line), at + line.len() + 3))
+}
+
+fn end_of_reply(bytes: &[u8], mut at: usize) -> Option<usize> {
+    let mut replies: usize = 1;
+    while replies > 0 {
+        let (kind, number, next) = header(bytes, at)?;
+        (at, replies) = (next, replies - 1);
+        match (kind, number.and_then(|number| usize::try_from(number).ok())) {
+            (b'$' | b'=', Some(length)) => at = at.checked_add(length)?.checked_add(2)?,
+            (b'*' | b'~' | b'>', Some(count)) => replies = replies.checked_add(count)?,
+            (b'%', Some(count)) => replies = replies.checked_add(count.checked_mul(2)?)?,
+            _ => {}
+        }
+    }
+    (at <= bytes.len()).then_some(at)
 }
 
 /// Room for a type byte, a length and its line end.
@@ -264,6 +303,25 @@ mod tests {
         let map = Reply::map([("a", Reply::Integer(1))]);
         check(&map, "*2\r\n$1\r\na\r\n:1\r\n", "%1\r\n$1\r\na\r\n:1\r\n");
         check(&Reply::Silence, "", "");
+    }
+
+    #[test]
+    fn an_encoded_array_is_split_into_its_elements() {
+        let nested =
+            Reply::Array(vec![Reply::map([("a", Reply::word("*1\r\n"))]), Reply::NullArray]);
+        let elements =
+            [Reply::Integer(3), nested, Reply::Null, Reply::error("ERR 5"), Reply::word("")];
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let encoded = |reply: &Reply| {
+                let mut out = Vec::new();
+                reply.encode(protocol, &mut out);
+                Bytes::from(out)
+            };
+            let array = encoded(&Reply::Array(elements.to_vec()));
+            assert_eq!(split_array(&array), Some(elements.iter().map(encoded).collect()));
+            assert_eq!(split_array(&array.slice(..array.len() - 1)), None);
+            assert_eq!(split_array(&encoded(&Reply::NullArray)), None);
+        }
     }
 
     #[test]

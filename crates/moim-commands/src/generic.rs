@@ -1,0 +1,223 @@
+//! Commands that work on a key of any type: deleting, renaming, copying, dumping and describing it.
+
+use crate::payload::{self, DumpError};
+use crate::table::{Command, Function};
+use crate::{Arguments, Expiry, Keys, Reply, number, syntax_error};
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
+    "del" -2 [WRITE PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" del, "Deletes keys; atomic if they share a slot.";
+    "unlink" -2 [WRITE FAST PER_KEY] (1 -1 1 [RM delete]) {MULTI_SHARD AGG_SUM} Generic "4.0.0" del, "Deletes keys; atomic if they share a slot.";
+    "exists" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "1.0.0" exists, "Counts how many of the keys exist.";
+    "touch" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO]) {MULTI_SHARD AGG_SUM} Generic "3.2.1" exists, "Counts how many of the keys exist.";
+    "type" 2 [READONLY FAST] (1 1 1 [RO]) Generic "1.0.0" kind, "Returns the type of a value.";
+    "rename" 3 [WRITE] (1 2 1 [RW access delete] [OW update]) Generic "1.0.0" rename, "Renames a key; atomic if both names share a slot.";
+    "renamenx" 3 [WRITE FAST] (1 2 1 [RW access delete] [OW insert]) Generic "1.0.0" renamenx, "Renames a key unless the new name exists.";
+    "copy" -3 [WRITE DENYOOM] (1 2 1 [RO access] [OW update]) Generic "6.2.0" copy, "Copies a value to another key.";
+    "dump" 2 [READONLY] (1 1 1 [RO access]) {VARIES} Generic "2.6.0" dump, "Returns a value in the format that RESTORE takes.";
+    "restore" -4 [WRITE DENYOOM DANGEROUS] (1 1 1 [OW update]) Generic "2.6.0" restore, "Sets a value from the output of DUMP.";
+    "object|encoding" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" encoding, "Returns the encoding that Redis would use for the value.";
+    "object|freq" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "4.0.0" freq, "Returns an error: access frequency is not tracked.";
+    "object|refcount" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" refcount, "Returns 1: values are not shared.";
+    "memory|usage" -3 [READONLY] (2 2 1 [RO]) Server "4.0.0" memory_usage, "Estimates the bytes that one replica stores for a key.";
+};
+
+/// Bytes that a replica stores beside key and value: the object's header and the prefix of the stored key.
+const OVERHEAD_BYTES: usize = 64;
+
+/// Redis stores a string up to this length together with its header.
+const EMBEDDED_BYTES_MAX: usize = 44;
+
+/// The longest value that `RESTORE` unpacks. It is above every pair limit, so that the error can name that limit.
+const RESTORED_BYTES_MAX: usize = 17 << 20;
+
+type Answer = Result<Reply, Reply>;
+
+fn del(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let deleted = arguments.skip(1).map(|key| keys.delete(key).map(i64::from));
+    deleted.sum::<Result<_, _>>().map(Reply::Integer)
+}
+
+fn exists(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let found = arguments.skip(1).map(|key| keys.exists(key).map(i64::from));
+    found.sum::<Result<_, _>>().map(Reply::Integer)
+}
+
+fn kind(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(Reply::Simple(if keys.exists(arguments.get(1))? { "string" } else { "none" }.into()))
+}
+
+fn rename(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    rename_key(keys, arguments, true).map(|_| Reply::OK)
+}
+
+fn renamenx(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    rename_key(keys, arguments, false).map(Reply::count)
+}
+
+fn rename_key(keys: &mut Keys, arguments: Arguments<'_>, replace: bool) -> Result<bool, Reply> {
+    let (source, target) = (arguments.get(1), arguments.get(2));
+    if !keys.exists(source)? {
+        return Err(Reply::error("ERR no such key"));
+    }
+    let is_renamed = source != target && copy_key(keys, source, target, replace)?;
+    if is_renamed {
+        keys.delete(source)?;
+    }
+    Ok(is_renamed)
+}
+
+fn copy(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    for at in 3..arguments.len() {
+        if arguments.is(at, "DB") && at + 1 < arguments.len() {
+            return Err(keys.refuse_with(
+                "ERR COPY with DB is not allowed from script; nothing was changed. Send it as a command of its own",
+            ));
+        } else if !arguments.is(at, "REPLACE") {
+            return Err(syntax_error());
+        }
+    }
+    let (source, target) = (arguments.get(1), arguments.get(2));
+    if source == target {
+        return Err(Reply::error("ERR source and destination objects are the same"));
+    }
+    copy_key(keys, source, target, arguments.len() > 3).map(Reply::count)
+}
+
+fn copy_key(keys: &mut Keys, source: &[u8], target: &[u8], replace: bool) -> Result<bool, Reply> {
+    let Some(value) = keys.value(source)? else { return Ok(false) };
+    if !replace && keys.exists(target)? {
+        return Ok(false);
+    }
+    keys.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?;
+    Ok(true)
+}
+
+fn dump(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let Some(value) = keys.string(arguments.get(1))? else { return Ok(Reply::Null) };
+    keys.spend(3 * value.len() as u64)?;
+    Ok(Reply::Bulk(payload::encode(&value)))
+}
+
+/// `RESTORE key ttl dump [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two options tell Redis what to
+/// evict. Moim checks them and evicts nothing.
+fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let (mut replace, mut absolute, mut idle, mut frequency) = (false, false, false, false);
+    let mut at = 4;
+    while at < arguments.len() {
+        let has_value = at + 1 < arguments.len();
+        if arguments.is(at, "REPLACE") {
+            replace = true;
+        } else if arguments.is(at, "ABSTTL") {
+            absolute = true;
+        } else if arguments.is(at, "IDLETIME") && has_value && !frequency {
+            (at, idle) = (at + 1, true);
+            if arguments.integer(at)? < 0 {
+                return Err(Reply::error("ERR Invalid IDLETIME value, must be >= 0"));
+            }
+        } else if arguments.is(at, "FREQ") && has_value && !idle {
+            (at, frequency) = (at + 1, true);
+            if u8::try_from(arguments.integer(at)?).is_err() {
+                return Err(Reply::error("ERR Invalid FREQ value, must be >= 0 and <= 255"));
+            }
+        } else {
+            return Err(syntax_error());
+        }
+        at += 1;
+    }
+    if !replace && keys.exists(arguments.get(1))? {
+        return Err(Reply::error("BUSYKEY Target key name already exists."));
+    }
+    let expiry = match u64::try_from(arguments.integer(2)?) {
+        Err(_negative) => return Err(Reply::error("ERR Invalid TTL value, must be >= 0")),
+        Ok(0) => Expiry::Never,
+        Ok(at_ms) if absolute => Expiry::At(at_ms),
+        Ok(ttl_ms) => Expiry::At(keys.now_ms().saturating_add(ttl_ms)),
+    };
+    let value = payload::decode(arguments.get(3), RESTORED_BYTES_MAX).map_err(bad_dump)?;
+    keys.spend(3 * (value.len() + arguments.get(3).len()) as u64)?;
+    keys.set(arguments.get(1), value.into(), expiry)?;
+    Ok(Reply::OK)
+}
+
+fn bad_dump(error: DumpError) -> Reply {
+    match error {
+        DumpError::Checksum => Reply::error("ERR DUMP payload version or checksum are wrong"),
+        DumpError::Content => Reply::error("ERR Bad data format"),
+        DumpError::Type => Reply::error("ERR Bad data format: only strings can be restored"),
+        DumpError::TooLong => Reply::error(format!(
+            "ERR Bad data format: the value has more than {RESTORED_BYTES_MAX} bytes, the most that is taken"
+        )),
+    }
+}
+
+fn encoding(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(match keys.string(arguments.get(2))? {
+        None => Reply::Null,
+        Some(value) if number::integer(&value).is_some() => Reply::word("int"),
+        Some(value) if value.len() <= EMBEDDED_BYTES_MAX => Reply::word("embstr"),
+        Some(_) => Reply::word("raw"),
+    })
+}
+
+fn refcount(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(if keys.exists(arguments.get(2))? { Reply::Integer(1) } else { Reply::Null })
+}
+
+fn freq(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    if !keys.exists(arguments.get(2))? {
+        return Ok(Reply::Null);
+    }
+    Err(Reply::error(
+        "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
+         switching between policies at runtime LRU and LFU data will take some time to adjust.",
+    ))
+}
+
+fn memory_usage(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    for at in (3..arguments.len()).step_by(2) {
+        if !arguments.is(at, "SAMPLES")
+            || at + 1 == arguments.len()
+            || arguments.integer(at + 1)? < 0
+        {
+            return Err(syntax_error());
+        }
+    }
+    let key = arguments.get(2);
+    let bytes = keys.string(key)?.map(|value| key.len() + value.len() + OVERHEAD_BYTES);
+    Ok(bytes.map_or(Reply::Null, Reply::count))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::check;
+
+    #[test]
+    fn renames_and_copies_carry_the_expiry() {
+        check(&[
+            ("RENAME a a", "ERR no such key"),
+            ("PSETEX a 5000 1", "OK"),
+            ("RENAMENX a a", "0"),
+            ("COPY a b", "1"),
+            ("COPY a b", "0"),
+            ("RENAMENX a b", "0"),
+            ("RENAME a c", "OK"),
+            ("MGET a b c", "[nil, 1, 1]"),
+            ("PTTL c", "5000"),
+            ("DEL a b b c", "2"),
+        ]);
+    }
+
+    #[test]
+    fn restore_checks_its_options_as_redis_does() {
+        check(&[
+            ("RESTORE k 0 x IDLETIME -1", "ERR Invalid IDLETIME value, must be >= 0"),
+            ("RESTORE k 0 x FREQ 300", "ERR Invalid FREQ value, must be >= 0 and <= 255"),
+            ("RESTORE k 0 x IDLETIME 1 FREQ 1", "ERR syntax error"),
+            ("RESTORE k -1 x", "ERR Invalid TTL value, must be >= 0"),
+            ("RESTORE k 0 x", "ERR DUMP payload version or checksum are wrong"),
+            ("SET k v", "OK"),
+            ("RESTORE k -1 x", "BUSYKEY Target key name already exists."),
+        ]);
+    }
+}

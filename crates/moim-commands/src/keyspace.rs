@@ -1,0 +1,121 @@
+//! Commands without keys, as scripts and transactions run them: listings of the namespace, `PING`, `ECHO` and `TIME`.
+//!
+//! Only the client's node can list a namespace, because that takes requests to the whole cluster. A program that needs
+//! a listing is undone and sent again with it. The listing is then corrected by the keys that the program has seen or
+//! written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::glob::{Glob, PATTERN_BYTES_MAX};
+use crate::program::Need;
+use crate::table::{Command, Function};
+use crate::{Arguments, Keys, Refusal, Reply, syntax_error, wrong_arity};
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
+    "keys" 2 [READONLY DANGEROUS] (0 0 0) {ALL_SHARDS ANY_ORDER} Generic "1.0.0" keys, "Lists the keys that match a pattern.";
+    "scan" -2 [READONLY] (0 0 0) {VARIES SPECIAL_REQUEST} Generic "2.8.0" scan, "Lists keys, a page at a time.";
+    "dbsize" 1 [READONLY FAST ON_KEYSPACE] (0 0 0) {ALL_SHARDS AGG_SUM} Server "1.0.0" dbsize, "Counts the keys of the namespace.";
+    "ping" -1 [FAST] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Connection "1.0.0" ping, "Returns PONG, or its argument.";
+    "echo" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" echo, "Returns its argument.";
+    "time" 1 [LOADING STALE FAST] (0 0 0) {VARIES} Server "2.6.0" time, "Returns the time of this node.";
+};
+
+/// What the client's node found in the namespace shortly before a program runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listings {
+    /// The number of keys.
+    pub count: Option<u64>,
+    /// Patterns, each with the keys that match it.
+    pub patterns: Vec<(Bytes, Arc<[Bytes]>)>,
+}
+
+impl Listings {
+    /// Whether nothing was supplied.
+    pub fn is_empty(&self) -> bool {
+        self.count.is_none() && self.patterns.is_empty()
+    }
+}
+
+type Answer = Result<Reply, Reply>;
+
+fn listings(keys: &mut Keys) -> Result<Listings, Reply> {
+    keys.listings().ok_or_else(|| {
+        keys.refuse_with(
+            "ERR KEYS, SCAN and DBSIZE are not allowed from script until the node that the client is connected to has \
+             been upgraded; nothing was changed",
+        )
+    })
+}
+
+fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Reply>, Reply> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(keys.refuse_with(format!("ERR the pattern exceeds {PATTERN_BYTES_MAX} bytes")));
+    }
+    let listings = listings(keys)?;
+    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| known == pattern) else {
+        return Err(keys.refuse(Refusal::Needs(Need::Listing(Bytes::copy_from_slice(pattern)))));
+    };
+    let mut glob = Glob::new(pattern);
+    let steps: usize = keys.known().map(|(key, _)| 100 + glob.steps(key.len())).sum();
+    keys.spend((steps + 100 * listed.len()) as u64)?;
+    let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
+    exists.extend(keys.known().filter(|(key, _)| glob.matches(key)));
+    let found = exists.into_iter().filter(|(_, exists)| *exists);
+    Ok(found.map(|(key, _)| Reply::Bulk(key.clone())).collect())
+}
+
+fn keys(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    matching(keys, arguments.get(1)).map(Reply::Array)
+}
+
+/// Returns all matches as one page, whatever the cursor. `SCAN` may return a key twice, and `COUNT` is only a hint.
+fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let cursor =
+        std::str::from_utf8(arguments.get(1)).ok().and_then(|text| text.parse::<i128>().ok());
+    cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let (mut pattern, mut wants_strings) = (b"*".as_slice(), true);
+    for at in (2..arguments.len()).step_by(2) {
+        if at + 1 == arguments.len() {
+            return Err(syntax_error());
+        } else if arguments.is(at, "MATCH") {
+            pattern = arguments.get(at + 1);
+        } else if arguments.is(at, "TYPE") {
+            wants_strings = arguments.is(at + 1, "string");
+        } else if !arguments.is(at, "COUNT") || arguments.integer(at + 1)? < 1 {
+            return Err(syntax_error());
+        }
+    }
+    let found = if wants_strings { matching(keys, pattern)? } else { Vec::new() };
+    Ok(Reply::Array(vec![Reply::word("0"), Reply::Array(found)]))
+}
+
+fn dbsize(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
+    let Some(count) = listings(keys)?.count else {
+        return Err(keys.refuse(Refusal::Needs(Need::Count)));
+    };
+    keys.spend(100 * keys.key_count() as u64)?;
+    Ok(Reply::count(count.saturating_add_signed(keys.growth())))
+}
+
+fn ping(_keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    match arguments.len() {
+        1 => Ok(Reply::Simple("PONG".into())),
+        2 => Ok(Reply::copy(arguments.get(1))),
+        _ => Err(wrong_arity("ping")),
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+fn echo(_keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(Reply::copy(arguments.get(1)))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+fn time(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
+    let (seconds, micros) = (keys.now_us() / 1_000_000, keys.now_us() % 1_000_000);
+    Ok(Reply::Array(vec![Reply::text(seconds.to_string()), Reply::text(micros.to_string())]))
+}

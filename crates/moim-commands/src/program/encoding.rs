@@ -1,0 +1,120 @@
+//! The bytes of a program and of its [`Need`]s between nodes.
+//!
+//! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
+//! newer node has asked for them.
+
+use bytes::Bytes;
+use moim_core::codec::{DecodeError, Put, Reader};
+
+use super::{Code, Need};
+use crate::{Listings, OwnedArguments, Protocol, TtlPolicy};
+
+const LAYOUT: u8 = 1;
+
+const RESP3: u8 = 1;
+const TRANSACTION: u8 = 2;
+const MAY_LIST: u8 = 4;
+
+impl Code {
+    /// Appends the bytes that [`Self::decode`] reads.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mark = |mark: u8, is_set: bool| if is_set { mark } else { 0 };
+        let marks = mark(RESP3, self.protocol == Protocol::Resp3)
+            | mark(TRANSACTION, self.is_transaction)
+            | mark(MAY_LIST, self.listings.is_some());
+        out.extend([LAYOUT, marks]);
+        out.put_varint(self.ttl.default_ms);
+        out.put_varint(self.ttl.max_ms);
+        out.put_varint(self.reply_bytes_max as u64);
+        out.put_varint(self.seed);
+        out.put_varint(self.commands.len() as u64);
+        for command in &self.commands {
+            put_list(out, command.borrow().skip(0));
+        }
+        if let Some(listings) = self.listings.as_ref().filter(|listings| !listings.is_empty()) {
+            out.put_varint(listings.count.map_or(0, |count| count + 1));
+            out.put_varint(listings.patterns.len() as u64);
+            for (pattern, keys) in &listings.patterns {
+                out.put_length_prefixed(pattern);
+                put_list(out, keys.iter().map(|key| &**key));
+            }
+        }
+    }
+
+    /// Reads a program that another node has sent.
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        if reader.u8("layout")? != LAYOUT {
+            return Err(DecodeError::Invalid("layout"));
+        }
+        let marks = reader.u8("marks")?;
+        let protocol = if marks & RESP3 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
+        let default_ms = reader.varint("default TTL")?;
+        let ttl = TtlPolicy { default_ms, max_ms: reader.varint("longest TTL")? };
+        let reply_bytes_max = reader.count("longest reply", usize::MAX)?;
+        let seed = reader.varint("seed")?;
+        let mut commands = Vec::new();
+        for _ in 0..reader.count("commands", reader.remaining())? {
+            let arguments = list(&mut reader)?;
+            commands.push(OwnedArguments::gather(arguments.iter().map(|argument| &**argument)));
+        }
+        let listings = if marks & MAY_LIST == 0 { None } else { Some(listings(&mut reader)?) };
+        reader.finish()?;
+        let is_transaction = marks & TRANSACTION != 0;
+        Ok(Self { commands, is_transaction, protocol, reply_bytes_max, ttl, seed, listings })
+    }
+}
+
+fn put_list<'a>(out: &mut Vec<u8>, items: impl ExactSizeIterator<Item = &'a [u8]>) {
+    out.put_varint(items.len() as u64);
+    items.for_each(|item| out.put_length_prefixed(item));
+}
+
+fn list(reader: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
+    let count = reader.count("list length", reader.remaining())?;
+    (0..count).map(|_| reader.slice("list item")).collect()
+}
+
+fn listings(reader: &mut Reader) -> Result<Listings, DecodeError> {
+    let mut listings = Listings::default();
+    if reader.remaining() == 0 {
+        return Ok(listings);
+    }
+    listings.count = reader.varint("key count")?.checked_sub(1);
+    for _ in 0..reader.count("listings", reader.remaining())? {
+        listings.patterns.push((reader.slice("pattern")?, list(reader)?.into()));
+    }
+    Ok(listings)
+}
+
+/// A need is sent in place of the reply. No reply begins with one of these bytes.
+mod tag {
+    pub(super) const KEY: u8 = 0;
+    pub(super) const LISTING: u8 = 1;
+    pub(super) const COUNT: u8 = 2;
+    pub(super) const SCRIPT_TEXT: u8 = 3;
+}
+
+impl Need {
+    /// The bytes that stand in place of the program's reply.
+    pub fn encode(&self) -> Bytes {
+        let (tag, rest): (u8, &[u8]) = match self {
+            Self::Key(key) => (tag::KEY, key),
+            Self::Listing(pattern) => (tag::LISTING, pattern),
+            Self::Count => (tag::COUNT, &[]),
+            Self::ScriptText => (tag::SCRIPT_TEXT, &[]),
+        };
+        [&[tag], rest].concat().into()
+    }
+
+    /// The need that these bytes express; `None` if they are a reply.
+    pub fn decode(reply: &Bytes) -> Option<Self> {
+        match *reply.first()? {
+            tag::KEY => Some(Self::Key(reply.slice(1..))),
+            tag::LISTING => Some(Self::Listing(reply.slice(1..))),
+            tag::COUNT => Some(Self::Count),
+            tag::SCRIPT_TEXT => Some(Self::ScriptText),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The table of commands: names, arities, flags, key positions and functions.
+//!
+//! Each group of commands keeps its rows beside its functions. The server uses the same row type for the commands about
+//! connections and the cluster.
+
+use std::collections::BTreeMap;
+use std::iter::StepBy;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use crate::{Arguments, Flag, Keys, Reply, expiry, generic, keyspace, strings, wrong_arity};
+
+/// The function of a command. An error reply is returned as `Err` so that `?` works.
+pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
+
+/// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
+const GROUPS: [&[Command<Function>]; 4] =
+    [strings::COMMANDS, expiry::COMMANDS, generic::COMMANDS, keyspace::COMMANDS];
+
+/// The group of a command in `COMMAND DOCS`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "these are the names of Redis's groups")]
+pub enum Group {
+    Generic,
+    String,
+    Bitmap,
+    HyperLogLog,
+    Connection,
+    Server,
+    Transactions,
+    Scripting,
+    Cluster,
+    Moim,
+}
+
+impl Group {
+    /// Its name in `COMMAND DOCS`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Generic => "generic",
+            Self::String => "string",
+            Self::Bitmap => "bitmap",
+            Self::HyperLogLog => "hyperloglog",
+            Self::Connection => "connection",
+            Self::Server => "server",
+            Self::Transactions => "transactions",
+            Self::Scripting => "scripting",
+            Self::Cluster => "cluster",
+            Self::Moim => "moim",
+        }
+    }
+}
+
+/// One command, with a function of type `F` that runs it.
+#[derive(Debug)]
+pub struct Command<F> {
+    /// Its name, lower case; with a subcommand as `client|list`.
+    pub name: &'static str,
+    /// How many arguments it takes, its names included; if negative, at least so many.
+    pub arity: i8,
+    /// Its properties.
+    pub flags: Flag,
+    /// Where its keys are: first, last (negative counts from the end) and step; no keys if the first is 0.
+    pub keys: (i8, i8, i8),
+    /// What it does with its keys, in the words of Redis's key specifications: one list for all, or one for each.
+    pub key_uses: &'static [&'static [&'static str]],
+    /// How clients spread it over nodes and sum up the answers.
+    pub tips: &'static [&'static str],
+    /// Its group.
+    pub group: Group,
+    /// The version of Redis (or of Moim) that brought it.
+    pub since: &'static str,
+    /// One sentence for `COMMAND DOCS`.
+    pub summary: &'static str,
+    /// The function that runs it.
+    pub run: F,
+}
+
+impl<F> Command<F> {
+    /// The same row with another function.
+    pub fn with<G>(&self, run: G) -> Command<G> {
+        let Self { name, arity, flags, keys, key_uses, tips, group, since, summary, .. } = *self;
+        Command { name, arity, flags, keys, key_uses, tips, group, since, summary, run }
+    }
+
+    /// Whether it has a flag.
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags.has(flag)
+    }
+
+    /// Whether it takes so many arguments, its names included.
+    pub fn takes(&self, count: usize) -> bool {
+        let named = usize::from(self.arity.unsigned_abs());
+        if self.arity < 0 { count >= named } else { count == named }
+    }
+
+    /// Where its keys are among `count` arguments.
+    pub fn key_places(&self, count: usize) -> StepBy<Range<usize>> {
+        let (first, last, step) = self.keys;
+        let at = |place: i8| match usize::try_from(place) {
+            Ok(place) => place,
+            Err(_) => count.saturating_sub(usize::from(place.unsigned_abs())),
+        };
+        let end = if first == 0 { 0 } else { (at(last) + 1).min(count) };
+        (at(first)..end).step_by(usize::from(step.unsigned_abs()).max(1))
+    }
+
+    /// Its categories, as `ACL CAT` names them.
+    pub fn categories(&self) -> Vec<&'static str> {
+        let mut categories = Vec::new();
+        let mut add = |name, condition| {
+            if condition {
+                categories.push(name);
+            }
+        };
+        // Redis puts what only has subcommands into no category of its group.
+        let within = |group| self.group == group && !self.has(Flag::CONTAINER);
+        let generic = within(Group::Generic) && !self.has(Flag::ON_CONNECTION);
+        add("keyspace", generic || self.has(Flag::ON_KEYSPACE));
+        // What a script reads is not known, so Redis says nothing of it.
+        add("read", self.has(Flag::READONLY) && self.group != Group::Scripting);
+        add("write", self.has(Flag::WRITE));
+        add("string", self.group == Group::String);
+        add("bitmap", self.group == Group::Bitmap);
+        add("hyperloglog", self.group == Group::HyperLogLog);
+        add("admin", self.has(Flag::ADMIN.and(Flag::ON_ADMIN)));
+        add("fast", self.has(Flag::FAST));
+        add("slow", !self.has(Flag::FAST));
+        add("dangerous", self.has(Flag::ADMIN.and(Flag::DANGEROUS)));
+        add("connection", within(Group::Connection) || self.has(Flag::ON_CONNECTION));
+        add("transaction", within(Group::Transactions));
+        add("scripting", within(Group::Scripting));
+        categories
+    }
+
+    /// The name of the command it belongs to, if it is a subcommand.
+    pub fn parent(&self) -> Option<&'static str> {
+        self.name.split_once('|').map(|(parent, _)| parent)
+    }
+}
+
+/// The work of running one command, apart from the bytes that it touches, in nanoseconds.
+const COMMAND_NS: u64 = 200;
+
+impl Command<Function> {
+    /// Checks the number of arguments and runs the command.
+    pub fn call(&self, keys: &mut Keys, arguments: Arguments<'_>) -> Reply {
+        if !self.takes(arguments.len()) {
+            return wrong_arity(self.name);
+        }
+        let result = keys.spend(COMMAND_NS).and_then(|()| (self.run)(keys, arguments));
+        result.unwrap_or_else(|error| error)
+    }
+}
+
+/// Builds rows of the table. A row reads: name, arity, flags, key positions and uses, tips, group, first version,
+/// function and summary.
+#[macro_export]
+macro_rules! commands {
+    ($($name:literal $arity:literal [$($flag:ident)*] ($first:literal $last:literal $step:literal $([$($use:ident)*])*)
+        $({$($tip:ident)*})? $group:ident $since:literal $run:path, $summary:literal;)*) => {
+        &[$($crate::table::Command {
+            name: $name,
+            arity: $arity,
+            flags: $crate::Flag::NONE$(.and($crate::Flag::$flag))*,
+            keys: ($first, $last, $step),
+            key_uses: &[$(&[$(stringify!($use)),*]),*],
+            tips: &[$($($crate::tip::$tip),*)?],
+            group: $crate::table::Group::$group,
+            since: $since,
+            summary: $summary,
+            run: $run,
+        }),*]
+    };
+}
+
+/// All commands of this crate.
+pub fn all() -> impl Iterator<Item = &'static Command<Function>> {
+    GROUPS.into_iter().flatten()
+}
+
+static BY_NAME: LazyLock<BTreeMap<&'static [u8], &'static Command<Function>>> =
+    LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
+
+/// The command that these arguments call, if it is one of this crate.
+pub fn find(arguments: Arguments<'_>) -> Option<&'static Command<Function>> {
+    let name = arguments.get(0);
+    let look_up = |subcommand| with_full_name(name, subcommand, |name| BY_NAME.get(name).copied());
+    if name.contains(&b'|') {
+        return None;
+    }
+    look_up(None).or_else(|| look_up(Some(arguments.get(1))))
+}
+
+/// The longest name of a command, with `|` and its subcommand. A longer one is unknown.
+const NAME_BYTES_MAX: usize = 48;
+
+/// Looks up `name` or `name|subcommand` in lower case, without allocating.
+pub fn with_full_name<T>(
+    name: &[u8],
+    subcommand: Option<&[u8]>,
+    look_up: impl FnOnce(&[u8]) -> Option<T>,
+) -> Option<T> {
+    let mut text = [0_u8; NAME_BYTES_MAX];
+    let mut length = 0;
+    let mut put = |bytes: &[u8]| {
+        text.get_mut(length..length + bytes.len())?.copy_from_slice(bytes);
+        length += bytes.len();
+        Some(())
+    };
+    put(name)?;
+    if let Some(subcommand) = subcommand {
+        put(b"|")?;
+        put(subcommand)?;
+    }
+    let text = &mut text[..length];
+    text.make_ascii_lowercase();
+    look_up(text)
+}
