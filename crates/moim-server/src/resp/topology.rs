@@ -7,6 +7,7 @@
 //! would keep clients where there is no quorum.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -71,6 +72,11 @@ pub(crate) struct SlotTable {
     pub(crate) serial: u64,
     /// For each partition, the serial of the last table in which this node led it; 0 if it never did.
     last_led: Vec<u64>,
+    /// The epoch of this table: the Unix time in seconds at which it was made, or one more than the epoch before if that
+    /// is larger. A counter would begin again after a restart, and repeat an epoch for other slots.
+    pub(crate) epoch: u64,
+    /// For each node, the epoch in which it last gained or lost slots.
+    node_epochs: BTreeMap<NodeId, u64>,
     /// How often a node has come into the table.
     arrivals: u64,
 }
@@ -105,7 +111,25 @@ impl SlotTable {
             let is_new = |node| !table.source.present.contains(node);
             table.arrivals + u64::from(source.present.iter().any(is_new))
         });
-        Self { source, members, partitions, leaders, serial, last_led, arrivals }
+        let epoch = (store.now().wall_ms / 1_000).max(previous.map_or(1, |table| table.epoch + 1));
+        let node_epochs = node_epochs(&members, &leaders, epoch, previous);
+        Self {
+            source,
+            members,
+            partitions,
+            leaders,
+            serial,
+            last_led,
+            epoch,
+            node_epochs,
+            arrivals,
+        }
+    }
+
+    /// The epoch in which a node last gained or lost slots. The cluster scan of valkey-glide compares it before and after
+    /// it scans the node, to learn whether it has seen all keys of the slots that the node leads at the end.
+    pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
+        self.node_epochs.get(&node).copied().unwrap_or(self.epoch)
     }
 
     /// Grows with each change that clients do not notice by themselves: a new ring, or a node that has come back. They
@@ -148,6 +172,23 @@ impl SlotTable {
     fn index(&self, slot: Slot) -> usize {
         usize::from(self.partitions.of(slot).get())
     }
+}
+
+/// The epoch of each member: the new one if its slots have changed since the previous table.
+fn node_epochs(
+    members: &[MemberInfo],
+    leaders: &[NodeId],
+    epoch: u64,
+    previous: Option<&SlotTable>,
+) -> BTreeMap<NodeId, u64> {
+    let mut unchanged = previous.map(|table| table.node_epochs.clone()).unwrap_or_default();
+    let before = previous.map_or(&[][..], |table| &table.leaders);
+    for (old, new) in before.iter().zip(leaders).filter(|(old, new)| old != new) {
+        unchanged.remove(old);
+        unchanged.remove(new);
+    }
+    let nodes = members.iter().map(|info| info.member.node);
+    nodes.map(|node| (node, unchanged.get(&node).copied().unwrap_or(epoch))).collect()
 }
 
 /// Host and port of an address; brackets around an IPv6 host are taken off.

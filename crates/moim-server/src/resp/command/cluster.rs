@@ -126,7 +126,6 @@ pub(super) fn shards(call: &Call<'_>) -> Decided {
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
     let table = table(call)?;
-    let version = call.server().store.ring_version();
     let wall_ms = call.server().store.now().wall_ms;
     let members = led_by(&table);
     let line = |(info, slots): (MemberInfo, Vec<(u16, u16)>)| {
@@ -135,11 +134,12 @@ pub(super) fn nodes(call: &Call<'_>) -> Decided {
         let name = if is_name(host) { format!(",{host}") } else { String::new() };
         let own = info.member.node == table.own();
         let (flags, heard_ms) = if own { ("myself,master", 0) } else { ("master", wall_ms) };
+        let epoch = table.epoch_of(info.member.node);
         let slots = slots.iter().map(|(first, last)| {
             if first == last { format!(" {first}") } else { format!(" {first}-{last}") }
         });
         format!(
-            "{} {host}:{port}@{bus}{name} {flags} - 0 {heard_ms} {version} connected{}\n",
+            "{} {host}:{port}@{bus}{name} {flags} - 0 {heard_ms} {epoch} connected{}\n",
             node_name(info.member.node),
             slots.collect::<String>()
         )
@@ -150,12 +150,12 @@ pub(super) fn nodes(call: &Call<'_>) -> Decided {
 pub(super) fn info(call: &Call<'_>) -> Decided {
     let table = table(call)?;
     let leading = led_by(&table).iter().filter(|(_, slots)| !slots.is_empty()).count();
-    let version = call.server().store.ring_version();
+    let (epoch, own_epoch) = (table.epoch, table.epoch_of(table.own()));
     // Fewer nodes than members may be known here; the slots of the others are led by those that are.
     let text = format!(
         "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
-         cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{leading}\r\ncluster_current_epoch:{version}\r\n\
-         cluster_my_epoch:{version}\r\ncluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
+         cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{leading}\r\ncluster_current_epoch:{epoch}\r\n\
+         cluster_my_epoch:{own_epoch}\r\ncluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n",
         table.members.len()
     );
