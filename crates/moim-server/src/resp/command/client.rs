@@ -6,10 +6,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
+use moim_core::NamespaceId;
+
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
+use super::super::failure::namespace_name;
 use super::super::number;
 use super::super::session::Replies;
+use super::super::store::Store;
 use super::conversation::client_name;
 use super::{Call, Decided, Step, syntax_error};
 
@@ -130,7 +134,16 @@ fn is_normal(call: &Call<'_>, index: usize) -> Result<bool, Reply> {
     }
 }
 
-/// One line of `CLIENT LIST`, with Redis's names. No keys, values or passwords.
+/// Clients parse `db=` as an integer, some as a signed one of 32 bits. A namespace with a name gets a number from its id,
+/// above those of the numbered databases.
+fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
+    let number = namespace_name(namespace, store).parse().ok();
+    let number = number.filter(|number| *number < NamespaceId::NUMBERED);
+    number.unwrap_or((namespace.0 >> 1).max(NamespaceId::NUMBERED))
+}
+
+/// One line of `CLIENT LIST`, with only Redis's fields: some versions of go-redis reject others. No keys, values or
+/// passwords.
 fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let Connection { id, peer, local, seen, .. } = connection;
     let session = connection.session.borrow();
@@ -150,13 +163,12 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
         flags.extend(set.then_some(flag));
     }
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
-    let namespace =
-        super::super::failure::namespace_name(session.namespace, &connection.server.store);
+    let database = database_number(session.namespace, &connection.server.store);
     let (library, version) = &session.library;
     let user = if session.admitted { "default" } else { "(none)" };
     writeln!(
         text,
-        "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={namespace} sub=0 psub=0 \
+        "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub=0 psub=0 \
          ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 \
          obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} user={user} redir=-1 resp={} lib-name={library} \
          lib-ver={version}",
