@@ -129,6 +129,14 @@ impl Store {
         }
     }
 
+    /// Unix microseconds. Only a real node's clock is finer than a millisecond.
+    pub(crate) fn wall_micros(&self) -> u64 {
+        match self {
+            Self::Node(_) => crate::clock::wall_micros(),
+            _ => self.now().wall_ms * 1_000,
+        }
+    }
+
     /// Who this node is.
     pub(crate) fn own(&self) -> MemberInfo {
         match self {

@@ -121,7 +121,7 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
     lines.put("process_id", std::process::id());
     lines.put("run_id", format_args!("{:040x}", server.run_id));
     lines.put("tcp_port", address.rsplit_once(':').map_or("0", |(_, port)| port));
-    lines.put("server_time_usec", server.store.now().wall_ms * 1_000);
+    lines.put("server_time_usec", server.store.wall_micros());
     lines.put("uptime_in_seconds", uptime);
     lines.put("uptime_in_days", uptime / 86_400);
     lines.put("hz", 10);

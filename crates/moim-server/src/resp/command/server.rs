@@ -21,9 +21,8 @@ pub(super) fn nothing(_call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn time(call: &Call<'_>) -> Decided {
-    let wall_ms = call.server().store.now().wall_ms;
-    let micros = wall_ms % 1_000 * 1_000;
-    let parts = [(wall_ms / 1_000).to_string(), micros.to_string()];
+    let micros = call.server().store.wall_micros();
+    let parts = [(micros / 1_000_000).to_string(), (micros % 1_000_000).to_string()];
     Ok(Step::Done(Reply::Array(parts.into_iter().map(Reply::text).collect())))
 }
 

@@ -8,4 +8,5 @@ mod patience;
 mod pipelines;
 mod races;
 mod scripts;
+mod time;
 mod topology;

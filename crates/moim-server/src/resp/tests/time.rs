@@ -1,0 +1,26 @@
+//! The clock of a real node, as clients read it.
+
+use super::harness::{Client, Ports, on_loop};
+use crate::clock::wall_micros;
+use crate::resp::RespSettings;
+
+#[test]
+fn time_and_info_have_microseconds() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let mut client = Client::connect(ports.plain).await;
+        let (mut times, mut infos) = (Vec::new(), Vec::new());
+        for _ in 0..20 {
+            let answers = client.ask(&["TIME", "INFO server"]).await;
+            let parts: Vec<u64> =
+                answers[0].split('"').filter_map(|part| part.parse().ok()).collect();
+            assert!(parts[1] < 1_000_000 && parts[0].abs_diff(wall_micros() / 1_000_000) < 3_600);
+            times.push(parts[1]);
+            let (_, rest) = answers[1].split_once("server_time_usec:").unwrap();
+            infos.push(rest.split_once('\\').unwrap().0.parse::<u64>().unwrap());
+        }
+        for readings in [times, infos] {
+            assert!(readings.iter().any(|micros| micros % 1_000 != 0), "{readings:?}");
+        }
+    });
+}
