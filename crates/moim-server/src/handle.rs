@@ -141,8 +141,7 @@ impl NodeHandle {
 
     /// How many steps a script may take. Holds for programs that have not been run yet.
     pub(crate) fn limit_scripts(&self, steps_max: u64) {
-        let limits = Limits { steps_max, ..self.shared.script_limits.get() };
-        self.shared.script_limits.set(limits);
+        self.shared.script_limits.set(Limits::with_steps(steps_max));
     }
 
     /// Works programs out.

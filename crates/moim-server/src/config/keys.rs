@@ -241,7 +241,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.script_steps_max,
-        "Instructions of Lua that a script may take; beyond it it is stopped and has changed nothing. A million take a few milliseconds, in which the node does nothing else."
+        "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),
     key!(node.request_timeout_ms, "How long a request may take when the client does not say."),
     key!(

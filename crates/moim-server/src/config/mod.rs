@@ -179,7 +179,7 @@ impl Default for NodeConfig {
             operations_max: u32::try_from(options.operations_max).unwrap_or(u32::MAX),
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
-            script_steps_max: 1_000_000,
+            script_steps_max: crate::program::Limits::STEPS_DEFAULT,
             request_timeout_ms: options.request_timeout_ms,
             stand_in_after_ms: options.stand_in_after_ms,
             read_retry_ms: options.read_retry_ms,

@@ -1,4 +1,7 @@
-//! What programs come to. How scripts answer is in `tests/resp/scripts.txt`, compared with Redis.
+//! Tests of programs and of the limits of scripts. The replies of scripts are tested in
+//! `tests/resp/scripts.txt`, which is also run against Redis.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use moim_node::api::Expiry;
@@ -9,11 +12,16 @@ use crate::resp::{OwnedArguments, Protocol};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-fn programs() -> Programs {
-    Programs::new(Limits::default())
+/// The default limits without the time limit, which a slow test machine might reach.
+fn untimed() -> Limits {
+    Limits { time_max: Duration::MAX, ..Limits::default() }
 }
 
-/// Runs commands, words parted by `|`, on keys and what they hold.
+fn programs() -> Programs {
+    Programs::new(Limits { steps_max: 1_000_000, ..untimed() })
+}
+
+/// Runs commands on keys with the given values. Arguments are separated by `|`.
 fn run(
     programs: &Programs,
     held: &[(&'static str, Option<&'static str>)],
@@ -107,7 +115,7 @@ fn nothing_passes_from_one_script_to_the_next() {
 }
 
 #[test]
-fn the_same_program_comes_to_the_same() {
+fn the_same_program_has_the_same_result() {
     let script = "EVAL|local t = {} for i = 1, 100 do t[math.random(1e6)] = i end \
                   local s = redis.call('time')[1] for k in pairs(t) do s = s .. k end return s .. os.clock()|0";
     let first = run(&programs(), &[], &[script]);
@@ -121,4 +129,232 @@ fn a_program_of_another_version_is_refused() {
     assert!(
         ran.reply.starts_with(b"-ERR the node that serialises these keys runs another version")
     );
+}
+
+/// Runs a script without keys, and returns its encoded reply.
+fn eval(programs: &Programs, script: &str) -> String {
+    let reply = run(programs, &[], &[&format!("EVAL|{script}|0")]).reply;
+    String::from_utf8_lossy(reply.strip_prefix(b"*1\r\n").unwrap_or(&reply)).into_owned()
+}
+
+/// Asserts that each script is stopped for this reason, and that the next script runs.
+fn assert_stopped(programs: &Programs, reason: &str, scripts: &[&str]) {
+    let expected = format!("-ERR the script was stopped and has changed nothing: it {reason}");
+    for script in scripts {
+        let reply = eval(programs, script);
+        assert!(reply.starts_with(&expected), "{script:.200}: {reply:.200}");
+        assert_eq!(eval(programs, "return 1"), ":1\r\n", "after {script:.200}");
+    }
+}
+
+#[test]
+fn no_script_escapes_the_step_limit() {
+    let scripts = [
+        "spin()",
+        "while true do pcall(spin) end",
+        "xpcall(spin, spin)",
+        "xpcall(error, spin)",
+        "while true do xpcall(spin, error) end",
+        "xpcall(spin, function() coroutine.wrap(spin)() end)",
+        "coroutine.wrap(function() xpcall(spin, spin) end)()",
+        "while true do coroutine.resume(coroutine.create(spin)) end",
+        "while true do pcall(coroutine.wrap(function() while true do pcall(spin) end end)) end",
+        "return pcall(spin)",
+        "load(spin)",
+        "tostring(setmetatable({}, {__tostring = spin}))",
+        "string.gsub('x', 'x', spin)",
+        "table.sort({1, 2}, spin)",
+        "table.insert({}, -2e9, 1)",
+        "local t = {} for i = 1, 1e4 do t[i] = i end for i = 1, 1e4 do table.insert(t, 1, 0) end",
+        "local t = {} for i = 1, 1e4 do t[i] = i end for i = 1, 1e4 do table.remove(t, 1) end",
+        "local t = {} for i = 1, 1e4 do t[i] = i end for i = 1, 1e3 do table.maxn(t) end",
+        "local t = {} for i = 1, 1e4 do t[i] = i end for i = 1, 1e3 do table.foreachi(t, math.randomseed) end",
+        "string.find(('a'):rep(1e5), ('.-'):rep(50) .. 'b')",
+        "string.find(('a'):rep(1e4), '[' .. ('b'):rep(1e5) .. ']')",
+        "string.gsub(('a'):rep(1e4), '(b?)', ('%1'):rep(1e4))",
+        "struct.size((' '):rep(2e6))",
+        "local s = ('x'):rep(1e6) for i = 1, 100 do redis.sha1hex(s) end",
+        "local s = ('1'):rep(1e6) for i = 1, 100 do bit.tobit(s) end",
+        "local s = (' '):rep(1e6) .. '1' for i = 1, 100 do cjson.decode(s) end",
+        "local s = (' '):rep(1e6) for i = 1, 100 do loadstring(s) end",
+        "cjson.encode_sparse_array(false, 0) cjson.encode({[2e9] = 1})",
+    ];
+    let scripts =
+        scripts.map(|script| format!("local function spin() while true do end end {script}"));
+    let scripts = scripts.each_ref().map(String::as_str);
+    assert_stopped(&programs(), "takes more than 1000000 steps (node.script_steps_max)", &scripts);
+}
+
+/// Without a step limit, each of these scripts would run for minutes or longer.
+#[test]
+fn no_script_escapes_the_time_limit() {
+    let time_max = Duration::from_millis(50);
+    let programs = Programs::new(Limits { steps_max: u64::MAX, time_max, ..Limits::default() });
+    let long_chain = format!("local a return {} a", "a or ".repeat(200_000));
+    let scripts = [
+        "local s = ('a'):rep(1e6) while s <= s do end",
+        "local s = ('\\0'):rep(1e6) local t = {} for i = 1, 4000 do t[i] = s end table.sort(t)",
+        "local s = ('\\0'):rep(1e5) local t = {} for i = 1, 4000 do t[i] = s end \
+         table.sort(t, function(a, b) return a < b end)",
+        "local s = ('a'):rep(1e6) while true do local _ = s .. 'x' end",
+        "local s = ('1'):rep(1e6) while true do local _ = s + 1 end",
+        "local t, s = {}, ('a'):rep(1e3) for i = 1e5, 1e6 do t[i] = s .. i .. s end",
+        "string.find(('a'):rep(1e5), ('.-'):rep(50) .. 'b')",
+        "while true do collectgarbage() end",
+        "loadstring('local a return ' .. ('a or '):rep(2e5) .. 'a')",
+        &long_chain,
+    ];
+    assert_stopped(&programs, "keeps the node busy for more than 50 ms", &scripts);
+    assert!(programs.check(long_chain.as_bytes()).is_err());
+}
+
+/// The default limits with 4 MiB of memory, which tests reach quickly.
+fn small_memory() -> Programs {
+    Programs::new(Limits { memory_bytes_max: 4 << 20, ..untimed() })
+}
+
+#[test]
+fn no_script_escapes_the_memory_limit() {
+    let scripts = [
+        "while true do s = s .. s end",
+        "pcall(function() while true do s = s .. s end end)",
+        "xpcall(function() while true do s = s .. s end end, type)",
+        "coroutine.resume(coroutine.create(function() while true do s = s .. s end end))",
+        "for i = 1, 1e9 do t[i] = {} end",
+        "for i = 1, 5 do t[i] = i .. s end for i = 1, 100 do end",
+        "pcall(string.rep, 'x', 1e12)",
+        "redis.call('del', unpack(t))",
+        "redis.pcall('del', unpack(t))",
+        "redis.acl_check_cmd('del', unpack(t))",
+        "table.concat(t)",
+        "table.concat({1, 2, 3, 4, 5, 6}, s)",
+        "string.format(('%s'):rep(#t), unpack(t))",
+        "s:gsub('.+', ('%0'):rep(7000))",
+        "s:gsub('.', s)",
+        "s:gsub('.', function() return s end, 7000)",
+        "cjson.encode(t)",
+        "cjson.encode(('\\0'):rep(1e6))",
+        "cjson.decode('[' .. ('{},'):rep(3e5) .. '1]')",
+        "cmsgpack.pack(t)",
+        "cmsgpack.unpack('\\221\\0\\16\\0\\0' .. ('\\144'):rep(2 ^ 20))",
+        "struct.pack(('s'):rep(#t), unpack(t))",
+        "loadstring('return {' .. ('function() end,'):rep(6e4) .. '}')",
+    ];
+    let setup = "local s, t = ('x'):rep(1e6), {} for i = 1, 7000 do t[i] = s end";
+    let scripts = scripts.map(|script| format!("{setup} {script}"));
+    let programs = small_memory();
+    let scripts = scripts.each_ref().map(String::as_str);
+    assert_stopped(&programs, "takes more than 4194304 bytes of memory", &scripts);
+    assert!(programs.memory_bytes() < 2 << 20, "{} bytes remain", programs.memory_bytes());
+}
+
+#[test]
+fn written_values_count_as_memory_until_they_are_replaced() {
+    let held = ["{a}1", "{a}2", "{a}3", "{a}4", "{a}5"].map(|key| (key, None));
+    let script = |key| {
+        format!(
+            "EVAL|local s = ('x'):rep(1e6) for i = 1, 5 do redis.call('set', {key}, s) end return 1|0"
+        )
+    };
+    let ran = run(&small_memory(), &held, &[&script("'{a}' .. i")]);
+    assert!(String::from_utf8_lossy(&ran.reply).contains("bytes of memory"), "{:?}", ran.reply);
+    assert!(ran.changes.iter().all(|change| *change == KeyChange::None));
+    assert_eq!(run(&small_memory(), &held, &[&script("'{a}1'")]).reply, "*1\r\n:1\r\n");
+}
+
+#[test]
+fn every_part_of_a_reply_counts_towards_its_limit() {
+    let parts = [
+        "s",
+        "{err = s}",
+        "{ok = s}",
+        "{big_number = s}",
+        "{verbatim_string = {format = 'txt', string = s}}",
+        "{map = {[s] = 1}}",
+        "{set = {[s] = true}}",
+    ];
+    let script = |part| {
+        format!("local s, t = ('1'):rep(1e4), {{}} for i = 1, 20 do t[i] = {part} end return t")
+    };
+    let programs = Programs::new(Limits { reply_bytes_max: 100_000, ..untimed() });
+    let reason = "answers with more than 100000 bytes";
+    assert_stopped(&programs, reason, &parts.map(script).each_ref().map(String::as_str));
+    assert_stopped(
+        &programs,
+        reason,
+        &["error(('x'):rep(2e5))", "local t = {} t[1], t[2] = t, t return t"],
+    );
+}
+
+#[test]
+fn garbage_does_not_count_as_memory() {
+    let programs = small_memory();
+    for (script, expected) in [
+        ("local s = '' for i = 1, 3000 do s = s .. ('%016d,'):format(i) end return #s", 51_000),
+        ("local s = ('x'):rep(3e5) for i = 1, 100 do s = s .. 'y' end return #s", 300_100),
+        ("local t for i = 1, 2e5 do t = {i} end return t[1]", 200_000),
+        (
+            "local t = {} for i = 1, 1e4 do t[i] = ('x'):rep(150) end return #table.concat(t)",
+            1_500_000,
+        ),
+        ("local n = 0 for i = 1, 100 do n = n + #(i .. 'x'):rep(1e5) end return n", 29_200_000),
+        (
+            "local j = ('[1],'):rep(1e3) for i = 1, 100 do cjson.decode('[' .. j .. '1]') end return 1",
+            1,
+        ),
+        ("for i = 1, 1e4 do coroutine.wrap(function() return {} end)() end return 1", 1),
+    ] {
+        assert_eq!(eval(&programs, script), format!(":{expected}\r\n"), "{script}");
+    }
+}
+
+#[test]
+fn ordinary_work_fits_the_default_steps() {
+    let programs = Programs::new(untimed());
+    for (script, expected) in [
+        ("local n = 0 for i = 1, 1e7 do n = n + 1 end return n", 10_000_000),
+        ("for i = 1, 3e4 do redis.call('ping') end return 1", 1),
+    ] {
+        assert_eq!(eval(&programs, script), format!(":{expected}\r\n"), "{script}");
+    }
+}
+
+#[test]
+fn plain_find_costs_only_what_it_scans() {
+    let split = "local s, at, n = ('abc,'):rep(5000), 0, -1 \
+                 repeat at, n = s:find(',', at + 1, true), n + 1 until not at return n";
+    assert_eq!(eval(&programs(), split), ":5000\r\n");
+    let near_misses = "return ('a'):rep(9e5):find(('a'):rep(45e4) .. 'b', 1, true)";
+    assert_eq!(eval(&programs(), near_misses), "$-1\r\n");
+}
+
+#[test]
+fn long_argument_lists_work_while_many_scripts_are_cached() {
+    let programs = programs();
+    for number in 0..400 {
+        assert_eq!(eval(&programs, &format!("return {number}")), format!(":{number}\r\n"));
+    }
+    let arguments = "|x".repeat(20_000);
+    let script = "return {#ARGV, redis.acl_check_cmd('del', unpack(ARGV, 1, 7900))}";
+    let ran = run(&programs, &[], &[&format!("EVAL|{script}|0{arguments}")]);
+    assert_eq!(ran.reply, "*1\r\n*2\r\n:20000\r\n:1\r\n");
+}
+
+#[test]
+fn compiled_scripts_take_bounded_memory() {
+    let programs = Programs::new(untimed());
+    let text = "x".repeat(500_000);
+    for number in 0..60 {
+        assert_eq!(eval(&programs, &format!("return #'{number:02}{text}'")), ":500002\r\n");
+    }
+    assert!(programs.memory_bytes() < 12 << 20, "{} bytes remain", programs.memory_bytes());
+}
+
+#[test]
+fn the_steps_of_the_last_script_are_reported() {
+    let programs = programs();
+    eval(&programs, "for i = 1, 5e5 do end");
+    assert!(programs.scripts.steps_spent() >= 499_000);
+    eval(&programs, "while true do end");
+    assert!(programs.scripts.steps_spent() > 1_000_000);
 }

@@ -92,6 +92,13 @@ impl Values {
         self.entries.replace(snapshot.0);
     }
 
+    /// The total size of the values that the program has written and not replaced since.
+    pub(crate) fn written_bytes(&self) -> usize {
+        let entries = self.entries.borrow();
+        let written = entries.iter().filter(|entry| entry.written);
+        written.filter_map(|entry| entry.live.as_ref()?.value()).map(Bytes::len).sum()
+    }
+
     /// Whether this is one of the program's keys.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.places.borrow().contains_key(key)

@@ -1,4 +1,4 @@
-//! `bit`: operations on 32 bits, as the library `LuaBitOp` has them.
+//! `bit`: the 32-bit operations of the library `LuaBitOp`.
 
 use mlua::{MultiValue, Value};
 
@@ -19,9 +19,16 @@ pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("tohex", tohex),
 ];
 
-/// The lowest 32 bits of a number, rounded to the nearest whole one.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the remainder fits")]
+/// The lowest 32 bits of an argument, after rounding it to the nearest integer.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "only the lowest bits count"
+)]
 fn bits(call: &Call<'_>, at: usize) -> Given<u32> {
+    if let Value::Integer(number) = call.get(at) {
+        return Ok(*number as u32);
+    }
     let number = call.number(at)?.round_ties_even();
     let rest = number.rem_euclid(4_294_967_296.0);
     Ok(if rest.is_finite() { rest as u32 } else { 0 })
@@ -43,7 +50,7 @@ fn shift(call: &Call<'_>, by: fn(u32, u32) -> u32) -> Given<MultiValue> {
     answer(by(bits(call, 1)?, bits(call, 2)? & 31))
 }
 
-/// So many hexadecimal digits, 8 without a number, capitals if it is negative.
+/// The second argument is the number of digits, 8 by default. A negative one selects capitals.
 fn tohex(call: &Call<'_>) -> Given<MultiValue> {
     let value = bits(call, 1)?;
     let wanted = if call.len() < 2 { 8 } else { bits(call, 2)?.cast_signed() };

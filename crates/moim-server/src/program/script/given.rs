@@ -1,18 +1,19 @@
-//! What a script gives to a function of a library, and what the function makes of it.
+//! The arguments, results and failures of library functions that are written in Rust.
 
-use std::fmt;
 use std::rc::Rc;
 
 use mlua::{Function, Lua, LuaString, MultiValue, Value};
+use moim_commands::decimal;
 
+use super::errors::{Raised, caller};
 use super::host::Host;
 
-/// Why a function failed.
+/// Why a library function failed.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// Raised where the script called it, with this text.
+    /// A message, which is raised with the position of the script's call.
     Said(String),
-    /// A limit, or what Lua said of a call back into the script.
+    /// A limit was exceeded, or Lua itself failed.
     Lua(mlua::Error),
 }
 
@@ -28,10 +29,10 @@ impl From<mlua::Error> for Fault {
     }
 }
 
-/// What a function gives back.
+/// The result of a library function.
 pub(super) type Given<T> = Result<T, Fault>;
 
-/// The arguments of one call, the first at 1.
+/// One call of a library function. Arguments are numbered from 1, as in Lua.
 pub(super) struct Call<'a> {
     pub(super) lua: &'a Lua,
     pub(super) host: &'a Host,
@@ -42,23 +43,7 @@ pub(super) struct Call<'a> {
 /// A function of a library.
 pub(super) type Library = fn(&Call<'_>) -> Given<MultiValue>;
 
-/// What our functions raise. Scripts see the text, or a table as of an error reply: whatever catches an error for them makes
-/// it that.
-#[derive(Debug)]
-pub(super) struct Raised {
-    pub(super) text: String,
-    pub(super) is_reply: bool,
-}
-
-impl fmt::Display for Raised {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for Raised {}
-
-/// Makes a function known to Lua.
+/// Wraps a library function as a Lua function.
 pub(super) fn function(
     lua: &Lua,
     host: &Rc<Host>,
@@ -67,74 +52,57 @@ pub(super) fn function(
 ) -> mlua::Result<Function> {
     let host = Rc::clone(host);
     lua.create_function(move |lua, values: MultiValue| {
-        run(&Call { lua, host: &host, name, values }).map_err(|fault| match fault {
+        let call = Call { lua, host: &host, name, values };
+        host.meter.uncapped(lua, || run(&call))?.map_err(|fault| match fault {
             Fault::Said(why) => {
                 let text = caller(lua)
                     .map_or_else(|| why.clone(), |(name, line)| format!("{name}:{line}: {why}"));
-                mlua::Error::external(Raised { text, is_reply: false })
+                mlua::Error::external(Raised { text: text.into(), is_reply: false })
             }
             Fault::Lua(error) => error,
         })
     })
 }
 
-/// Frames of the prelude that may lie between a script and one of our functions, and some more.
-const FRAMES_MAX: usize = 12;
-
-/// The name of the prelude's frames.
-pub(super) const PRELUDE_NAME: &str = "=moim";
-
-/// Which line of which text is running: the next one above that is not the prelude's.
-pub(super) fn caller(lua: &Lua) -> Option<(String, usize)> {
-    let frame = |level| {
-        lua.inspect_stack(level, |frame| {
-            let source = frame.source();
-            let is_ours = source.source.as_deref() == Some(PRELUDE_NAME);
-            let name = source.short_src.map(std::borrow::Cow::into_owned);
-            name.zip(frame.current_line()).filter(|_| !is_ours)
-        })
-    };
-    (1..FRAMES_MAX).map_while(frame).flatten().next()
-}
-
-/// One result.
-#[expect(clippy::unnecessary_wraps, reason = "it is what functions end with")]
+/// Returns a single result.
+#[expect(clippy::unnecessary_wraps, reason = "library functions return a `Result`")]
 pub(super) fn one(value: Value) -> Given<MultiValue> {
     Ok(MultiValue::from_vec(vec![value]))
 }
 
 impl Call<'_> {
-    /// How many there are.
+    /// The number of arguments.
     pub(super) fn len(&self) -> usize {
         self.values.len()
     }
 
-    /// One of them; nil if there are not so many.
+    /// An argument, or nil if it is missing.
     pub(super) fn get(&self, at: usize) -> &Value {
         self.values.get(at - 1).unwrap_or(&Value::Nil)
     }
 
-    /// Those from one on.
+    /// The arguments from a position on.
     pub(super) fn from(&self, at: usize) -> impl Iterator<Item = &Value> {
         self.values.iter().skip(at - 1)
     }
 
-    /// What is wrong with an argument, in Lua's words.
+    /// The error for a bad argument, worded as in Lua.
     pub(super) fn bad(&self, at: usize, why: &str) -> Fault {
         let is_method = |frame: &mlua::debug::Debug<'_>| frame.names().name_what == Some("method");
-        // The text before the colon is not counted.
+        // In a method call, the value before the colon is not counted.
         match at - usize::from(self.lua.inspect_stack(0, is_method).unwrap_or_default()) {
             0 => Fault::Said(format!("calling '{}' on bad self ({why})", self.name)),
             at => Fault::Said(format!("bad argument #{at} to '{}' ({why})", self.name)),
         }
     }
 
-    fn mistyped(&self, at: usize, expected: &str) -> Fault {
+    /// The error for an argument of the wrong type.
+    pub(super) fn mistyped(&self, at: usize, expected: &str) -> Fault {
         let got = if at > self.len() { "no value" } else { type_name(self.get(at)) };
         self.bad(at, &format!("{expected} expected, got {got}"))
     }
 
-    /// A string; a number counts as its text.
+    /// A string argument. A number is converted.
     pub(super) fn text(&self, at: usize) -> Given<LuaString> {
         match self.get(at) {
             Value::String(text) => Ok(text.clone()),
@@ -146,13 +114,19 @@ impl Call<'_> {
         }
     }
 
-    /// A number; a string counts as what it says.
+    /// A number argument. A string is converted.
     pub(super) fn number(&self, at: usize) -> Given<f64> {
-        let number = self.lua.coerce_number(self.get(at).clone())?;
+        let number = match self.get(at) {
+            text @ Value::String(digits) => {
+                self.charge_bytes(digits.as_bytes().len())?;
+                self.lua.coerce_number(text.clone())?
+            }
+            other => float(other),
+        };
         number.ok_or_else(|| self.mistyped(at, "number"))
     }
 
-    /// A number without its fraction, or `default` where there is none.
+    /// An optional number argument without its fraction.
     #[expect(clippy::cast_possible_truncation, reason = "as in Lua")]
     pub(super) fn integer_or(&self, at: usize, default: i64) -> Given<i64> {
         match self.get(at) {
@@ -161,15 +135,58 @@ impl Call<'_> {
         }
     }
 
-    /// A whole number that has to be there.
+    /// A required number argument without its fraction.
     #[expect(clippy::cast_possible_truncation, reason = "as in Lua")]
     pub(super) fn integer(&self, at: usize) -> Given<i64> {
         Ok(self.number(at)? as i64)
     }
 
-    /// A new string.
+    /// Creates a Lua string, after charging for it.
     pub(super) fn string(&self, bytes: impl AsRef<[u8]>) -> Given<Value> {
-        Ok(Value::String(self.lua.create_string(bytes)?))
+        Ok(self.host.meter.string(self.lua, bytes.as_ref())?)
+    }
+
+    /// Counts steps, and fails if the script has exceeded a limit.
+    pub(super) fn charge(&self, steps: u64) -> Given<()> {
+        Ok(self.host.meter.charge(self.lua, steps)?)
+    }
+
+    /// Counts the steps for copying or scanning this many bytes.
+    pub(super) fn charge_bytes(&self, bytes: usize) -> Given<()> {
+        Ok(self.host.meter.charge_bytes(self.lua, bytes)?)
+    }
+
+    /// Fails unless a buffer of this size fits within the memory limit.
+    pub(super) fn reserve(&self, bytes: usize) -> Given<()> {
+        Ok(self.host.meter.reserve(self.lua, bytes)?)
+    }
+
+    /// Appends to a buffer, if the buffer then still fits within the memory limit.
+    pub(super) fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Given<()> {
+        self.reserve(out.len() + bytes.len())?;
+        out.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// The value as a float, if it is a number. `mlua` presents whole floats as integers.
+#[expect(clippy::cast_precision_loss, reason = "the integer was a float")]
+pub(super) fn float(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(number) => Some(*number as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// Formats a number as C's `%g` does with this many significant digits.
+pub(super) fn number_text(number: &Value, digits: usize) -> String {
+    match number {
+        // Most numbers are short integers, for which the general method is slow.
+        Value::Integer(whole) if (whole.unsigned_abs().max(1).ilog10() as usize) < digits => {
+            whole.to_string()
+        }
+        other => decimal::general(float(other).unwrap_or(f64::NAN), digits),
     }
 }
 

@@ -1,10 +1,10 @@
-//! `cjson`, as Redis has it: the same texts, errors and settings. What a script sets holds until it ends.
+//! `cjson`, with the output, errors and settings that it has in Redis. A setting lasts until the
+//! script ends.
 
 use mlua::{LuaString, MultiValue, Table, Value};
 
-use super::decimal::general;
-use super::given::{Call, Fault, Given, Library, one, type_name};
-use super::host::NESTED_MAX;
+use super::given::{Call, Fault, Given, Library, float, number_text, one, type_name};
+use super::limits::NESTED_MAX;
 
 pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("encode", encode),
@@ -13,15 +13,18 @@ pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("encode_max_depth", encode_max_depth),
     ("decode_max_depth", decode_max_depth),
     ("encode_number_precision", encode_number_precision),
-    ("encode_keep_buffer", |_| one(Value::Boolean(true))),
+    ("encode_keep_buffer", encode_keep_buffer),
     ("encode_invalid_numbers", encode_invalid_numbers),
     ("decode_invalid_numbers", decode_invalid_numbers),
 ];
 
-/// The deepest nesting, and the deepest that can be set.
+/// The deepest nesting. A larger setting is accepted but has no effect.
 const DEPTH_MAX: i64 = NESTED_MAX as i64;
 
-/// What becomes of numbers that JSON does not have.
+/// The length to which an invalid option in an error message is cut.
+const OPTION_SHOWN_BYTES_MAX: usize = 128;
+
+/// How infinity and NaN are encoded, which JSON cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Invalid {
     Refused,
@@ -29,7 +32,7 @@ enum Invalid {
     Null,
 }
 
-/// What `cjson`'s functions set.
+/// The settings of `cjson`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JsonSettings {
     sparse_converts: bool,
@@ -40,6 +43,8 @@ pub(super) struct JsonSettings {
     precision: usize,
     invalid: Invalid,
     reads_invalid: bool,
+    /// Scripts can set and read this, but it has no effect.
+    keeps_buffer: bool,
 }
 
 impl Default for JsonSettings {
@@ -53,6 +58,7 @@ impl Default for JsonSettings {
             precision: 14,
             invalid: Invalid::Refused,
             reads_invalid: true,
+            keeps_buffer: true,
         }
     }
 }
@@ -63,21 +69,45 @@ fn set(call: &Call<'_>, change: impl FnOnce(&mut JsonSettings)) {
     call.host.json.set(settings);
 }
 
-/// An optional number within bounds.
+/// Rejects a call with more arguments than the setting has.
+fn at_most(call: &Call<'_>, count: usize) -> Given<()> {
+    if call.len() > count {
+        return Err(call.bad(count + 1, "found too many arguments"));
+    }
+    Ok(())
+}
+
+/// The first argument as a switch: a boolean, `"on"` or `"off"`. Without one, returns `now`.
+fn switch(call: &Call<'_>, now: bool) -> Given<bool> {
+    match call.get(1) {
+        Value::Nil => Ok(now),
+        Value::Boolean(on) => Ok(*on),
+        _ => match &*call.text(1)?.as_bytes() {
+            b"on" => Ok(true),
+            b"off" => Ok(false),
+            other => {
+                let shown =
+                    String::from_utf8_lossy(&other[..other.len().min(OPTION_SHOWN_BYTES_MAX)]);
+                Err(call.bad(1, &format!("invalid option '{shown}'")))
+            }
+        },
+    }
+}
+
+/// An integer argument within bounds. Without one, returns `now`.
 fn within(call: &Call<'_>, at: usize, now: i64, (low, high): (i64, i64)) -> Given<i64> {
     let number = call.integer_or(at, now)?;
     if (low..=high).contains(&number) {
         return Ok(number);
     }
-    Err(call.bad(at, &format!("expected integer between {low} and {high}")))
+    // Redis names the first argument, whichever one is wrong.
+    Err(call.bad(1, &format!("expected integer between {low} and {high}")))
 }
 
 fn encode_sparse_array(call: &Call<'_>) -> Given<MultiValue> {
     let now = call.host.json.get();
-    let converts = match call.get(1) {
-        Value::Nil => now.sparse_converts,
-        given => !matches!(given, Value::Boolean(false)),
-    };
+    at_most(call, 3)?;
+    let converts = switch(call, now.sparse_converts)?;
     let ratio = within(call, 2, now.sparse_ratio, (0, i64::from(i32::MAX)))?;
     let safe = within(call, 3, now.sparse_safe, (0, i64::from(i32::MAX)))?;
     set(call, |settings| {
@@ -92,31 +122,41 @@ fn encode_sparse_array(call: &Call<'_>) -> Given<MultiValue> {
 }
 
 fn encode_max_depth(call: &Call<'_>) -> Given<MultiValue> {
+    at_most(call, 1)?;
     let depth = within(call, 1, call.host.json.get().encode_depth_max, (1, i64::from(i32::MAX)))?;
     set(call, |settings| settings.encode_depth_max = depth.min(DEPTH_MAX));
     one(Value::Integer(depth))
 }
 
 fn decode_max_depth(call: &Call<'_>) -> Given<MultiValue> {
+    at_most(call, 1)?;
     let depth = within(call, 1, call.host.json.get().decode_depth_max, (1, i64::from(i32::MAX)))?;
     set(call, |settings| settings.decode_depth_max = depth.min(DEPTH_MAX));
     one(Value::Integer(depth))
 }
 
 fn encode_number_precision(call: &Call<'_>) -> Given<MultiValue> {
+    at_most(call, 1)?;
     let now = i64::try_from(call.host.json.get().precision).unwrap_or(1);
     let precision = within(call, 1, now, (1, 16))?;
     set(call, |settings| settings.precision = usize::try_from(precision).unwrap_or(1));
     one(Value::Integer(precision))
 }
 
+fn encode_keep_buffer(call: &Call<'_>) -> Given<MultiValue> {
+    at_most(call, 1)?;
+    let chosen = switch(call, call.host.json.get().keeps_buffer)?;
+    set(call, |settings| settings.keeps_buffer = chosen);
+    one(Value::Boolean(chosen))
+}
+
 fn encode_invalid_numbers(call: &Call<'_>) -> Given<MultiValue> {
+    at_most(call, 1)?;
     let chosen = match call.get(1) {
         Value::Nil => call.host.json.get().invalid,
-        Value::Boolean(false) => Invalid::Refused,
-        Value::Boolean(true) => Invalid::Written,
-        _ if *call.text(1)?.as_bytes() == *b"null" => Invalid::Null,
-        _ => return Err(call.bad(1, "invalid option")),
+        Value::String(option) if option == "null" => Invalid::Null,
+        _ if switch(call, false)? => Invalid::Written,
+        _ => Invalid::Refused,
     };
     set(call, |settings| settings.invalid = chosen);
     match chosen {
@@ -126,10 +166,8 @@ fn encode_invalid_numbers(call: &Call<'_>) -> Given<MultiValue> {
 }
 
 fn decode_invalid_numbers(call: &Call<'_>) -> Given<MultiValue> {
-    let chosen = match call.get(1) {
-        Value::Nil => call.host.json.get().reads_invalid,
-        given => !matches!(given, Value::Boolean(false)),
-    };
+    at_most(call, 1)?;
+    let chosen = switch(call, call.host.json.get().reads_invalid)?;
     set(call, |settings| settings.reads_invalid = chosen);
     one(Value::Boolean(chosen))
 }
@@ -155,15 +193,13 @@ fn unfit(value: &Value, why: &str) -> Fault {
 
 impl Writer<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> Given<()> {
-        self.call.host.charge(1)?;
-        if self.out.len() > self.call.host.limits.memory_bytes_max {
-            return Err(Fault::said("Cannot serialise: the text is too long"));
-        }
+        self.call.charge(1)?;
+        self.call.reserve(self.out.len())?;
         match value {
             value if value.is_null() || value.is_nil() => self.out.extend_from_slice(b"null"),
             Value::Boolean(truth) => self.out.extend_from_slice(truth.to_string().as_bytes()),
             Value::Integer(_) | Value::Number(_) => self.number(value)?,
-            Value::String(text) => self.text(text),
+            Value::String(text) => self.text(text)?,
             Value::Table(table) => self.table(table, depth + 1)?,
             other => return Err(unfit(other, "type not supported")),
         }
@@ -171,39 +207,48 @@ impl Writer<'_> {
     }
 
     fn number(&mut self, value: &Value) -> Given<()> {
-        let number = self.call.lua.coerce_number(value.clone())?.unwrap_or(f64::NAN);
+        let number = float(value).unwrap_or(f64::NAN);
         let text = match self.settings.invalid {
-            _ if number.is_finite() => general(number, self.settings.precision),
+            _ if number.is_finite() => number_text(value, self.settings.precision),
             Invalid::Refused => return Err(unfit(value, "must not be NaN or Inf")),
-            Invalid::Written => general(number, self.settings.precision),
+            Invalid::Written => number_text(value, self.settings.precision),
             Invalid::Null => "null".to_owned(),
         };
         self.out.extend_from_slice(text.as_bytes());
         Ok(())
     }
 
-    fn text(&mut self, text: &LuaString) {
+    fn text(&mut self, text: &LuaString) -> Given<()> {
+        let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7f);
+        let text = text.as_bytes();
+        let mut rest = &*text;
         self.out.push(b'"');
-        for &byte in &*text.as_bytes() {
-            let short = match byte {
-                b'"' | b'\\' | b'/' => byte,
-                0x08 => b'b',
-                b'\t' => b't',
-                b'\n' => b'n',
-                0x0c => b'f',
-                b'\r' => b'r',
-                0..0x20 | 0x7f => {
-                    self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes());
-                    continue;
-                }
-                _ => {
-                    self.out.push(byte);
-                    continue;
-                }
-            };
-            self.out.extend([b'\\', short]);
+        while let Some(at) = rest.iter().position(needs_escape) {
+            self.call.charge(0)?;
+            self.call.append(&mut self.out, &rest[..at])?;
+            self.escape(rest[at]);
+            rest = &rest[at + 1..];
         }
+        self.call.append(&mut self.out, rest)?;
         self.out.push(b'"');
+        Ok(())
+    }
+
+    fn escape(&mut self, byte: u8) {
+        let short = match byte {
+            b'"' | b'\\' | b'/' => byte,
+            0x08 => b'b',
+            b'\t' => b't',
+            b'\n' => b'n',
+            0x0c => b'f',
+            b'\r' => b'r',
+            _ => {
+                let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+                self.out.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                return;
+            }
+        };
+        self.out.extend([b'\\', short]);
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Given<()> {
@@ -224,11 +269,11 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// How long it is as an array, if it is one.
+    /// The table's length if it is encoded as an array.
     fn array_length(&self, table: &Table) -> Given<Option<i64>> {
         let (mut last, mut count) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
-            self.call.host.charge(1)?;
+            self.call.charge(1)?;
             match pair?.0 {
                 Value::Integer(at) if at >= 1 => (last, count) = (last.max(at), count + 1),
                 _ => return Ok(None),
@@ -253,7 +298,7 @@ impl Writer<'_> {
                 self.out.push(b',');
             }
             match &name {
-                Value::String(text) => self.text(text),
+                Value::String(text) => self.text(text)?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.out.push(b'"');
                     self.number(&name)?;
@@ -278,6 +323,7 @@ fn decode(call: &Call<'_>) -> Given<MultiValue> {
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err(Fault::said("JSON parser does not support UTF-16 or UTF-32"));
     }
+    call.charge_bytes(text.len())?;
     let mut reader = Reader { call, settings: call.host.json.get(), text: &text, at: 0, depth: 0 };
     let token = reader.next();
     let value = reader.value(token)?;
@@ -305,7 +351,7 @@ enum Token {
     Wrong(&'static str),
 }
 
-/// A token and where it begins.
+/// A token and its offset.
 type Placed = (usize, Token);
 
 fn expected(what: &str, (at, token): &Placed) -> Fault {
@@ -361,7 +407,7 @@ impl Reader<'_> {
         self.number_or("invalid number")
     }
 
-    /// The longest number that begins here, as C reads it.
+    /// Reads the longest number at the current offset, as C's `strtod` does.
     fn number_or(&mut self, otherwise: &'static str) -> Placed {
         let begin = self.at;
         let rest = &self.text[begin..];
@@ -419,7 +465,7 @@ impl Reader<'_> {
         (begin, Token::Text(text))
     }
 
-    /// `\uXXXX`, or two of them for one character.
+    /// Reads `\uXXXX`, or a surrogate pair of two such escapes.
     fn unicode(&mut self) -> Option<char> {
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -436,7 +482,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, token: Placed) -> Given<Value> {
-        self.call.host.charge(1)?;
+        self.call.charge(1)?;
         Ok(match token.1 {
             Token::Text(text) => self.call.string(text)?,
             Token::Number(number) => Value::Number(number),
@@ -465,8 +511,9 @@ impl Reader<'_> {
             return Ok(table);
         }
         loop {
-            let Token::Text(name) = token.1 else {
-                return Err(expected("object key string", &token));
+            let name = match token.1 {
+                Token::Text(name) => self.call.string(name)?,
+                _ => return Err(expected("object key string", &token)),
             };
             let colon = self.next();
             if !matches!(colon.1, Token::Mark(b':')) {
@@ -474,7 +521,7 @@ impl Reader<'_> {
             }
             token = self.next();
             let value = self.value(token)?;
-            table.raw_set(self.call.string(name)?, value)?;
+            table.raw_set(name, value)?;
             token = self.next();
             match token.1 {
                 Token::Mark(b'}') => return Ok(table),
@@ -504,7 +551,7 @@ impl Reader<'_> {
     }
 }
 
-/// How much of the text is a decimal number.
+/// The length of the decimal number at the start of the text.
 fn decimal_length(text: &[u8]) -> usize {
     let digits = |from: usize| {
         text.get(from..)

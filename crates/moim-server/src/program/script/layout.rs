@@ -1,4 +1,4 @@
-//! `struct`: numbers and strings as the bytes that a format describes.
+//! `struct`: packs numbers and strings into the binary layout that a format describes.
 
 use mlua::{MultiValue, Value};
 
@@ -10,10 +10,10 @@ pub(super) const LIBRARY: &[(&str, Library)] =
 /// The widest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// Results of one call; more do not fit on Lua's stack.
+/// The most values that one call returns. Lua's stack has room for only a few thousand.
 const RESULTS_MAX: usize = 4_000;
 
-/// Reads a format, an item at a time.
+/// Reads a format, one item at a time.
 struct Format<'a> {
     rest: &'a [u8],
     big: bool,
@@ -42,9 +42,10 @@ impl<'a> Format<'a> {
         number.ok_or_else(|| Fault::said("integral size overflow"))
     }
 
-    /// The next item, and how many bytes align it at `at`.
+    /// The next item, and the padding that aligns it at offset `at`.
     fn next(&mut self, call: &Call<'_>, at: usize) -> Given<Option<(Item, usize)>> {
         while let [kind, rest @ ..] = self.rest {
+            call.charge(1)?;
             self.rest = rest;
             let size = match kind {
                 b'b' | b'B' | b'x' => 1,
@@ -67,7 +68,7 @@ impl<'a> Format<'a> {
                 }
             };
             let step = size.min(self.align);
-            // As in the original, which is only right for powers of two.
+            // Redis uses this formula, although it is only right for powers of two.
             let pad = if step == 0 || *kind == b'c' {
                 0
             } else {
@@ -99,7 +100,7 @@ impl<'a> Format<'a> {
     }
 }
 
-/// The lowest bytes of a number in the order asked for.
+/// Appends the lowest bytes of a number in the given byte order.
 fn put(out: &mut Vec<u8>, little: &[u8], size: usize, big: bool) {
     let begin = out.len();
     out.extend(little.iter().copied().chain(std::iter::repeat(0)).take(size));
@@ -111,19 +112,18 @@ fn put(out: &mut Vec<u8>, little: &[u8], size: usize, big: bool) {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "as C converts, without what C leaves undefined"
+    reason = "converts as C does, but saturates"
 )]
 fn integer_bytes(number: f64) -> [u8; 8] {
     if number < 0.0 { (number as i64).to_le_bytes() } else { (number as u64).to_le_bytes() }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "that is what was asked for")]
+#[expect(clippy::cast_possible_truncation, reason = "the format asks for a 32-bit float")]
 fn pack(call: &Call<'_>) -> Given<MultiValue> {
     let format = call.text(1)?;
     let format = format.as_bytes();
     let (mut format, mut out, mut at) = (Format::new(&format), Vec::new(), 2);
     while let Some((item, pad)) = format.next(call, out.len())? {
-        call.host.charge(1)?;
         out.resize(out.len() + pad, 0);
         let big = format.big;
         match item.kind {
@@ -135,15 +135,12 @@ fn pack(call: &Call<'_>) -> Given<MultiValue> {
                 let text = text.as_bytes();
                 let size = if item.size == 0 { text.len() } else { item.size };
                 let part = text.get(..size).ok_or_else(|| call.bad(at + 1, "string too short"))?;
-                out.extend_from_slice(part);
+                call.append(&mut out, part)?;
                 out.extend((item.kind == b's').then_some(0));
             }
             _ => put(&mut out, &integer_bytes(call.number(at)?), item.size, big),
         }
         at += usize::from(item.kind != b'x');
-        if out.len() > call.host.limits.memory_bytes_max {
-            return Err(Fault::said("resulting string too large"));
-        }
     }
     one(call.string(out)?)
 }
@@ -168,7 +165,6 @@ fn unpack(call: &Call<'_>) -> Given<MultiValue> {
     let (mut format, mut results) = (Format::new(&format), Vec::new());
     let short = || call.bad(2, "data string too short");
     while let Some((item, pad)) = format.next(call, at)? {
-        call.host.charge(1)?;
         at = at.saturating_add(pad);
         let size = match (item.kind, item.size) {
             (b'c', 0) => match results.pop() {

@@ -1,25 +1,21 @@
-//! `cmsgpack`: values as `MessagePack`, in the shortest form, as Redis's library writes them.
+//! `cmsgpack`: encodes and decodes `MessagePack`. Like Redis, it writes the shortest form.
 
 use mlua::{MultiValue, Table, Value};
 
 use super::given::{Call, Fault, Given, Library, one};
-use super::host::NESTED_MAX;
+use super::limits::NESTED_MAX;
 
 pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("pack", pack),
-    ("unpack", |call| unpacked(call, usize::MAX, 0, false)),
-    ("unpack_one", |call| unpacked(call, 1, call.integer_or(2, 0)?, true)),
-    ("unpack_limit", |call| {
-        let limit = call.integer(2)?;
-        let limit = usize::try_from(limit).or(Err(Fault::said("the limit is negative")))?;
-        unpacked(call, limit, call.integer_or(3, 0)?, true)
-    }),
+    ("unpack", |call| unpacked(call, 0, 0)),
+    ("unpack_one", |call| unpacked(call, 1, call.integer_or(2, 0)?)),
+    ("unpack_limit", |call| unpacked(call, call.integer(2)?, call.integer_or(3, 0)?)),
 ];
 
-/// Tables inside one another that are written; what lies deeper is nil.
+/// The deepest nesting that is encoded. Deeper tables become nil, as in Redis.
 const WRITTEN_DEPTH_MAX: u32 = 16;
 
-/// Values of one call; more do not fit on Lua's stack.
+/// The most values that one call returns. Lua's stack has room for only a few thousand.
 const RESULTS_MAX: usize = 4_000;
 
 fn pack(call: &Call<'_>) -> Given<MultiValue> {
@@ -34,13 +30,14 @@ fn pack(call: &Call<'_>) -> Given<MultiValue> {
     one(call.string(out)?)
 }
 
-/// A type byte and the lowest bytes of a number behind it.
+/// Appends a type byte and the lowest bytes of a number.
 fn put_number(out: &mut Vec<u8>, kind: u8, number: u64, bytes: usize) {
     out.push(kind);
     out.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
 }
 
-/// A length with the type bytes for the shortest form (which holds it itself), one, two and four bytes.
+/// Appends a length. A short one is part of the type byte. `kinds` are the type bytes for lengths of
+/// one, two and four bytes.
 fn put_length(out: &mut Vec<u8>, length: usize, (short, short_max): (u8, u8), kinds: [u8; 3]) {
     let length = length as u64;
     match (u8::try_from(length), kinds) {
@@ -66,7 +63,7 @@ fn put_integer(out: &mut Vec<u8>, number: i64) {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "it is looked at whether that loses anything")]
+#[expect(clippy::cast_possible_truncation, reason = "the result is checked for loss")]
 fn put_float(out: &mut Vec<u8>, number: f64) {
     let short = number as f32;
     if f64::from(short).to_bits() == number.to_bits() {
@@ -77,17 +74,15 @@ fn put_float(out: &mut Vec<u8>, number: f64) {
 }
 
 fn put(call: &Call<'_>, value: &Value, depth: u32, out: &mut Vec<u8>) -> Given<()> {
-    call.host.charge(1)?;
-    if out.len() > call.host.limits.memory_bytes_max {
-        return Err(Fault::said("resulting string too large"));
-    }
+    call.charge(1)?;
+    call.reserve(out.len())?;
     match value {
         Value::Boolean(truth) => out.push(if *truth { 0xc3 } else { 0xc2 }),
         Value::Integer(number) => put_integer(out, *number),
         Value::Number(number) => put_float(out, *number),
         Value::String(text) => {
             put_length(out, text.as_bytes().len(), (0xa0, 31), [0xd9, 0xda, 0xdb]);
-            out.extend_from_slice(&text.as_bytes());
+            call.append(out, &text.as_bytes())?;
         }
         Value::Table(table) if depth < WRITTEN_DEPTH_MAX => put_table(call, table, depth + 1, out)?,
         _ => out.push(0xc0),
@@ -98,7 +93,7 @@ fn put(call: &Call<'_>, value: &Value, depth: u32, out: &mut Vec<u8>) -> Given<(
 fn put_table(call: &Call<'_>, table: &Table, depth: u32, out: &mut Vec<u8>) -> Given<()> {
     let (mut last, mut count, mut is_array) = (0, 0, true);
     for pair in table.pairs::<Value, Value>() {
-        call.host.charge(1)?;
+        call.charge(1)?;
         count += 1;
         match pair?.0 {
             Value::Integer(at) if at >= 1 => last = last.max(at),
@@ -122,10 +117,17 @@ fn put_table(call: &Call<'_>, table: &Table, depth: u32, out: &mut Vec<u8>) -> G
     Ok(())
 }
 
-/// Values from an offset on, and with `tells` where the next one begins, -1 behind the last.
-fn unpacked(call: &Call<'_>, limit: usize, offset: i64, tells: bool) -> Given<MultiValue> {
-    let text = call.text(1)?;
-    let text = text.as_bytes();
+/// Decodes up to `limit` values from an offset on. The first result is the next offset, or -1 at the
+/// end. If limit and offset are both 0, it decodes all values and returns no offset.
+fn unpacked(call: &Call<'_>, limit: i64, offset: i64) -> Given<MultiValue> {
+    let text = call.text(1)?.as_bytes();
+    if limit < 0 || offset < 0 {
+        // Redis reports the length of the input as the limit.
+        let request = format!("offset of {offset} and limit of {}", text.len());
+        return Err(Fault::Said(format!("Invalid request to unpack with {request}.")));
+    }
+    let decodes_all = limit == 0 && offset == 0;
+    let limit = if decodes_all { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     let begin = usize::try_from(offset).ok().filter(|begin| *begin <= text.len());
     let begin = begin.ok_or_else(|| {
         Fault::Said(format!("Start offset {offset} greater than input length {}.", text.len()))
@@ -139,7 +141,7 @@ fn unpacked(call: &Call<'_>, limit: usize, offset: i64, tells: bool) -> Given<Mu
         }
         values.push(reader.value(0)?);
     }
-    if tells {
+    if !decodes_all {
         let next = text.len() - reader.rest.len();
         let next = if reader.rest.is_empty() { -1 } else { i64::try_from(next).unwrap_or(-1) };
         values.insert(0, Value::Integer(next));
@@ -186,7 +188,7 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, depth: u32) -> Given<Value> {
-        self.call.host.charge(1)?;
+        self.call.charge(1)?;
         let kind = self.take(1)?[0];
         match kind {
             0..=0x7f => Ok(Value::Integer(kind.into())),

@@ -1,64 +1,74 @@
-//! Scripts in Lua 5.1, the language and the libraries that Redis has.
+//! Scripts in Lua 5.1, with the libraries that Redis provides.
 //!
-//! A script is a function of its keys, their values, its arguments and the time: it reaches nothing else, counts its
-//! steps instead of seconds, and begins as if it were the first ([`host::Limits`], `prelude.lua`). One that a limit stops
-//! changes nothing, and the state of Lua that it leaves behind is thrown away.
+//! A script sees only its keys, their values, its arguments and the time of its program. One Lua
+//! state runs many scripts, but no script can leave anything for the next (`prelude.lua`).
 //!
-//! The collector of garbage rests while a script runs. So what it allocates is bounded, and faults of collectors that
-//! meet half-built values, as Lua's had several, have no occasion.
+//! No script can occupy the node or exceed its memory limit. Three rules ensure this:
+//!
+//! - A script's code always runs with the hook of the [`meter`] on. Lua turns hooks off inside the
+//!   error handler of an error that a hook raised, so a script's code is never such a handler.
+//! - A library function charges steps and reserves memory before it works or allocates.
+//! - A C function of Lua is exposed only if its time is linear in the script's memory.
 //!
 //! | file | concept |
 //! |---|---|
-//! | `host` | limits, and what a script has spent |
-//! | `prelude.lua`, `api` | what scripts see, and what that needs of us |
-//! | `given` | functions of libraries: their arguments, results and faults |
-//! | `text`, `pattern`, `random`, `bits`, `json`, `layout`, `message_pack` | the libraries, as far as they are ours |
-//! | `replies`, `decimal` | conversions |
+//! | `limits`, `meter` | the limits, and their enforcement |
+//! | `prelude.lua`, `api` | the globals of scripts, and the Rust functions behind them |
+//! | `host` | the state of the running script outside Lua |
+//! | `compiler` | texts become functions |
+//! | `given`, `errors` | arguments, results and errors of library functions |
+//! | `text`, `pattern`, `lists`, `random`, `bits`, `json`, `layout`, `message_pack` | the libraries |
+//! | `replies` | conversion between replies and Lua's values |
 
 mod api;
 mod bits;
+mod compiler;
+mod errors;
 mod given;
 mod host;
 mod json;
 mod layout;
+mod limits;
+mod lists;
 mod message_pack;
+mod meter;
 mod pattern;
 mod random;
 mod replies;
 mod text;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
-use moim_commands::decimal;
+use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 use sha1::{Digest, Sha1};
 
-pub(crate) use host::Limits;
-use host::{Host, Limit};
-use replies::{ReplyBuilder, Unanswered};
+use compiler::{Chunk, Compiler};
+use host::Host;
+use limits::Limit;
+pub(crate) use limits::Limits;
 
 use super::Commands;
 use crate::resp::{Arguments, Reply, ScriptCall};
 
-/// Compiled scripts that are kept; beyond it all are compiled again.
-const COMPILED_MAX: usize = 500;
+/// The memory for compiled scripts and their texts. When it is full, the cache is emptied.
+const COMPILED_BYTES_MAX: usize = 8 << 20;
 
-/// Garbage that is left lying until the next script, in bytes.
-const GARBAGE_BYTES_MAX: usize = 1 << 20;
+/// The chunk name of scripts, which error messages show.
+const SCRIPT_NAME: &[u8] = b"@user_script";
 
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// How a script ended.
 pub(super) enum ScriptEnd {
-    /// By itself, with this reply; what it did counts even if that is an error, as in Redis.
+    /// The script returned or raised this reply. Its writes count even after an error, as in Redis.
     Ended(Reply),
-    /// By a limit: what it did is to be undone.
+    /// A limit stopped the script. The caller must undo its writes.
     Stopped(String),
-    /// It needs this key as well, and is to be run again with it.
+    /// The script needs this undeclared key. The caller must run it again with the key.
     Wants(Bytes),
 }
 
@@ -66,72 +76,88 @@ pub(super) enum ScriptEnd {
 pub(super) struct ScriptRunner {
     commands: Commands,
     limits: Limits,
+    /// Created for the first script, and again after an unexpected error of Lua.
     engine: RefCell<Option<Engine>>,
+    steps_spent: Cell<u64>,
 }
 
 impl ScriptRunner {
     pub(super) fn new(commands: Commands, limits: Limits) -> Self {
-        Self { commands, limits, engine: RefCell::default() }
+        Self { commands, limits, engine: RefCell::default(), steps_spent: Cell::default() }
     }
 
-    /// What Lua takes while it waits for the next script.
+    /// The size of Lua's heap between two scripts.
     pub(super) fn memory_bytes(&self) -> usize {
         self.engine.borrow().as_ref().map_or(0, |engine| engine.lua.used_memory())
     }
 
-    /// Whether Lua understands a script; if not, why.
+    /// The steps that the last script spent, including its compilation. A script whose steps were
+    /// slow is counted by its duration instead, at 100 steps per microsecond.
+    #[cfg_attr(not(test), expect(dead_code, reason = "turns have no budget for scripts yet"))]
+    pub(super) fn steps_spent(&self) -> u64 {
+        self.steps_spent.get()
+    }
+
+    /// Compiles a script without running it. Returns the error reply if it does not compile.
     pub(super) fn check(&self, text: &[u8]) -> Result<(), Reply> {
-        let failed = |error: mlua::Error| Reply::error(format!("ERR Lua failed: {error}"));
-        let mut kept = self.engine.borrow_mut();
-        let mut engine = match kept.take() {
-            Some(engine) => engine,
-            None => Engine::new(self.commands.clone(), self.limits).map_err(failed)?,
-        };
-        let checked = engine.within_memory(|engine| Ok(engine.compile(text).map(drop)));
-        if let Ok(Ok(_)) = checked {
-            *kept = Some(engine);
-        }
-        match checked.map_err(failed)? {
-            Ok(checked) => checked,
-            Err(limit) => Err(Reply::error(limit.to_string())),
-        }
+        self.metered(|engine| engine.compile(text)).map_err(Reply::error)?.map(drop)
     }
 
     /// Runs the script of an `EVAL`.
     pub(super) fn run(&self, arguments: Arguments<'_>, read_only: bool, seed: u64) -> ScriptEnd {
+        self.steps_spent.set(0);
         let call = match ScriptCall::parse(arguments) {
             Ok(call) => call,
             Err(refusal) => return ScriptEnd::Ended(refusal),
         };
-        let mut kept = self.engine.borrow_mut();
-        let engine = match kept.take() {
-            Some(engine) => Ok(engine),
-            None => Engine::new(self.commands.clone(), self.limits),
-        };
-        let verdict = engine.and_then(|mut engine| {
-            let verdict = engine.run(&call, read_only, seed)?;
-            if !matches!(verdict, ScriptEnd::Stopped(_)) {
-                *kept = Some(engine);
+        let result = self.metered(|engine| match engine.compile(call.text)? {
+            Ok(script) => {
+                engine.host.begin(read_only || script.read_only, seed);
+                engine.run(&script, &call)
             }
-            Ok(verdict)
+            Err(refusal) => Ok(refusal),
         });
-        verdict.unwrap_or_else(|error| ScriptEnd::Stopped(format!("ERR Lua failed: {error}")))
+        let wanted = self.engine.borrow().as_ref().and_then(|engine| engine.host.wanted.take());
+        match (wanted, result) {
+            (Some(key), _) => ScriptEnd::Wants(key),
+            (None, Ok(reply)) => ScriptEnd::Ended(reply),
+            (None, Err(why)) => ScriptEnd::Stopped(why),
+        }
+    }
+
+    /// Uses the engine with the limits on. Returns the error text if the work was stopped.
+    fn metered<T>(&self, work: impl FnOnce(&mut Engine) -> mlua::Result<T>) -> Result<T, String> {
+        let failed = |error: mlua::Error| format!("ERR Lua failed: {error}");
+        let mut engine = match self.engine.take() {
+            Some(engine) => engine,
+            None => Engine::new(self.commands.clone(), self.limits).map_err(failed)?,
+        };
+        let result = engine.metered(work);
+        self.steps_spent.set(engine.host.meter.steps_spent());
+        let result = result.map_err(failed)?;
+        self.engine.replace(Some(engine));
+        result.map_err(|limit| limit.to_string())
     }
 }
 
-/// A state of Lua.
+/// A Lua state with the libraries loaded.
 struct Engine {
     lua: Lua,
     host: Rc<Host>,
-    /// What scripts see as their globals.
+    compiler: Compiler,
+    /// The read-only table that scripts see as their globals.
     globals: Table,
+    /// The table behind `globals`, which holds `KEYS` and `ARGV` while a script runs.
+    writable_globals: Table,
+    /// Calls a script, and returns whether it succeeded and its result or error.
     start: Function,
-    compiled: HashMap<Bytes, Compiled, FixedState>,
+    compiled: HashMap<Bytes, Rc<Compiled>, FixedState>,
+    compiled_bytes: usize,
 }
 
-#[derive(Clone)]
 struct Compiled {
-    function: Function,
+    /// A `Function` would take one of `mlua`'s 8,000 handles, which long argument lists need.
+    function: RegistryKey,
     sha: String,
     read_only: bool,
 }
@@ -144,6 +170,7 @@ impl Engine {
         let libraries = lua.create_table()?;
         for (name, functions) in [
             ("string", text::LIBRARY),
+            ("table", lists::LIBRARY),
             ("math", random::LIBRARY),
             ("bit", bits::LIBRARY),
             ("struct", layout::LIBRARY),
@@ -156,111 +183,100 @@ impl Engine {
             }
             libraries.set(name, library)?;
         }
-        let prelude = lua.load(PRELUDE).set_name(given::PRELUDE_NAME);
-        let (globals, start) = prelude.call((api::table(&lua, &host)?, libraries))?;
-        lua.gc_collect()?;
-        lua.gc_stop();
-        Ok(Self { lua, host, globals, start, compiled: HashMap::default() })
+        let compiler = Compiler::new(&lua)?;
+        let api = api::table(&lua, &host, compiler.clone())?;
+        let prelude = lua.load(PRELUDE).set_name(errors::PRELUDE_NAME);
+        let (globals, writable_globals, start) = prelude.call((api, libraries))?;
+        host.meter.measure_idle(&lua)?;
+        let compiled = HashMap::default();
+        Ok(Self {
+            lua,
+            host,
+            compiler,
+            globals,
+            writable_globals,
+            start,
+            compiled,
+            compiled_bytes: 0,
+        })
     }
 
-    fn run(
+    /// Does some work with the limits on. After an outer error, the engine must be dropped.
+    fn metered<T>(
         &mut self,
-        call: &ScriptCall<'_>,
-        read_only: bool,
-        seed: u64,
-    ) -> mlua::Result<ScriptEnd> {
-        let verdict = self.within_memory(|engine| match engine.compile(call.text) {
-            Ok(script) => engine.start(&script, call, (read_only, seed)),
-            Err(refusal) => Ok(ScriptEnd::Ended(refusal)),
-        })?;
-        Ok(verdict.unwrap_or_else(|limit| ScriptEnd::Stopped(limit.to_string())))
-    }
-
-    /// Does something that may allocate so much and no more, and has what it left behind collected.
-    fn within_memory<T>(
-        &mut self,
-        run: impl FnOnce(&mut Self) -> mlua::Result<T>,
+        work: impl FnOnce(&mut Self) -> mlua::Result<T>,
     ) -> mlua::Result<Result<T, Limit>> {
-        let memory_bytes_max = self.host.limits.memory_bytes_max;
-        self.lua.set_memory_limit(self.lua.used_memory() + memory_bytes_max)?;
-        let result = run(self);
+        self.host.meter.begin(&self.lua)?;
+        let result = work(self);
+        let meter = &self.host.meter;
         self.lua.set_memory_limit(0)?;
-        let result = match result {
-            Err(error) if is_out_of_memory(&error) => {
-                return Ok(Err(Limit::Memory(memory_bytes_max)));
+        self.writable_globals.raw_set("KEYS", false)?;
+        self.writable_globals.raw_set("ARGV", false)?;
+        meter.end(&self.lua)?;
+        match (meter.stopped(), result) {
+            (Some(limit), _) => Ok(Err(limit)),
+            (None, Err(error)) if is_out_of_memory(&error) => {
+                Ok(Err(Limit::Memory(meter.limits.memory_bytes_max)))
             }
-            result => result?,
-        };
-        if self.lua.used_memory() > GARBAGE_BYTES_MAX {
-            self.lua.gc_collect()?;
-            self.lua.gc_stop();
-        }
-        Ok(Ok(result))
-    }
-
-    fn start(
-        &self,
-        script: &Compiled,
-        call: &ScriptCall<'_>,
-        (read_only, seed): (bool, u64),
-    ) -> mlua::Result<ScriptEnd> {
-        let text = |bytes: &[u8]| self.lua.create_string(bytes);
-        let keys = call.keys().map(text).collect::<mlua::Result<Vec<_>>>()?;
-        let arguments = call.arguments().map(text).collect::<mlua::Result<Vec<_>>>()?;
-        self.host.begin(read_only || script.read_only, seed);
-        self.host.watch_usually(&self.lua)?;
-        let given = (&script.function, script.sha.as_str(), keys, arguments);
-        let result = self.start.call::<MultiValue>(given);
-        self.lua.remove_global_hook();
-        if let Some(key) = self.host.wanted.take() {
-            return Ok(ScriptEnd::Wants(key));
-        }
-        if let Some(limit) = self.host.stopped.get() {
-            return Ok(ScriptEnd::Stopped(limit.to_string()));
-        }
-        let result = result?;
-        let value = result.get(1).unwrap_or(&Value::Nil);
-        if result.front() != Some(&Value::Boolean(true)) {
-            let why = match value {
-                Value::String(why) => why.to_string_lossy(),
-                other => other.to_string()?,
-            };
-            if why == OUT_OF_MEMORY {
-                return Err(mlua::Error::MemoryError(why));
-            }
-            return Ok(ScriptEnd::Ended(Reply::error(why)));
-        }
-        let bytes_max = self.host.limits.reply_bytes_max;
-        let seen = self.host.protocol.get();
-        let mut answer = ReplyBuilder { protocol: seen, bytes: bytes_max, bytes_max };
-        match answer.of(value, 0) {
-            Ok(reply) => Ok(ScriptEnd::Ended(reply)),
-            Err(Unanswered::TooLarge(limit)) => Ok(ScriptEnd::Stopped(limit.to_string())),
-            Err(Unanswered::Lua(error)) => Err(error),
+            (None, result) => result.map(Ok),
         }
     }
 
-    fn compile(&mut self, text: &[u8]) -> Result<Compiled, Reply> {
+    fn run(&self, script: &Compiled, call: &ScriptCall<'_>) -> mlua::Result<Reply> {
+        let (host, lua) = (&*self.host, &self.lua);
+        host.meter.uncapped(lua, || {
+            self.writable_globals.raw_set("KEYS", self.strings(call.keys())?)?;
+            self.writable_globals.raw_set("ARGV", self.strings(call.arguments())?)
+        })??;
+        let (succeeded, value): (bool, Value) = self.start.call(&script.function)?;
+        host.meter.uncapped(lua, || {
+            if succeeded {
+                replies::from_lua(host, lua, &value)
+            } else {
+                errors::reply(host, lua, value, &script.sha)
+            }
+        })?
+    }
+
+    fn strings<'a>(&self, items: impl Iterator<Item = &'a [u8]>) -> mlua::Result<Table> {
+        let list = self.lua.create_table()?;
+        for (at, item) in (1..).zip(items) {
+            list.raw_seti(at, self.host.meter.string(&self.lua, item)?)?;
+        }
+        Ok(list)
+    }
+
+    /// Returns the compiled script, from the cache if possible, or the reply that rejects it.
+    fn compile(&mut self, text: &[u8]) -> mlua::Result<Result<Rc<Compiled>, Reply>> {
         if let Some(script) = self.compiled.get(text) {
-            return Ok(script.clone());
+            return Ok(Ok(Rc::clone(script)));
         }
-        let shebang = Shebang::parse(text)?;
-        let body = &text[shebang.length..];
-        let function = api::function(&self.lua, body, api::SCRIPT_NAME, self.globals.clone());
-        let function = function.map_err(|why| {
-            Reply::error(format!("ERR Error compiling script (new function): {why}"))
-        })?;
-        if self.compiled.len() >= COMPILED_MAX {
+        let shebang = match Shebang::parse(text) {
+            Ok(shebang) => shebang,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.compiled.clear();
+            self.compiled_bytes = 0;
+            self.lua.expire_registry_values();
+            self.host.meter.measure_idle(&self.lua)?;
         }
+        let heap_before = self.lua.used_memory();
+        let chunk = Chunk { text: &text[shebang.length..], name: SCRIPT_NAME };
+        let function = match self.compiler.compile(&self.host, &self.lua, chunk, &self.globals)? {
+            Ok(function) => self.lua.create_registry_value(function)?,
+            Err(why) => {
+                let prefix = b"ERR Error compiling script (new function): ".as_slice();
+                return Ok(Err(Reply::error([prefix, &why.as_bytes()].concat())));
+            }
+        };
+        self.compiled_bytes += text.len() + self.lua.used_memory().saturating_sub(heap_before);
         let script = Compiled { function, sha: sha1_hex(text), read_only: shebang.read_only };
-        self.compiled.insert(Bytes::copy_from_slice(text), script.clone());
-        Ok(script)
+        let script = Rc::new(script);
+        self.compiled.insert(Bytes::copy_from_slice(text), Rc::clone(&script));
+        Ok(Ok(script))
     }
 }
-
-/// What Lua says when an allocation is refused.
-const OUT_OF_MEMORY: &str = "not enough memory";
 
 fn is_out_of_memory(error: &mlua::Error) -> bool {
     match error {
@@ -272,12 +288,12 @@ fn is_out_of_memory(error: &mlua::Error) -> bool {
 
 /// The first line of a script may name the engine and flags: `#!lua flags=no-writes`.
 struct Shebang {
-    /// Bytes up to its line break, which stays: lines keep their numbers.
+    /// The length of the line without its line break. The break stays, so lines keep their numbers.
     length: usize,
     read_only: bool,
 }
 
-/// Flags that allow what is always allowed here, or that say something of replicas.
+/// Flags that Redis defines and that change nothing in Moim.
 const FLAGS_WITHOUT_EFFECT: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -314,7 +330,7 @@ impl Shebang {
     }
 }
 
-/// The name of a text: its SHA-1 in hexadecimal digits.
+/// The SHA-1 of a text in hexadecimal digits, which is the name of a script.
 pub(crate) fn sha1_hex(text: &[u8]) -> String {
     let digits = b"0123456789abcdef";
     let halves = |byte: &u8| [usize::from(byte >> 4), usize::from(byte & 15)];

@@ -1,24 +1,30 @@
 //! Lua's patterns, as its manual describes them (5.4.1).
 //!
-//! Lua's own matcher goes on for as long as a pattern makes it, which may be for ever, and nobody can stop it. This one
-//! counts its steps, and refuses patterns that nest deeper than the stack is made for.
+//! Lua's own matcher cannot be interrupted, and some patterns take exponential time. This matcher
+//! charges for its steps, and rejects patterns that nest too deeply for the stack.
 
 use std::ops::Range;
 
-/// Captures of one pattern, as in Lua.
+/// The most captures in one pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
 
-/// Repetitions and captures inside one another, as in Lua since 5.2.
+/// The deepest nesting of repetitions and captures, as in Lua since 5.2.
 const DEPTH_MAX: u32 = 200;
+
+/// The matcher charges its steps in batches of this size.
+const STEPS_PER_BATCH: u64 = 4_096;
+
+/// Bytes of a set such as `[a-z_]` that are scanned in one step.
+const SET_BYTES_PER_STEP: usize = 16;
 
 const ESCAPE: u8 = b'%';
 
-/// Why a pattern does not match or fail to.
+/// Why matching ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unmatched {
-    /// The pattern is malformed; in Lua's words.
+    /// The pattern is malformed. The message is Lua's.
     Malformed(&'static str),
-    /// The steps are used up.
+    /// The script has exceeded a limit.
     OutOfSteps,
 }
 
@@ -27,33 +33,34 @@ use Unmatched::Malformed;
 /// A part of the text that a pattern captured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Capture {
-    /// It has begun, and not ended yet.
+    /// The capture began here and has not ended yet.
     Open(usize),
-    /// Empty parentheses: a place.
+    /// Empty parentheses capture a position.
     Place(usize),
-    /// From and to.
+    /// The start and end of the captured text.
     Text(usize, usize),
 }
 
-/// One pattern on one text.
-#[derive(Debug)]
+/// Matches one pattern against one text.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     captures: Vec<Capture>,
     depth: u32,
-    /// Steps that are left.
-    pub(super) steps: u64,
+    /// Charges a batch of steps, and returns whether the script may continue.
+    charge: &'a dyn Fn(u64) -> bool,
+    /// Steps that have not been charged yet. The caller charges them after matching.
+    pub(super) uncharged: u64,
 }
 
 type Matched = Result<Option<usize>, Unmatched>;
 
 impl<'a> Matcher<'a> {
-    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], steps: u64) -> Self {
-        Self { text, pattern, captures: Vec::new(), depth: 0, steps }
+    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], charge: &'a dyn Fn(u64) -> bool) -> Self {
+        Self { text, pattern, captures: Vec::new(), depth: 0, charge, uncharged: 0 }
     }
 
-    /// Looks for the pattern from a place on; gives where it matched.
+    /// Searches from a position on, and returns the range of the first match.
     pub(super) fn find(&mut self, from: usize) -> Result<Option<Range<usize>>, Unmatched> {
         let anchored = self.pattern.first() == Some(&b'^');
         for begin in from..=self.text.len() {
@@ -67,14 +74,14 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Matches here, with the pattern from one of its places on; gives the end.
+    /// Matches the pattern from offset `pattern` at exactly `begin`, and returns the match's end.
     pub(super) fn at(&mut self, begin: usize, pattern: usize) -> Matched {
         self.captures.clear();
         self.depth = 0;
         self.run(begin, pattern)
     }
 
-    /// What was captured, or the whole match if the pattern has no captures.
+    /// The captures, or the whole match if the pattern has no captures.
     pub(super) fn captures(&self, whole: &Range<usize>) -> Result<Vec<Capture>, Unmatched> {
         if self.captures.is_empty() {
             return Ok(vec![Capture::Text(whole.start, whole.end)]);
@@ -90,8 +97,12 @@ impl<'a> Matcher<'a> {
         !self.captures.is_empty()
     }
 
-    fn step(&mut self) -> Result<(), Unmatched> {
-        self.steps = self.steps.checked_sub(1).ok_or(Unmatched::OutOfSteps)?;
+    fn spend(&mut self, steps: usize) -> Result<(), Unmatched> {
+        self.uncharged += steps as u64;
+        if self.uncharged >= STEPS_PER_BATCH && !(self.charge)(std::mem::take(&mut self.uncharged))
+        {
+            return Err(Unmatched::OutOfSteps);
+        }
         Ok(())
     }
 
@@ -108,7 +119,7 @@ impl<'a> Matcher<'a> {
 
     fn run(&mut self, mut at: usize, mut pattern: usize) -> Matched {
         loop {
-            self.step()?;
+            self.spend(1)?;
             let Some(&item) = self.pattern.get(pattern) else { return Ok(Some(at)) };
             match (item, self.pattern.get(pattern + 1)) {
                 (b'(', Some(b')')) => return self.capture(Capture::Place(at), at, pattern + 2),
@@ -129,7 +140,7 @@ impl<'a> Matcher<'a> {
                 },
                 _ => {
                     let end = self.class_end(pattern)?;
-                    let here = self.single(at, pattern, end);
+                    let here = self.single(at, pattern, end)?;
                     match self.pattern.get(end) {
                         Some(b'?') => {
                             if here && let Some(found) = self.deeper(at + 1, end + 1)? {
@@ -149,11 +160,11 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As many as there are, then fewer until the rest matches.
+    /// `*` and `+`: takes all repetitions, then fewer until the rest matches.
     fn longest(&mut self, at: usize, pattern: usize, end: usize) -> Matched {
         let mut count = 0;
-        while self.single(at + count, pattern, end) {
-            self.step()?;
+        while self.single(at + count, pattern, end)? {
+            self.spend(1)?;
             count += 1;
         }
         for count in (0..=count).rev() {
@@ -164,13 +175,13 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// None, then more until the rest matches.
+    /// `-`: takes no repetition, then more until the rest matches.
     fn shortest(&mut self, mut at: usize, pattern: usize, end: usize) -> Matched {
         loop {
             if let Some(found) = self.deeper(at, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.single(at, pattern, end) {
+            if !self.single(at, pattern, end)? {
                 return Ok(None);
             }
             at += 1;
@@ -205,7 +216,7 @@ impl<'a> Matcher<'a> {
         Ok(matched)
     }
 
-    /// `%1`: what was captured, once more.
+    /// `%1`: matches the text of an earlier capture.
     fn again(&mut self, at: usize, digit: u8) -> Matched {
         let level = usize::from(digit.wrapping_sub(b'1'));
         let (begin, end) = match self.captures.get(level) {
@@ -214,11 +225,11 @@ impl<'a> Matcher<'a> {
             _ => return Err(Malformed("invalid capture index")),
         };
         let length = end - begin;
-        self.steps = self.steps.checked_sub(length as u64).ok_or(Unmatched::OutOfSteps)?;
+        self.spend(length)?;
         Ok(self.text[at..].starts_with(&self.text[begin..end]).then_some(at + length))
     }
 
-    /// `%bxy`: from x to the y that closes it.
+    /// `%bxy`: matches from x to the y that closes it.
     fn balanced(&mut self, at: usize, pattern: usize) -> Matched {
         let Some(&[open, close]) = self.pattern.get(pattern..pattern + 2) else {
             return Err(Malformed("unbalanced pattern"));
@@ -228,7 +239,7 @@ impl<'a> Matcher<'a> {
         }
         let mut depth = 1_u64;
         for place in at + 1..self.text.len() {
-            self.step()?;
+            self.spend(1)?;
             if self.text[place] == close {
                 depth -= 1;
                 if depth == 0 {
@@ -241,19 +252,21 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`: where the set begins to hold. Gives the pattern's next place.
+    /// `%f[set]`: matches between a byte outside the set and one inside. Returns the offset of the
+    /// next item in the pattern.
     fn frontier(&mut self, at: usize, pattern: usize) -> Matched {
         if self.pattern.get(pattern) != Some(&b'[') {
             return Err(Malformed("missing '[' after '%f' in pattern"));
         }
         let end = self.class_end(pattern)?;
+        self.spend((end - pattern) / SET_BYTES_PER_STEP)?;
         let before = if at == 0 { 0 } else { self.text[at - 1] };
         let here = self.text.get(at).copied().unwrap_or(0);
         let holds = !self.in_set(before, pattern, end) && self.in_set(here, pattern, end);
         Ok(holds.then_some(end))
     }
 
-    /// Where the class that begins here ends.
+    /// The end of the class that begins at this offset of the pattern.
     fn class_end(&self, pattern: usize) -> Result<usize, Unmatched> {
         match self.pattern[pattern] {
             ESCAPE if pattern + 1 == self.pattern.len() => {
@@ -278,18 +291,19 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the character here is of the class.
-    fn single(&self, at: usize, pattern: usize, end: usize) -> bool {
-        let Some(&byte) = self.text.get(at) else { return false };
-        match self.pattern[pattern] {
+    /// Whether the byte at `at` belongs to the class between `pattern` and `end`.
+    fn single(&mut self, at: usize, pattern: usize, end: usize) -> Result<bool, Unmatched> {
+        self.spend((end - pattern) / SET_BYTES_PER_STEP)?;
+        let Some(&byte) = self.text.get(at) else { return Ok(false) };
+        Ok(match self.pattern[pattern] {
             b'.' => true,
             ESCAPE => in_class(byte, self.pattern[pattern + 1]),
             b'[' => self.in_set(byte, pattern, end),
             item => item == byte,
-        }
+        })
     }
 
-    /// Whether a character is in the set from `[` to behind `]`.
+    /// Whether a byte is in the set between `pattern` and `end`, which include the brackets.
     fn in_set(&self, byte: u8, pattern: usize, end: usize) -> bool {
         let negated = self.pattern.get(pattern + 1) == Some(&b'^');
         let mut items = &self.pattern[pattern + 1 + usize::from(negated)..end - 1];
@@ -331,7 +345,9 @@ mod tests {
 
     /// The match and its captures, or why there is none.
     fn check(text: &str, pattern: &str) -> String {
-        let mut matcher = Matcher::new(text.as_bytes(), pattern.as_bytes(), 10_000);
+        let spent = std::cell::Cell::new(0);
+        let charge = |steps| spent.replace(spent.get() + steps) < 10_000;
+        let mut matcher = Matcher::new(text.as_bytes(), pattern.as_bytes(), &charge);
         let found = matcher.find(0).and_then(|found| {
             let Some(whole) = found else { return Ok("nothing".to_owned()) };
             let captures = matcher.captures(&whole)?.into_iter().map(|capture| match capture {

@@ -1,26 +1,29 @@
--- What scripts see. Runs once for each state of Lua; what it returns runs a script.
+-- Builds the globals of scripts. Runs once for each Lua state.
 --
--- A state serves many scripts, so whatever outlives one must be out of reach of all: the globals and the tables of
--- libraries are seen through proxies that nobody can write to, not even by rawset or table.insert, and functions that
--- would reach behind them (getfenv, setfenv, newproxy, debug) are left out.
+-- One state runs many scripts, so no script may change anything that outlives it. Scripts see the
+-- globals and the libraries through read-only proxies, which rawset and table.insert also respect.
+-- Functions that could reach behind a proxy are left out: getfenv, setfenv, newproxy and debug.
+--
+-- The hook that enforces the limits only runs between Lua instructions. C functions that can loop
+-- for long without executing one are therefore replaced by loops in Lua.
 
 local host, libraries = ...
 
 local error, getmetatable, next, pairs, pcall = error, getmetatable, next, pairs, pcall
-local rawget, rawset, select, setmetatable, tonumber = rawget, rawset, select, setmetatable, tonumber
-local tostring, type, unpack, xpcall = tostring, type, unpack, xpcall
-local charge, log = host.charge, math.log
-local format, gsub, sub = string.format, string.gsub, string.sub
-local concat, insert, maxn, remove, sort = table.concat, table.insert, table.maxn, table.remove, table.sort
-local foreach, foreachi = table.foreach, table.foreachi
+local rawget, rawset, select, setmetatable = rawget, rawset, select, setmetatable
+local tonumber, tostring, type, unpack, xpcall = tonumber, tostring, type, unpack, xpcall
+local format, sub, modf, sort = string.format, string.sub, math.modf, table.sort
 local create, resume = coroutine.create, coroutine.resume
+local caught, concat = host.caught, libraries.table.concat
 
--- Elements that are moved in about the time of one instruction.
-local MOVES_PER_STEP = 8
--- Results that fit on the stack of one call.
+-- The most results that fit on the stack of one call.
 local RESULTS_MAX = 7999
+-- The largest table index that Lua's C functions handle without overflow.
+local INDEX_MAX = 2 ^ 31 - 1
+-- How often xpcall calls a handler that keeps failing. Lua gives up at about the same count.
+local HANDLER_CALLS_MAX = 200
 
--- From each proxy to what it shows.
+-- Maps each proxy to the table behind it.
 local shown = {}
 
 local function refuse()
@@ -31,7 +34,7 @@ local function refuse_field()
   error("Attempt to modify a readonly table", 2)
 end
 
--- What getmetatable gives for a proxy.
+-- The value that getmetatable returns for a proxy.
 local sealed = setmetatable({}, { __newindex = refuse_field, __metatable = false })
 shown[sealed] = {}
 
@@ -54,23 +57,19 @@ local function copy(contents)
   return copied
 end
 
-local function length(list)
-  return type(list) == "table" and #list or 0
+-- Raises Lua's error for an argument of the wrong type. The position is in this file, and the host
+-- replaces it.
+local function mistyped(name, at, expected, value)
+  error(format("bad argument #%d to '%s' (%s expected, got %s)", at, name, expected, type(value)))
 end
 
--- What was raised as scripts see it: never an object of the host's, and without places of this text.
-local function plain(why)
-  if type(why) == "userdata" then return host.plain(why) end
-  if type(why) == "string" then return (gsub(why, "^moim:%d+: ", "")) end
-  return why
-end
-
--- To pcall an error is a text, also where Redis raises a table.
-local function caught(done, why, ...)
-  if done then return true, why, ... end
-  why = plain(why)
-  if type(why) == "table" and type(rawget(why, "err")) == "string" then why = why.err end
-  return false, why
+-- Converts an argument to a table index.
+local function index(name, at, value)
+  local number = tonumber(value) or mistyped(name, at, "number", value)
+  if not (number >= -INDEX_MAX and number <= INDEX_MAX) then
+    error(format("bad argument #%d to '%s' (position out of bounds)", at, name))
+  end
+  return number % 1 == 0 and number or (modf(number))
 end
 
 local function next_shown(list, name)
@@ -96,12 +95,33 @@ function globals.pairs(list)
   return pairs(list)
 end
 
+-- As in Redis, pcall returns an error reply as its text.
+local function after_pcall(succeeded, ...)
+  if succeeded then return true, ... end
+  local why = caught((...))
+  if type(why) == "table" and type(rawget(why, "err")) == "string" then why = why.err end
+  return false, why
+end
+
 function globals.pcall(...)
-  return caught(pcall(...))
+  return after_pcall(pcall(...))
+end
+
+-- The handler runs after the stack has been unwound. Lua's own xpcall would run it before, when the
+-- hook may be off. Without the debug library, a handler has no use for the stack.
+local function after_xpcall(handler, succeeded, ...)
+  if succeeded then return true, ... end
+  local why = ...
+  for _ = 1, HANDLER_CALLS_MAX do
+    succeeded, why = pcall(handler, caught(why))
+    if succeeded then return false, why end
+  end
+  caught(why)
+  return false, "error in error handling"
 end
 
 function globals.xpcall(run, handler)
-  return xpcall(run, function(why) return handler(plain(why)) end)
+  return after_xpcall(handler, pcall(run))
 end
 
 function globals.rawget(list, name)
@@ -120,17 +140,21 @@ end
 
 function globals.unpack(list, ...)
   local from, to = ...
-  local first, last = tonumber(from or 1), tonumber(to or length(list))
-  if first and last then
-    if not (last - first < RESULTS_MAX) then error("too many results to unpack", 2) end
-    charge((last - first) / MOVES_PER_STEP)
+  if type(list) ~= "table" then mistyped("unpack", 1, "table", list) end
+  local first = from == nil and 1 or tonumber(from) or mistyped("unpack", 2, "number", from)
+  local last = to == nil and #list or tonumber(to) or mistyped("unpack", 3, "number", to)
+  if first - last >= 1 then return end
+  if not (last - first < RESULTS_MAX and first >= -INDEX_MAX - 1 and last <= INDEX_MAX) then
+    error("too many results to unpack", 2)
   end
-  -- What is not given takes no room on the stack.
+  -- Passing first and last would take stack slots that the results need.
   return unpack(list, ...)
 end
 
 function globals.collectgarbage(option)
-  return option == "count" and host.kilobytes() or 0
+  if option == "count" then return host.kilobytes() end
+  if option == nil or option == "collect" then host.collect() end
+  return 0
 end
 
 globals.gcinfo = host.kilobytes
@@ -143,12 +167,14 @@ setmetatable(globals, {
   end,
 })
 
-local function compile(text, name)
-  return host.compile(text, name or text, everything)
-end
-
 function globals.loadstring(text, name)
-  return compile(text, name)
+  if type(text) ~= "string" and type(text) ~= "number" then
+    mistyped("loadstring", 1, "string", text)
+  end
+  if name ~= nil and type(name) ~= "string" and type(name) ~= "number" then
+    mistyped("loadstring", 2, "string", name)
+  end
+  return host.compile(text, name or text, everything)
 end
 
 function globals.load(reader, name)
@@ -159,7 +185,7 @@ function globals.load(reader, name)
     if type(part) ~= "string" then return nil, "reader function must return a string" end
     parts[#parts + 1] = part
   end
-  return compile(concat(parts), name or "=(load)")
+  return globals.loadstring(concat(parts), name or "=(load)")
 end
 
 local text = library("string", copy(string))
@@ -170,25 +196,22 @@ function text.gmatch(subject, pattern)
     from = begin
     return ...
   end
-  -- Checks the arguments as well.
-  text.len(subject)
+  -- A search beyond the end only checks the arguments.
+  next_match(subject, pattern, INDEX_MAX)
   return function()
     if from then return advance(next_match(subject, pattern, from)) end
   end
 end
 text.gfind = text.gmatch
 
-local scan, with_text = text.scan, text.gsub
+local scan, gsub = text.scan, text.gsub
 text.scan = nil
 function text.gsub(subject, pattern, with, count)
   local kind = type(with)
-  if kind == "string" or kind == "number" then return with_text(subject, pattern, with, count) end
-  if kind ~= "function" and kind ~= "table" then
-    error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
-  end
-  -- Checks the other arguments as well.
-  subject = with_text(subject, pattern, "", 0)
-  local parts, done, at = {}, 0, 0
+  if kind ~= "function" and kind ~= "table" then return gsub(subject, pattern, with, count) end
+  -- With a function or a table, the Rust function only checks and converts the arguments.
+  local subject, limit = gsub(subject, pattern, with, count)
+  local parts, size, done, at = {}, 0, 0, 0
   local function replace(from, to, ...)
     if not from then return false end
     local value
@@ -196,58 +219,106 @@ function text.gsub(subject, pattern, with, count)
     if not value then
       value = sub(subject, from + 1, to)
     elseif type(value) ~= "string" and type(value) ~= "number" then
-      error(format("invalid replacement value (a %s)", type(value)), 3)
+      error(format("invalid replacement value (a %s)", type(value)))
     end
-    parts[#parts + 1] = sub(subject, at + 1, from)
-    parts[#parts + 1] = value
+    parts[size + 1], parts[size + 2] = sub(subject, at + 1, from), value
+    size = size + 2
     done = done + 1
-    -- Behind an empty match the next character is left as it is.
-    at = to > from and to or to + 1
-    parts[#parts + 1] = sub(subject, to + 1, at)
+    -- After an empty match, the next byte is copied unchanged.
+    at = to
+    if to == from then
+      at, size = to + 1, size + 1
+      parts[size] = sub(subject, at, at)
+    end
     return true
   end
-  local limit = count or #subject + 1
   while done < limit and replace(scan(subject, pattern, at)) do end
-  parts[#parts + 1] = sub(subject, at + 1)
+  parts[size + 1] = sub(subject, at + 1)
   return concat(parts), done
 end
 
-local lists = copy(table)
+local lists = library("table", copy(table))
+
+local function check_writable(name, list)
+  if type(list) ~= "table" then mistyped(name, 1, "table", list) end
+  if shown[list] then refuse() end
+end
+
+-- Moves the elements between first and last by one position, up or down, ignoring metamethods.
+local function shift(list, first, last, by)
+  if getmetatable(list) == nil then
+    for at = first, last, -by do list[at + by] = list[at] end
+  else
+    for at = first, last, -by do rawset(list, at + by, rawget(list, at)) end
+  end
+end
+
+local append = table.insert
 function lists.insert(list, ...)
   if shown[list] then refuse() end
-  if select("#", ...) == 2 and tonumber((...)) then charge((length(list) - ...) / MOVES_PER_STEP) end
-  return insert(list, ...)
+  if select("#", ...) ~= 2 then return append(list, ...) end
+  check_writable("insert", list)
+  local position, value = ...
+  position = index("insert", 2, position)
+  shift(list, #list, position, 1)
+  rawset(list, position, value)
 end
-function lists.remove(list, ...)
-  if shown[list] then refuse() end
-  if tonumber((...)) then charge((length(list) - ...) / MOVES_PER_STEP) end
-  return remove(list, ...)
+
+function lists.remove(list, position)
+  check_writable("remove", list)
+  local last = #list
+  position = position == nil and last or index("remove", 2, position)
+  if position < 1 or position > last then return end
+  local removed = rawget(list, position)
+  if position < last then shift(list, position + 1, last, -1) end
+  rawset(list, last, nil)
+  return removed
 end
-function lists.sort(list, ...)
-  if shown[list] then refuse() end
-  local count = length(list)
-  charge(count * log(count + 1))
-  return sort(list, ...)
+
+-- Every comparison goes through a Lua function, so that the hook runs during a sort.
+local ascending = loadstring("return function(a, b) return a < b end", "=moim-sort")()
+function lists.sort(list, less)
+  check_writable("sort", list)
+  if less == nil then return sort(list, ascending) end
+  if type(less) ~= "function" then mistyped("sort", 2, "function", less) end
+  return sort(list, function(a, b) return (less(a, b)) end)
 end
-function lists.concat(list, ...)
-  charge(length(list) / MOVES_PER_STEP)
-  return concat(list, ...)
-end
+
 function lists.maxn(list)
-  charge(length(list) / MOVES_PER_STEP)
-  return maxn(list)
+  if type(list) ~= "table" then mistyped("maxn", 1, "table", list) end
+  local largest = 0
+  for key in next, list do
+    if type(key) == "number" and key > largest then largest = key end
+  end
+  return largest
 end
-function lists.foreach(list, ...) return foreach(shown[list] or list, ...) end
-function lists.foreachi(list, ...) return foreachi(shown[list] or list, ...) end
+
+function lists.foreach(list, visit)
+  if type(list) ~= "table" then mistyped("foreach", 1, "table", list) end
+  if type(visit) ~= "function" then mistyped("foreach", 2, "function", visit) end
+  for key, value in next, shown[list] or list do
+    local result = visit(key, value)
+    if result ~= nil then return result end
+  end
+end
+
+function lists.foreachi(list, visit)
+  if type(list) ~= "table" then mistyped("foreachi", 1, "table", list) end
+  if type(visit) ~= "function" then mistyped("foreachi", 2, "function", visit) end
+  for at = 1, #list do
+    local result = visit(at, rawget(list, at))
+    if result ~= nil then return result end
+  end
+end
 
 local threads = copy(coroutine)
 function threads.create(run)
-  charge(host.steps_per_look)
+  host.before_coroutine()
   return create(run)
 end
 local function resumed(done, ...)
   if done then return true, ... end
-  return false, plain((...))
+  return false, caught((...))
 end
 function threads.resume(...)
   return resumed(resume(...))
@@ -269,7 +340,6 @@ local redis = {
   sha1hex = host.sha1hex, setresp = host.setresp, log = host.log, acl_check_cmd = host.acl_check_cmd,
 }
 
-
 function redis.status_reply(...)
   local word = ...
   if select("#", ...) ~= 1 or type(word) ~= "string" then
@@ -277,7 +347,7 @@ function redis.status_reply(...)
   end
   return { ok = word }
 end
--- Every owner gets what a script writes, and there is no debugger.
+-- Every write is replicated and there is no debugger, so these functions do nothing.
 function redis.set_repl() end
 function redis.replicate_commands() return true end
 function redis.breakpoint() return false end
@@ -301,28 +371,8 @@ local strings = getmetatable("")
 strings.__index = text
 strings.__metatable = false
 
-local sha = ""
-
--- Says what went wrong as Redis does, while the place is still known.
-local function explain(why)
-  local line = host.line()
-  if type(why) == "string" then
-    why = gsub(why, "^moim:%d+: ", line and format("user_script:%d: ", line) or "")
-  end
-  why = plain(why)
-  if type(why) == "table" then
-    why = rawget(why, "err")
-    if type(why) ~= "string" then why = "ERR unknown error" end
-  else
-    why = "ERR " .. tostring(why)
-  end
-  if line then why = format("%s script: %s, on @user_script:%d.", why, sha, line) end
-  return why
-end
-
-return everything, function(run, name, keys, arguments)
-  sha = name
-  rawset(globals, "KEYS", keys)
-  rawset(globals, "ARGV", arguments)
-  return xpcall(run, explain)
+local record_line = host.record_line
+return everything, globals, function(script)
+  local succeeded, result = xpcall(script, record_line)
+  return succeeded, result
 end

@@ -1,5 +1,5 @@
-//! `math.random` as Redis has it: the numbers of `lrand48`. Their seed comes with the program, so that they are other ones
-//! each time and yet the same if it is worked out again.
+//! `math.random` with the generator that Redis uses, `lrand48`. The seed is part of the program, so
+//! each call of a script gets different numbers, but a retry of that call gets the same ones.
 
 use mlua::{MultiValue, Value};
 
@@ -7,7 +7,7 @@ use super::given::{Call, Fault, Given, Library, one};
 
 pub(super) const LIBRARY: &[(&str, Library)] = &[("random", random), ("randomseed", randomseed)];
 
-/// The low bits that each seed begins with.
+/// The low 16 bits of the state after seeding.
 const SEED: u64 = 0x330e;
 
 const FACTOR: u64 = 0x5_deec_e66d;
@@ -22,7 +22,7 @@ fn draw(call: &Call<'_>) -> u64 {
 
 #[expect(clippy::cast_precision_loss, reason = "31 bits fit")]
 fn random(call: &Call<'_>) -> Given<MultiValue> {
-    // What would be 1 is left out.
+    // The remainder keeps the result below 1.
     let share = (draw(call) % (VALUES - 1)) as f64 / (VALUES - 1) as f64;
     let (from, to) = match call.len() {
         0 => return one(Value::Number(share)),

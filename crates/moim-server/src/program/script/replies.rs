@@ -1,100 +1,95 @@
-//! Replies as Lua's values, and the other way round, as Redis converts them.
+//! Converts replies to Lua's values and back, as Redis does.
 
+use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
+use moim_commands::decimal;
 
-use super::host::{Limit, NESTED_MAX};
+use super::given::float;
+use super::host::Host;
+use super::limits::{Limit, NESTED_MAX};
 use crate::resp::{Protocol, Reply};
 
-/// What a reply is to a script that sees replies in `protocol`.
-pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
-    let new = protocol == Protocol::Resp3;
-    let text = |text: &[u8]| lua.create_string(text).map(Value::String);
-    let field = |name: &str, value: Value| {
-        let table = lua.create_table()?;
-        table.raw_set(name, value)?;
-        Ok(Value::Table(table))
-    };
+/// The significant digits of a double that a script sees as a string.
+const DOUBLE_DIGITS: usize = 17;
+
+/// A table with one field, such as `{err = "..."}`.
+pub(super) fn field(lua: &Lua, name: &str, value: Value) -> mlua::Result<Value> {
+    let table = lua.create_table()?;
+    table.raw_set(name, value)?;
+    Ok(Value::Table(table))
+}
+
+/// Converts the reply of a command to the value that `redis.call` returns.
+pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value> {
+    host.meter.charge(lua, 0)?;
+    let resp3 = host.protocol.get() == Protocol::Resp3;
+    let text = |text: &[u8]| host.meter.string(lua, text);
     match reply {
-        Reply::Simple(word) => field("ok", text(&word)?),
-        Reply::Error(why) => field("err", text(&why)?),
+        Reply::Simple(word) => field(lua, "ok", text(&word)?),
+        Reply::Error(why) => field(lua, "err", text(&why)?),
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) | Reply::Formatted(_, bytes) => text(&bytes),
         Reply::Verbatim(words) => text(words.as_bytes()),
-        Reply::Double(number) if new => field("double", Value::Number(number)),
-        Reply::Double(number) => text(number.to_string().as_bytes()),
-        Reply::Boolean(truth) if new => Ok(Value::Boolean(truth)),
+        Reply::Double(number) if resp3 => field(lua, "double", Value::Number(number)),
+        Reply::Double(number) => text(decimal::general(number, DOUBLE_DIGITS).as_bytes()),
+        Reply::Boolean(truth) if resp3 => Ok(Value::Boolean(truth)),
         Reply::Boolean(truth) => Ok(Value::Integer(truth.into())),
-        Reply::BigNumber(digits) if new => field("big_number", text(digits.as_bytes())?),
+        Reply::BigNumber(digits) if resp3 => field(lua, "big_number", text(digits.as_bytes())?),
         Reply::BigNumber(digits) => text(digits.as_bytes()),
-        // Scripts run no programs, which alone are answered with what is encoded.
+        // Only programs have encoded replies, and a script cannot start a program.
         Reply::Null | Reply::NullArray | Reply::Silence | Reply::Encoded(_) => {
-            Ok(if new { Value::Nil } else { Value::Boolean(false) })
+            Ok(if resp3 { Value::Nil } else { Value::Boolean(false) })
         }
-        Reply::Set(items) if new => {
+        Reply::Set(items) if resp3 => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(to_lua(lua, item, protocol)?, true)?;
+                set.raw_set(to_lua(host, lua, item)?, true)?;
             }
-            field("set", Value::Table(set))
+            field(lua, "set", Value::Table(set))
         }
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-            list(lua, items.into_iter(), protocol)
+            list(host, lua, items.into_iter())
         }
-        Reply::Map(pairs) if new => {
+        Reply::Map(pairs) if resp3 => {
             let map = lua.create_table()?;
             for (name, value) in pairs {
-                map.raw_set(to_lua(lua, name, protocol)?, to_lua(lua, value, protocol)?)?;
+                map.raw_set(to_lua(host, lua, name)?, to_lua(host, lua, value)?)?;
             }
-            field("map", Value::Table(map))
+            field(lua, "map", Value::Table(map))
         }
         Reply::Map(pairs) => {
-            list(lua, pairs.into_iter().flat_map(|(name, value)| [name, value]), protocol)
+            list(host, lua, pairs.into_iter().flat_map(|(name, value)| [name, value]))
         }
     }
 }
 
-fn list(lua: &Lua, items: impl Iterator<Item = Reply>, protocol: Protocol) -> mlua::Result<Value> {
+fn list(host: &Host, lua: &Lua, items: impl Iterator<Item = Reply>) -> mlua::Result<Value> {
     let table = lua.create_table()?;
-    for (at, item) in (1_i64..).zip(items) {
-        table.raw_set(at, to_lua(lua, item, protocol)?)?;
+    for (at, item) in (1..).zip(items) {
+        table.raw_seti(at, to_lua(host, lua, item)?)?;
     }
     Ok(Value::Table(table))
 }
 
-/// Makes a script's result a reply.
-pub(super) struct ReplyBuilder {
-    /// In which protocol the script sees replies: only in the new one are its booleans booleans.
-    pub(super) protocol: Protocol,
-    /// Bytes that are left for it.
-    pub(super) bytes: usize,
-    /// How many there were.
-    pub(super) bytes_max: usize,
+/// Converts the value that a script returned to its reply.
+pub(super) fn from_lua(host: &Host, lua: &Lua, value: &Value) -> mlua::Result<Reply> {
+    ReplyBuilder { host, lua, bytes_left: host.meter.limits.reply_bytes_max }.of(value, 0)
 }
 
-/// Why a result is no reply.
-pub(super) enum Unanswered {
-    TooLarge(Limit),
-    Lua(mlua::Error),
+/// Builds a reply, and stops the script before the reply grows too large.
+struct ReplyBuilder<'a> {
+    host: &'a Host,
+    lua: &'a Lua,
+    bytes_left: usize,
 }
 
-impl From<mlua::Error> for Unanswered {
-    fn from(error: mlua::Error) -> Self {
-        Self::Lua(error)
-    }
-}
-
-type Answered = Result<Reply, Unanswered>;
-
-impl ReplyBuilder {
-    /// The reply for a value.
-    pub(super) fn of(&mut self, value: &Value, depth: u32) -> Answered {
+impl ReplyBuilder<'_> {
+    fn of(&mut self, value: &Value, depth: u32) -> mlua::Result<Reply> {
         self.take(size_of::<Reply>())?;
+        let resp3 = self.host.protocol.get() == Protocol::Resp3;
         Ok(match value {
-            Value::String(text) => {
-                self.take(text.as_bytes().len())?;
-                Reply::copy(&text.as_bytes())
-            }
-            Value::Boolean(truth) if self.protocol == Protocol::Resp3 => Reply::Boolean(*truth),
+            Value::String(text) => Reply::Bulk(self.copy(text)?),
+            Value::Boolean(truth) if resp3 => Reply::Boolean(*truth),
             Value::Boolean(true) => Reply::Integer(1),
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(truncated(*number)),
@@ -104,44 +99,52 @@ impl ReplyBuilder {
         })
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), Unanswered> {
-        let left = self.bytes.checked_sub(bytes);
-        self.bytes = left.ok_or(Unanswered::TooLarge(Limit::Reply(self.bytes_max)))?;
-        Ok(())
+    fn take(&mut self, bytes: usize) -> mlua::Result<()> {
+        let meter = &self.host.meter;
+        let too_large = || meter.stop(self.lua, Limit::Reply(meter.limits.reply_bytes_max));
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
+        meter.charge(self.lua, 0)
     }
 
-    fn of_table(&mut self, table: &Table, depth: u32) -> Answered {
-        let words = |text: &LuaString| text.to_string_lossy();
+    fn copy(&mut self, text: &LuaString) -> mlua::Result<Bytes> {
+        let text = text.as_bytes();
+        self.take(text.len())?;
+        Ok(Bytes::copy_from_slice(&text))
+    }
+
+    fn of_table(&mut self, table: &Table, depth: u32) -> mlua::Result<Reply> {
         if let Value::String(why) = table.raw_get("err")? {
-            return Ok(Reply::error(words(&why)));
+            return Ok(Reply::Error(self.copy(&why)?));
         }
         if let Value::String(word) = table.raw_get("ok")? {
-            return Ok(Reply::Simple(words(&word).into()));
+            return Ok(Reply::Simple(self.copy(&word)?));
         }
-        match table.raw_get("double")? {
-            Value::Number(number) => return Ok(Reply::Double(number)),
-            #[expect(clippy::cast_precision_loss, reason = "it was a float")]
-            Value::Integer(number) => return Ok(Reply::Double(number as f64)),
-            _ => {}
+        if let Some(number) = float(&table.raw_get("double")?) {
+            return Ok(Reply::Double(number));
         }
         if let Value::String(number) = table.raw_get("big_number")? {
-            return Ok(Reply::BigNumber(words(&number)));
+            let digits = String::from_utf8_lossy(&self.copy(&number)?).replace(['\r', '\n'], " ");
+            return Ok(Reply::BigNumber(digits));
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(format) = verbatim.raw_get("format")?
             && let Value::String(text) = verbatim.raw_get("string")?
         {
-            return Ok(Reply::Verbatim(words(&text)));
+            // A format has exactly three bytes. Redis pads a shorter one with spaces.
+            let format = format.as_bytes();
+            let format = std::array::from_fn(|at| format.get(at).copied().unwrap_or(b' '));
+            return Ok(Reply::Formatted(format, self.copy(&text)?));
         }
         if let Value::Table(map) = table.raw_get("map")? {
             let pairs = map.pairs::<Value, Value>().map(|pair| {
                 let (name, value) = pair?;
                 Ok((self.of(&name, depth)?, self.of(&value, depth)?))
             });
-            return Ok(Reply::Map(pairs.collect::<Result<_, Unanswered>>()?));
+            return pairs.collect::<mlua::Result<_>>().map(Reply::Map);
         }
         if let Value::Table(set) = table.raw_get("set")? {
             let items = set.pairs::<Value, Value>().map(|pair| self.of(&pair?.0, depth));
-            return Ok(Reply::Set(items.collect::<Result<_, Unanswered>>()?));
+            return items.collect::<mlua::Result<_>>().map(Reply::Set);
         }
         let mut items = Vec::new();
         for at in 1_i64.. {
@@ -154,7 +157,7 @@ impl ReplyBuilder {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "as in Redis: the fraction goes")]
+#[expect(clippy::cast_possible_truncation, reason = "Redis drops the fraction")]
 fn truncated(number: f64) -> i64 {
     number as i64
 }

@@ -1,4 +1,4 @@
-//! Functions of Lua's `string` that may take long: they are written anew here, so that their steps are counted.
+//! The functions of Lua's `string` library whose originals could take too much time or memory.
 
 use std::ops::Range;
 
@@ -6,9 +6,6 @@ use mlua::{MultiValue, Value};
 
 use super::given::{Call, Fault, Given, Library, one};
 use super::pattern::{Capture, Matcher, Unmatched};
-
-/// Bytes that are copied in about the time of one of Lua's instructions.
-const BYTES_PER_STEP: u64 = 64;
 
 pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("find", find),
@@ -22,17 +19,12 @@ pub(super) const LIBRARY: &[(&str, Library)] = &[
     ("lower", |call| mapped(call, <[u8]>::make_ascii_lowercase)),
 ];
 
-/// Characters that mean something in a pattern.
+/// The bytes that make a pattern more than plain text.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
-fn charge_bytes(call: &Call<'_>, bytes: usize) -> Given<()> {
-    Ok(call.host.charge(bytes as u64 / BYTES_PER_STEP)?)
-}
-
 fn mapped(call: &Call<'_>, change: fn(&mut [u8])) -> Given<MultiValue> {
-    let text = call.text(1)?;
-    let mut text = text.as_bytes().to_vec();
-    charge_bytes(call, text.len())?;
+    let mut text = Vec::new();
+    call.append(&mut text, &call.text(1)?.as_bytes())?;
     change(&mut text);
     one(call.string(text)?)
 }
@@ -41,116 +33,98 @@ fn rep(call: &Call<'_>) -> Given<MultiValue> {
     let text = call.text(1)?;
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let bytes = text.as_bytes().len().saturating_mul(count);
-    if bytes > call.host.limits.memory_bytes_max {
-        return Err(Fault::said("resulting string too large"));
-    }
-    charge_bytes(call, bytes)?;
+    call.reserve(bytes)?;
     one(call.string(text.as_bytes().repeat(if bytes == 0 { 0 } else { count }))?)
 }
 
-/// The place where a search begins: counted from 1, or from the end if it is negative.
+/// The offset at which a search begins. `from` counts from 1, or from the end if it is negative.
 fn begin(text: &[u8], from: i64) -> usize {
     let length = i64::try_from(text.len()).unwrap_or(i64::MAX);
     let from = if from < 0 { length.saturating_add(from) } else { from - 1 };
     usize::try_from(from.clamp(0, length)).unwrap_or(0)
 }
 
-/// Runs a matcher with the steps that are left, and counts those it took.
-fn matched<T>(
-    call: &Call<'_>,
-    matcher: &mut Matcher<'_>,
-    run: impl FnOnce(&mut Matcher<'_>) -> Result<T, Unmatched>,
-) -> Given<T> {
-    let before = call.host.steps_left();
-    matcher.steps = before;
-    let result = run(matcher);
-    call.host.charge(before - matcher.steps)?;
-    match result {
-        Ok(found) => Ok(found),
-        Err(Unmatched::Malformed(why)) => Err(Fault::said(why)),
-        Err(Unmatched::OutOfSteps) => Err(out_of_steps(call)),
-    }
+/// A match of a pattern.
+struct Match {
+    whole: Range<usize>,
+    /// The captures, or the whole match if the pattern has none.
+    captures: Vec<Capture>,
+    has_captures: bool,
 }
 
-fn out_of_steps(call: &Call<'_>) -> Fault {
-    match call.host.charge(u64::MAX) {
-        Err(error) => Fault::Lua(error),
-        Ok(()) => Fault::said("the pattern takes too many steps"),
-    }
-}
-
-fn captured(call: &Call<'_>, text: &[u8], capture: Capture) -> Given<Value> {
-    match capture {
-        Capture::Text(from, to) => call.string(&text[from..to]),
-        Capture::Place(at) | Capture::Open(at) => {
-            Ok(Value::Integer(i64::try_from(at + 1).unwrap_or(i64::MAX)))
-        }
-    }
-}
-
-fn all_captured(
+/// Runs a search with a matcher, and charges for its steps.
+fn search(
     call: &Call<'_>,
     text: &[u8],
-    matcher: &Matcher<'_>,
-    whole: &Range<usize>,
-) -> Given<Vec<Value>> {
-    let captures = matcher.captures(whole).map_err(|why| match why {
+    pattern: &[u8],
+    run: impl FnOnce(&mut Matcher<'_>) -> Result<Option<Range<usize>>, Unmatched>,
+) -> Given<Option<Match>> {
+    let charge = |steps| call.charge(steps).is_ok();
+    let mut matcher = Matcher::new(text, pattern, &charge);
+    let found = run(&mut matcher).and_then(|whole| {
+        let Some(whole) = whole else { return Ok(None) };
+        let captures = matcher.captures(&whole)?;
+        Ok(Some(Match { whole, captures, has_captures: matcher.has_captures() }))
+    });
+    // If a limit ended the search, this charge raises its error.
+    call.charge(matcher.uncharged)?;
+    found.map_err(|why| match why {
         Unmatched::Malformed(why) => Fault::said(why),
-        Unmatched::OutOfSteps => out_of_steps(call),
-    })?;
-    captures.into_iter().map(|capture| captured(call, text, capture)).collect()
+        Unmatched::OutOfSteps => Fault::said("the pattern takes too many steps"),
+    })
 }
 
-fn place(at: usize) -> Value {
-    Value::Integer(i64::try_from(at).unwrap_or(i64::MAX))
+/// The results of a function: some positions, followed by captures.
+fn results(
+    call: &Call<'_>,
+    positions: &[usize],
+    text: &[u8],
+    captures: &[Capture],
+) -> Given<MultiValue> {
+    let position = |at: usize| Value::Integer(i64::try_from(at).unwrap_or(i64::MAX));
+    let mut results = MultiValue::with_capacity(positions.len() + captures.len());
+    results.extend(positions.iter().copied().map(position));
+    for capture in captures {
+        results.push_back(match *capture {
+            Capture::Text(from, to) => call.string(&text[from..to])?,
+            Capture::Place(at) | Capture::Open(at) => position(at + 1),
+        });
+    }
+    Ok(results)
 }
 
 fn find(call: &Call<'_>) -> Given<MultiValue> {
-    let (text, pattern) = (call.text(1)?, call.text(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let (text, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let from = begin(&text, call.integer_or(3, 1)?);
     let plain = !matches!(call.get(4), Value::Nil | Value::Boolean(false));
+    call.charge_bytes(pattern.len())?;
     if plain || !pattern.iter().any(|byte| SPECIALS.contains(byte)) {
-        charge_bytes(call, (text.len() - from).saturating_mul(1 + pattern.len().min(64)))?;
-        let found = position(&text[from..], &pattern).map(|at| at + from);
-        let Some(at) = found else { return one(Value::Nil) };
-        return Ok(MultiValue::from_vec(vec![place(at + 1), place(at + pattern.len())]));
+        // This search takes linear time, so it can be charged afterwards for what it has scanned.
+        let found = memchr::memmem::find(&text[from..], &pattern);
+        call.charge_bytes(found.unwrap_or(text.len() - from))?;
+        let Some(at) = found.map(|at| from + at) else { return one(Value::Nil) };
+        return results(call, &[at + 1, at + pattern.len()], &text, &[]);
     }
-    let mut matcher = Matcher::new(&text, &pattern, 0);
-    let Some(whole) = matched(call, &mut matcher, |matcher| matcher.find(from))? else {
-        return one(Value::Nil);
-    };
-    let mut results = vec![place(whole.start + 1), place(whole.end)];
-    if matcher.has_captures() {
-        results.extend(all_captured(call, &text, &matcher, &whole)?);
-    }
-    Ok(MultiValue::from_vec(results))
-}
-
-fn position(text: &[u8], part: &[u8]) -> Option<usize> {
-    let Some(first) = part.first() else { return Some(0) };
-    let last = text.len().checked_sub(part.len())?;
-    (0..=last).find(|&at| text[at] == *first && text[at..].starts_with(part))
+    let found = search(call, &text, &pattern, |matcher| matcher.find(from))?;
+    let Some(Match { whole, captures, has_captures }) = found else { return one(Value::Nil) };
+    let captures = if has_captures { captures.as_slice() } else { &[] };
+    results(call, &[whole.start + 1, whole.end], &text, captures)
 }
 
 fn matching(call: &Call<'_>) -> Given<MultiValue> {
-    let (text, pattern) = (call.text(1)?, call.text(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let (text, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let from = begin(&text, call.integer_or(3, 1)?);
-    let mut matcher = Matcher::new(&text, &pattern, 0);
-    let Some(whole) = matched(call, &mut matcher, |matcher| matcher.find(from))? else {
-        return one(Value::Nil);
-    };
-    Ok(MultiValue::from_vec(all_captured(call, &text, &matcher, &whole)?))
+    match search(call, &text, &pattern, |matcher| matcher.find(from))? {
+        Some(found) => results(call, &[], &text, &found.captures),
+        None => one(Value::Nil),
+    }
 }
 
-/// One step of `gmatch`: where the next one begins, then what this one captured; or nothing.
+/// One iteration of `gmatch`. Returns the offset for the next iteration and the captures, or nil.
 fn next_match(call: &Call<'_>) -> Given<MultiValue> {
-    let (text, pattern) = (call.text(1)?, call.text(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let (text, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let from = usize::try_from(call.integer(3)?).unwrap_or(usize::MAX);
-    let mut matcher = Matcher::new(&text, &pattern, 0);
-    let whole = matched(call, &mut matcher, |matcher| {
+    let found = search(call, &text, &pattern, |matcher| {
         for begin in from..=text.len() {
             if let Some(end) = matcher.at(begin, 0)? {
                 return Ok(Some(begin..end));
@@ -158,89 +132,84 @@ fn next_match(call: &Call<'_>) -> Given<MultiValue> {
         }
         Ok(None)
     })?;
-    let Some(whole) = whole else { return one(Value::Nil) };
-    let next = whole.end + usize::from(whole.is_empty());
-    let mut results = vec![place(next)];
-    results.extend(all_captured(call, &text, &matcher, &whole)?);
-    Ok(MultiValue::from_vec(results))
+    let Some(Match { whole, captures, .. }) = found else { return one(Value::Nil) };
+    results(call, &[whole.end + usize::from(whole.is_empty())], &text, &captures)
 }
 
-/// `gsub` with a text. The prelude does it with functions and tables, so that no function of ours calls a script: each such
-/// call would take a piece of the stack.
+/// `gsub` with a string as the replacement.
+///
+/// With a function or a table, it only checks the arguments, and returns the text and the maximum
+/// number of replacements. The prelude then does the work, so that Rust never calls into a script:
+/// such calls could nest until the native stack overflows.
 fn gsub(call: &Call<'_>) -> Given<MultiValue> {
-    let (text, pattern, template) = (call.text(1)?, call.text(2)?, call.text(3)?);
-    let (text, pattern, template) = (text.as_bytes(), pattern.as_bytes(), template.as_bytes());
-    let longest = i64::try_from(text.len()).unwrap_or(i64::MAX).saturating_add(1);
-    let count_max = call.integer_or(4, longest)?;
-    let (mut at, mut count, mut out) = (0, 0, Vec::new());
-    let mut matcher = Matcher::new(&text, &pattern, 0);
-    while count < count_max && at <= text.len() {
-        let found = matched(call, &mut matcher, |matcher| matcher.find(at))?;
-        let Some(whole) = found.filter(|_| at == 0 || !is_anchored(&pattern)) else { break };
-        let before = out.len();
-        out.extend_from_slice(&text[at..whole.start]);
-        let captures = all_captured(call, &text, &matcher, &whole)?;
-        expand(call, (&text, &whole), &captures, (&template, &mut out))?;
-        count += 1;
-        // Behind an empty match the next character is left as it is.
-        at = whole.end + usize::from(whole.is_empty());
-        out.extend_from_slice(text.get(whole.end..at).unwrap_or_default());
-        charge_bytes(call, out.len() - before)?;
-        if out.len() > call.host.limits.memory_bytes_max {
-            return Err(Fault::said("resulting string too large"));
+    let (subject, pattern) = (call.text(1)?, call.text(2)?.as_bytes());
+    let count_max = call.integer_or(4, i64::MAX)?;
+    let template = match call.get(3) {
+        Value::String(_) | Value::Integer(_) | Value::Number(_) => call.text(3)?.as_bytes(),
+        Value::Function(_) | Value::Table(_) => {
+            let checked = vec![Value::String(subject), Value::Integer(count_max)];
+            return Ok(MultiValue::from_vec(checked));
         }
+        _ => return Err(call.bad(3, "string/function/table expected")),
+    };
+    let text = subject.as_bytes();
+    let (mut at, mut count, mut out) = (0, 0, Vec::new());
+    while count < count_max
+        && let Some(found) = next_replaced(call, &text, &pattern, at)?
+    {
+        call.append(&mut out, &text[at..found.whole.start])?;
+        expand(call, &template, &text, &found, &mut out)?;
+        count += 1;
+        // After an empty match, the next byte is copied unchanged.
+        at = found.whole.end + usize::from(found.whole.is_empty());
+        out.extend_from_slice(text.get(found.whole.end..at).unwrap_or_default());
     }
-    out.extend_from_slice(text.get(at..).unwrap_or_default());
+    call.append(&mut out, text.get(at..).unwrap_or_default())?;
     Ok(MultiValue::from_vec(vec![call.string(out)?, Value::Integer(count)]))
 }
 
-fn is_anchored(pattern: &[u8]) -> bool {
-    pattern.first() == Some(&b'^')
+/// The next match that `gsub` replaces. An anchored pattern matches only once.
+fn next_replaced(call: &Call<'_>, text: &[u8], pattern: &[u8], at: usize) -> Given<Option<Match>> {
+    if at > text.len() || at > 0 && pattern.first() == Some(&b'^') {
+        return Ok(None);
+    }
+    search(call, text, pattern, |matcher| matcher.find(at))
 }
 
-/// The next match of `gsub`: the places before it and behind it, and what it captured.
+/// One iteration of the prelude's `gsub`. Returns the match's offsets and captures, or nil.
 fn scan(call: &Call<'_>) -> Given<MultiValue> {
-    let (text, pattern) = (call.text(1)?, call.text(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let (text, pattern) = (call.text(1)?.as_bytes(), call.text(2)?.as_bytes());
     let from = usize::try_from(call.integer(3)?).unwrap_or(usize::MAX);
-    if from > text.len() || from > 0 && is_anchored(&pattern) {
-        return one(Value::Nil);
+    match next_replaced(call, &text, &pattern, from)? {
+        Some(found) => results(call, &[found.whole.start, found.whole.end], &text, &found.captures),
+        None => one(Value::Nil),
     }
-    let mut matcher = Matcher::new(&text, &pattern, 0);
-    let found = matched(call, &mut matcher, |matcher| matcher.find(from))?;
-    let Some(whole) = found else { return one(Value::Nil) };
-    let mut results = vec![place(whole.start), place(whole.end)];
-    results.extend(all_captured(call, &text, &matcher, &whole)?);
-    Ok(MultiValue::from_vec(results))
 }
 
-fn append(call: &Call<'_>, value: &Value, out: &mut Vec<u8>) -> Given<()> {
-    if let Some(text) = call.lua.coerce_string(value.clone())? {
-        out.extend_from_slice(&text.as_bytes());
-    }
-    Ok(())
-}
-
-/// Appends a replacement with what `%1` and the like stand for.
+/// Appends a replacement, in which `%0` stands for the match and `%1` to `%9` for its captures.
 fn expand(
     call: &Call<'_>,
-    (text, whole): (&[u8], &Range<usize>),
-    captures: &[Value],
-    (template, out): (&[u8], &mut Vec<u8>),
+    mut template: &[u8],
+    text: &[u8],
+    found: &Match,
+    out: &mut Vec<u8>,
 ) -> Given<()> {
-    let mut template = template.iter();
-    while let Some(&byte) = template.next() {
-        let escaped = if byte == b'%' { template.next().copied() } else { None };
-        match escaped {
-            None => out.push(byte),
-            Some(b'0') => out.extend_from_slice(&text[whole.clone()]),
-            Some(digit) if digit.is_ascii_digit() => {
-                let capture = captures.get(usize::from(digit - b'1'));
-                let capture = capture.ok_or_else(|| Fault::said("invalid capture index"))?;
-                append(call, capture, out)?;
-            }
-            Some(other) => out.push(other),
+    while let Some(escape) = memchr::memchr(b'%', template) {
+        call.charge(1)?;
+        call.append(out, &template[..escape])?;
+        // After a final `%`, Lua 5.1 reads the string's terminating zero.
+        match template.get(escape + 1).copied().unwrap_or(0) {
+            b'0' => call.append(out, &text[found.whole.clone()])?,
+            digit @ b'1'..=b'9' => match found.captures.get(usize::from(digit - b'1')) {
+                Some(&Capture::Text(from, to)) => call.append(out, &text[from..to])?,
+                Some(Capture::Place(at) | Capture::Open(at)) => {
+                    call.append(out, (at + 1).to_string().as_bytes())?;
+                }
+                None => return Err(Fault::said("invalid capture index")),
+            },
+            other => out.push(other),
         }
+        template = template.get(escape + 2..).unwrap_or_default();
     }
-    Ok(())
+    call.append(out, template)
 }
