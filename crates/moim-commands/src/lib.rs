@@ -9,18 +9,22 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace` | the commands, one file for each group |
+//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
+mod bitfield;
+mod bits;
 pub mod decimal;
 mod errors;
 pub mod expiry;
 mod flag;
 mod generic;
 pub mod glob;
+mod hyperloglog;
 mod keys;
 mod keyspace;
+mod lcs;
 pub mod number;
 pub mod payload;
 pub mod program;

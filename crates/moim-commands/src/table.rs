@@ -8,14 +8,25 @@ use std::iter::StepBy;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use crate::{Arguments, Flag, Keys, Reply, expiry, generic, keyspace, strings, wrong_arity};
+use crate::{
+    Arguments, Flag, Keys, Reply, bitfield, bits, expiry, generic, hyperloglog, keyspace, lcs,
+    strings, wrong_arity,
+};
 
 /// The function of a command. An error reply is returned as `Err` so that `?` works.
 pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
 
 /// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
-const GROUPS: [&[Command<Function>]; 4] =
-    [strings::COMMANDS, expiry::COMMANDS, generic::COMMANDS, keyspace::COMMANDS];
+const GROUPS: [&[Command<Function>]; 8] = [
+    strings::COMMANDS,
+    expiry::COMMANDS,
+    generic::COMMANDS,
+    keyspace::COMMANDS,
+    bits::COMMANDS,
+    bitfield::COMMANDS,
+    hyperloglog::COMMANDS,
+    lcs::COMMANDS,
+];
 
 /// The group of a command in `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
