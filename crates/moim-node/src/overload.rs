@@ -10,6 +10,7 @@
 //! Only requests of this node's own clients are shed: peers' messages are work half done, and peers' deadlines drop
 //! what comes too late. Deterministic: the share is counted out, not drawn.
 
+use crate::api::Request;
 use crate::options::Options;
 
 /// A share of everything, in thousandths.
@@ -25,6 +26,19 @@ const RISE_MAX: u32 = 400;
 
 /// Time between two steps, in milliseconds: the effect of one is seen before the next.
 const STEP_MS: u64 = 20;
+
+/// Whether a request is exempt from shedding. Shedding protects the usual timeout, and this request's client has chosen to
+/// wait longer than that.
+pub(crate) fn prefers_waiting(request: &Request, options: &Options) -> bool {
+    request.timeout_ms.is_some_and(|timeout_ms| timeout_ms > options.request_timeout_ms)
+        && request.action.is_of_key()
+}
+
+/// Answers that may wait for a disk that is more than the usual timeout behind. It is a fraction of `operations_max`, so that
+/// one stalled replica cannot use up the operations of the nodes that write to it.
+pub(crate) fn held_while_stalled_max(options: &Options) -> usize {
+    (options.operations_max / 4).max(1)
+}
 
 /// The controller.
 #[derive(Debug, Default)]

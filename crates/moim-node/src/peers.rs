@@ -36,6 +36,8 @@ pub(crate) struct Peer {
     /// When the first ping went out that has not been answered.
     pinged_mono_ms: Option<u64>,
     missed: u32,
+    /// Whether [`Peers::take_overdue`] has returned it since it was last heard.
+    is_overdue: bool,
     /// It has said on this connection that it drains.
     leaving: bool,
     /// Since when it is no member any more.
@@ -85,6 +87,7 @@ impl Peers {
             heard_mono_ms: mono_ms,
             pinged_mono_ms: None,
             missed: 0,
+            is_overdue: false,
             leaving: false,
             left_mono_ms: None,
             state: PeerState::Unreachable,
@@ -210,6 +213,18 @@ impl Peers {
             peer.judge(mono_ms, options);
         }
         silent
+    }
+
+    /// The peers that have now been silent for a whole request timeout, each once per silence. Requests with the usual timeout
+    /// have ended by then. Requests with a longer one wait for a slow disk, but should not wait for a node that is gone.
+    pub(crate) fn take_overdue(&mut self, mono_ms: u64, options: &Options) -> Vec<NodeId> {
+        let limit_ms = u64::from(options.silence_ms) + u64::from(options.request_timeout_ms);
+        let newly_overdue = self.by_id.iter_mut().filter_map(|(&node, peer)| {
+            let is_overdue = peer.pinged_mono_ms.is_some_and(|at| mono_ms > at + limit_ms);
+            let was_overdue = std::mem::replace(&mut peer.is_overdue, is_overdue);
+            (is_overdue && !was_overdue).then_some(node)
+        });
+        newly_overdue.collect()
     }
 
     /// This node stood still: answers to its pings could not be heard.

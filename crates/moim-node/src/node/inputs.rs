@@ -6,8 +6,10 @@ use moim_core::{NamespaceId, NodeId};
 use super::Node;
 use crate::anti_entropy::check_terms;
 use crate::api::{Input, ListedPage, ReadId, Why};
+use crate::coordinator::Origin;
 use crate::exchange::{Ask, Terms};
 use crate::message::{Message, OpId, RelayedWrite, Want, WriteResult};
+use crate::overload::prefers_waiting;
 use crate::replica::{HintRequest, LoadResult, Replica, Work};
 use crate::stability::to_forget;
 use crate::stored::Stored;
@@ -21,6 +23,9 @@ impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
         let turn = &mut self.turn;
         match input {
+            Input::Request(id, request) if prefers_waiting(&request, &turn.options) => {
+                self.coordinator.coordinate(Origin::Client(id), request, 0, turn);
+            }
             Input::Request(id, request) => self.coordinator.on_request(id, request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),

@@ -119,6 +119,9 @@ impl Node {
         for node in self.turn.peers.tick(self.turn.now.mono_ms, &self.turn.options) {
             self.turn.send_plain(node, Message::Ping);
         }
+        for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
+            self.coordinator.give_up_on(node, &mut self.turn);
+        }
         self.judge_members();
         self.replica.read_hints(&mut self.turn);
         self.go_on_founding();

@@ -25,6 +25,12 @@ impl Node {
         self.turn.disk_room
     }
 
+    /// How close its disk is to having writes refused, in percent. It is 0 if a write with this timeout gains nothing by
+    /// waiting, because the disk is full or has made no progress for that long.
+    pub fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
+        self.turn.disk_backlog_percent(timeout_ms)
+    }
+
     /// Policies.
     pub fn namespaces(&self) -> &Namespaces {
         self.turn.placement.namespaces()

@@ -44,6 +44,7 @@ use crate::heat::Heat;
 use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
 use crate::message::{Message, OpId};
 use crate::options::{Mutation, Options};
+use crate::overload::held_while_stalled_max;
 use crate::peers::{Addressed, Peers};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
@@ -346,10 +347,27 @@ impl Turn {
     }
 
     /// Whether the disk is so far behind that a write which begins now will hardly be durable by then: the oldest batch
-    /// has waited for as long already.
+    /// has waited for as long already. A write with a long timeout is also refused once too many answers wait for a disk
+    /// that is more than the usual timeout behind: each of them keeps an operation open at its coordinator.
     pub(crate) fn sync_outlasts(&self, until_mono_ms: u64) -> bool {
         let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
-        behind_ms > 0 && behind_ms >= until_mono_ms.saturating_sub(self.now.mono_ms)
+        let is_crowded = behind_ms >= u64::from(self.options.request_timeout_ms)
+            && self.gate.len() >= held_while_stalled_max(&self.options);
+        behind_ms > 0 && (is_crowded || behind_ms >= until_mono_ms.saturating_sub(self.now.mono_ms))
+    }
+
+    /// How close the disk is to having writes refused, in percent. It is 0 if a write with this timeout gains nothing by
+    /// waiting, because the disk is full or has made no progress for that long.
+    pub(crate) fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
+        let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
+        if self.disk_room == DiskRoom::Exhausted || behind_ms >= u64::from(timeout_ms) {
+            return 0;
+        }
+        let bytes = self.store.unsynced_bytes() * 100 / self.options.unsynced_bytes_max.max(1);
+        if behind_ms < u64::from(self.options.request_timeout_ms / 2) {
+            return bytes;
+        }
+        bytes.max((self.gate.len() * 100 / held_while_stalled_max(&self.options)) as u64)
     }
 
     /// Whether another page of data may be read: they take room until they are answered.

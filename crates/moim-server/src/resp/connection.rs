@@ -14,13 +14,16 @@ use moim_node::namespace::{Namespace, Namespaces};
 use super::answer::Shape;
 use super::command::{Together, reply_too_large};
 use super::encode::Reply;
-use super::flow::{CommandNumber, Flow};
+use super::flow::{CommandNumber, Flow, Load};
 use super::order::{Access, KeyTag, KeysInProgress};
 use super::redirect::Redirects;
-use super::redis_server::RedisServer;
+use super::redis_server::{RedisServer, SHARE_BYTES};
 use super::session::Session;
 use super::settings::Port;
 use crate::buffer_pool;
+
+/// A reply of this many bytes is counted with the buffers as soon as it arrives. Smaller ones are counted at the next poll.
+const LARGE_REPLY_BYTES: usize = 4 << 10;
 
 /// Whether and how a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,8 @@ pub(crate) struct Connection {
     overfull: Cell<bool>,
     /// About how many bytes the queue takes that `EXEC` is working through.
     pub(crate) executing_bytes: Cell<usize>,
+    /// Whether the requests of the current command get the long timeout (see `worker::pacing`).
+    pub(crate) has_long_timeout: Cell<bool>,
 }
 
 /// What `CLIENT LIST` shows of a connection.
@@ -109,6 +114,7 @@ impl Connection {
             charged: Cell::default(),
             overfull: Cell::default(),
             executing_bytes: Cell::default(),
+            has_long_timeout: Cell::default(),
         });
         connection.expect_replies();
         connection
@@ -142,9 +148,24 @@ impl Connection {
             self.closing.set(how);
         }
         if how == Closing::Now {
-            self.flow.borrow_mut().abandon();
+            self.abandon();
         }
         self.wake();
+    }
+
+    /// Forgets all commands in progress, and returns their cost to the node's budget.
+    pub(crate) fn abandon(&self) {
+        let cost = self.flow.borrow().cost();
+        self.flow.borrow_mut().abandon();
+        self.server.throttle.release(cost);
+    }
+
+    /// Counts the load of a command against the node's budget until the command ends.
+    pub(crate) fn count_in(&self, number: CommandNumber, load: Load, now: Instant) {
+        let mut flow = self.flow.borrow_mut();
+        let before = flow.cost();
+        flow.count_in(number, load);
+        self.server.throttle.acquire(flow.cost() - before, now);
     }
 
     /// Has the task look again.
@@ -168,14 +189,43 @@ impl Connection {
 
     /// A command has ended.
     pub(crate) fn fill(&self, number: CommandNumber, reply: Reply) {
-        let before = self.flow.borrow().held_bytes() + self.seen.output.get();
-        let next = self.flow.borrow_mut().fill(number, reply);
-        if next {
+        let weight = reply.weight();
+        let reply = if weight < LARGE_REPLY_BYTES { reply } else { self.keep_large(reply, weight) };
+        let mut flow = self.flow.borrow_mut();
+        let before = flow.cost();
+        let is_next = flow.fill(number, reply);
+        let released = before - flow.cost();
+        drop(flow);
+        self.server.throttle.release(released);
+        if is_next {
             self.wake();
         }
-        if before > self.server.settings.output_bytes_max {
-            self.overfull();
+    }
+
+    /// Counts a large reply with the buffers, or replaces it with an error if there is no memory for it.
+    ///
+    /// The size of a reply is unknown until it arrives, so all buffers together may exceed their budget by the size of the
+    /// largest reply that is allowed. Commands with large replies wait until that excess has been sent.
+    fn keep_large(&self, reply: Reply, weight: usize) -> Reply {
+        if let Reply::Bulk(value) = &reply {
+            self.server.throttle.note_value(value.len());
         }
+        let held = self.flow.borrow().held_bytes() + self.seen.output.get();
+        if held + weight <= 2 * SHARE_BYTES || self.closing.get() == Closing::Now {
+            return reply;
+        }
+        let settings = &self.server.settings;
+        let limit = settings.buffers_bytes_max.saturating_add(settings.output_bytes_max);
+        if self.server.counted().buffers_bytes + weight as u64 > limit as u64 {
+            return Reply::error(format!(
+                "TOOLARGE the command was executed, but its reply of {weight} bytes was dropped because unsent replies \
+                 would exceed {limit} bytes; request fewer large values at once, or raise node.memory_bytes"
+            ));
+        }
+        self.charge(self.charged.get() + weight);
+        // The task counts its buffers exactly when it is polled.
+        self.wake();
+        reply
     }
 
     /// Ends it because its buffers took more than they may: with a word, and at once if that was no use.
@@ -241,7 +291,9 @@ impl Connection {
     pub(crate) fn request(&self, key: &[u8], action: Action) -> Request {
         let Session { namespace, read, write, .. } = *self.session.borrow();
         let key = buffer_pool::key(key);
-        Request { namespace, key, action, r: read, w: write, timeout_ms: None }
+        let timeout_ms =
+            self.has_long_timeout.get().then_some(self.server.settings.long_timeout_ms);
+        Request { namespace, key, action, r: read, w: write, timeout_ms }
     }
 
     /// Hands a request in; its reply fills the command's slot.

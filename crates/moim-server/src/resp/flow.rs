@@ -4,9 +4,21 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::encode::Reply;
+use super::reply_sizes::ReplySizes;
 
 /// Names a command of a connection: they are counted from 0.
 pub(crate) type CommandNumber = u64;
+
+/// What a command takes of the node while it is in progress.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    /// Its part of the node's budget (see `throttle`).
+    pub(crate) cost: usize,
+    /// About how many keys it has.
+    pub(crate) keys: usize,
+    /// The bytes that are set aside for its reply.
+    pub(crate) reply_bytes: usize,
+}
 
 /// A command whose reply has not been sent.
 #[derive(Debug)]
@@ -19,6 +31,7 @@ pub(crate) struct Slot {
     pub(crate) muted: bool,
     /// Its reply, once there is one.
     pub(crate) reply: Option<Reply>,
+    load: Load,
 }
 
 /// Commands in progress.
@@ -29,8 +42,10 @@ pub(crate) struct Flow {
     /// Commands that have not ended.
     unanswered: usize,
     held_bytes: usize,
-    /// About how large a reply is: at least as the last one, and half of what was thought before.
-    reply_bytes: usize,
+    /// The sums of the loads of the commands that have not ended.
+    cost: usize,
+    expected_bytes: usize,
+    reply_sizes: ReplySizes,
 }
 
 impl Flow {
@@ -46,19 +61,44 @@ impl Flow {
 
     /// About how many bytes the replies that are on their way will take; 0 if there are none.
     pub(crate) fn expected_bytes(&self) -> usize {
-        self.unanswered.saturating_mul(self.reply_bytes)
+        self.expected_bytes
+    }
+
+    /// Commands that have not ended.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered
+    }
+
+    /// The part of the node's budget that the commands in progress take.
+    pub(crate) fn cost(&self) -> usize {
+        self.cost
+    }
+
+    /// The likely size of a command's reply, and the guess that applies until enough replies were seen, in bytes.
+    pub(crate) fn predict_reply(&self, command: usize, keys: usize) -> (usize, usize) {
+        (self.reply_sizes.likely(command, keys), self.reply_sizes.guess(command))
     }
 
     /// Replies may be as large as this from now on; how large they are is learnt from them.
     pub(crate) fn expect(&mut self, reply_bytes: usize) {
-        self.reply_bytes = self.reply_bytes.max(reply_bytes);
+        self.reply_sizes.reset(reply_bytes);
     }
 
     /// A command begins.
     pub(crate) fn open(&mut self, command: usize, started: Instant) -> CommandNumber {
-        self.slots.push_back(Slot { command, started, muted: false, reply: None });
+        let load = Load::default();
+        self.slots.push_back(Slot { command, started, muted: false, reply: None, load });
         self.unanswered += 1;
         self.first + (self.slots.len() as CommandNumber) - 1
+    }
+
+    /// Counts the load of a command until it ends.
+    pub(crate) fn count_in(&mut self, number: CommandNumber, load: Load) {
+        if let Some(slot) = self.slot(number).filter(|slot| slot.reply.is_none()) {
+            slot.load = load;
+            self.cost += load.cost;
+            self.expected_bytes += load.reply_bytes;
+        }
     }
 
     /// The reply to a command is to be swallowed.
@@ -74,9 +114,14 @@ impl Flow {
         assert!(slot.reply.is_none(), "a command ends once");
         let weight = reply.weight();
         slot.reply = Some(reply);
+        let (command, load) = (slot.command, slot.load);
         self.unanswered -= 1;
         self.held_bytes += weight;
-        self.reply_bytes = weight.max(self.reply_bytes / 2);
+        self.cost -= load.cost;
+        self.expected_bytes -= load.reply_bytes;
+        if load.keys > 0 {
+            self.reply_sizes.note(command, load.keys, weight);
+        }
         number == self.first
     }
 
@@ -101,7 +146,7 @@ impl Flow {
         self.first += self.slots.len() as CommandNumber;
         self.slots = VecDeque::new();
         self.unanswered = 0;
-        self.held_bytes = 0;
+        (self.held_bytes, self.cost, self.expected_bytes) = (0, 0, 0);
     }
 
     fn slot(&mut self, number: CommandNumber) -> Option<&mut Slot> {

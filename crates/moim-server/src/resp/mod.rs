@@ -15,6 +15,7 @@
 //! | `redis_server` | what all connections share |
 //! | `connection`, `worker` | one connection: the part others reach for, and its task |
 //! | `flow`, `order` | replies in order; commands that wait for one another |
+//! | `window`, `throttle`, `reply_sizes` | how much work a connection, and all of them together, may have in progress |
 //! | `session` | what `RESET` forgets |
 //! | `topology`, `redirect` | the slot table of cluster clients; when they get `-MOVED` |
 //! | `parse`, `arguments`, `encode`, `number` | bytes |
@@ -35,6 +36,7 @@ mod parse;
 mod rate;
 mod redirect;
 mod redis_server;
+mod reply_sizes;
 mod session;
 mod settings;
 mod slow_log;
@@ -42,7 +44,9 @@ mod stats;
 mod store;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod topology;
+mod window;
 mod worker;
 
 use moim_commands::{arguments, glob, number, payload as dump};

@@ -18,6 +18,7 @@ use super::settings::{Port, RespSettings};
 use super::slow_log::SlowLog;
 use super::stats::{CommandStats, RespStats};
 use super::store::Store;
+use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::worker;
 use crate::NodeHandle;
@@ -68,6 +69,7 @@ pub(crate) struct Rates {
 pub struct RedisServer {
     pub(crate) store: Store,
     pub(crate) settings: RespSettings,
+    pub(crate) throttle: Throttle,
     /// What `CONFIG SET` has changed.
     pub(crate) configuration: RefCell<Configuration>,
     /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
@@ -106,6 +108,7 @@ impl RedisServer {
         Rc::new(Self {
             store,
             configuration: RefCell::new(Configuration::new(&settings)),
+            throttle: Throttle::new(settings.in_progress_bytes_max),
             settings,
             scripts: RefCell::default(),
             memory: OnceCell::new(),
@@ -256,6 +259,16 @@ impl RedisServer {
         let commands = stats.commands.iter().map(|old| CommandStats::new(old.name)).collect();
         let buffers_bytes = stats.buffers_bytes;
         *stats = RespStats { buffers_bytes, commands, ..RespStats::default() };
+    }
+
+    /// Whether the buffers of all connections hold more than their budget.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.counted().buffers_bytes > self.settings.buffers_bytes_max as u64
+    }
+
+    /// How full the queue of the node's disk is, in percent.
+    pub(crate) fn disk_backlog_percent(&self) -> u64 {
+        self.store.disk_backlog_percent(self.settings.long_timeout_ms)
     }
 
     /// An empty buffer.

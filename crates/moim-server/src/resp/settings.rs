@@ -5,6 +5,13 @@ use moim_node::namespace::PAIR_BYTES_MAX;
 use super::login::PasswordDigest;
 use crate::config::{Config, DurabilityKind, Memory};
 
+/// The long timeout is this many times `node.request_timeout_ms`.
+const LONG_TIMEOUT_FACTOR: u32 = 10;
+
+/// Commands in progress may take the limit for unsynced writes divided by this. A replica takes writes from several nodes, and
+/// must not reach its limit while a quorum needs it.
+const IN_PROGRESS_DIVISOR: u64 = 8;
+
 /// Which of the two Redis ports a connection came in on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
@@ -27,19 +34,23 @@ pub struct RespSettings {
     /// The longest argument that is kept, in bytes; a command with a longer one is refused. Must exceed the largest pair limit of a namespace, so that a value over *that* gets an error which names it. Default: the
     /// largest pair limit that can be set (16 MiB) and 1 MiB.
     pub bulk_bytes_max: usize,
-    /// The longest command, in bytes; a longer one is refused. Must exceed `bulk_bytes_max`. Default 64 MiB.
+    /// The longest command, in bytes; a longer one is refused. Default 64 MiB, and at most `buffers_bytes_max`.
     pub query_bytes_max: usize,
     /// Bytes of replies that are written at once; those behind them wait in smaller pieces. Far below `output_bytes_max`.
     /// Default 256 KiB.
     pub output_bytes_soft: usize,
-    /// Unsent bytes of replies at which a connection is closed. Default 64 MiB.
+    /// The largest reply, in bytes, and the most that a connection holds for a client that does not read. Default 64 MiB.
     pub output_bytes_max: usize,
     /// Bytes that the buffers of all connections hold together, and what they keep for `MULTI` and `WATCH`. A connection may
-    /// hold as much as it leaves free. Where all are full nevertheless, the largest whose client does not read is closed, or
-    /// else the one that would go beyond, unless it holds no more than its share of 64 KiB. Default 1 GiB.
+    /// hold as much as it leaves free. When they are full nevertheless, large commands and commands with large replies
+    /// wait, and clients that do not read are disconnected. Default 1 GiB.
     pub buffers_bytes_max: usize,
     /// Commands of one connection that run at once; the next ones wait in its buffer. Default 1,000.
     pub pipeline_max: usize,
+    /// The budget for the commands that all connections have in progress, in bytes. Default 8 MiB.
+    pub in_progress_bytes_max: usize,
+    /// The timeout of commands in a pipeline or on a busy node, in milliseconds. Default 10,000.
+    pub long_timeout_ms: u32,
     /// Bytes of commands queued by one `MULTI`. Default 16 MiB.
     pub transaction_bytes_max: usize,
     /// After how many milliseconds without a command a connection is closed; 0 (the default) for never, as in Redis.
@@ -73,6 +84,8 @@ impl Default for RespSettings {
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
             pipeline_max: 1_000,
+            in_progress_bytes_max: 8 << 20,
+            long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,
             idle_timeout_ms: 0,
             keepalive_ms: 300_000,
@@ -88,19 +101,23 @@ impl Default for RespSettings {
 impl From<&Config> for RespSettings {
     fn from(config: &Config) -> Self {
         let node = &config.node;
+        let (memory, defaults) = (Memory::of(node), Self::default());
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             password: (!node.password.is_empty())
                 .then(|| PasswordDigest::of(node.password.as_bytes())),
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
-            buffers_bytes_max: usize::try_from(Memory::of(node).clients_bytes)
-                .unwrap_or(usize::MAX),
+            buffers_bytes_max: size(memory.clients_bytes),
+            query_bytes_max: defaults.query_bytes_max.min(size(memory.clients_bytes)),
+            in_progress_bytes_max: size(memory.unsynced_bytes / IN_PROGRESS_DIVISOR),
+            long_timeout_ms: node.request_timeout_ms.saturating_mul(LONG_TIMEOUT_FACTOR),
             appendfsync: match node.durability {
                 DurabilityKind::Sync => "always",
                 DurabilityKind::Interval => "everysec",
                 DurabilityKind::Os => "no",
             },
-            ..Self::default()
+            ..defaults
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct RespStats {
     pub connections_overfull: u64,
     /// Connections closed because they were silent too long.
     pub connections_timed_out: u64,
+    /// How often a connection had to wait for the node's budget, its disk or its memory.
+    pub throttled: u64,
     /// What clients sent was no request.
     pub protocol_errors: u64,
     /// Wrong passwords.
@@ -103,6 +105,11 @@ impl RespStats {
                 "moim_redis_protocol_errors_total",
                 "Bytes that were no request.",
                 self.protocol_errors,
+            ),
+            counter(
+                "moim_redis_throttled_total",
+                "Times that a client was slowed down because the node had too much work in progress.",
+                self.throttled,
             ),
             counter("moim_redis_login_failures_total", "Wrong passwords.", self.login_failures),
             counter("moim_redis_received_bytes_total", "Bytes from clients.", self.input_bytes),

@@ -5,10 +5,11 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_node::api::{DiskRoom, Failure};
+use moim_node::api::{Action, DiskRoom, Failure};
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::Namespaces;
 use moim_node::program::{Program, Running};
@@ -26,6 +27,21 @@ pub(crate) const WINDOW: usize = 1_024;
 
 /// The same where a command needs only a little of what each of them brings.
 const FEW: usize = 64;
+
+/// A command submits values of about this many bytes at once; the rest of them wait for these.
+pub(crate) const BATCH_BYTES: usize = 512 << 10;
+
+/// The disk counts as busy when its queue is this full, in percent.
+pub(crate) const DISK_BUSY_PERCENT: u64 = 2;
+
+/// Pipelined and large writes wait while the disk's queue is this full, in percent.
+pub(crate) const DISK_PAUSE_PERCENT: u64 = 50;
+
+/// All writes wait while the disk's queue is this full, in percent. The node refuses them at 100.
+pub(crate) const DISK_FULL_PERCENT: u64 = 85;
+
+/// How often a paused connection checks whether it may go on.
+pub(crate) const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Where requests go.
 #[derive(Clone, Debug)]
@@ -66,15 +82,54 @@ impl Store {
         outcomes.pop().expect("one request has one outcome")
     }
 
-    /// Hands requests in, [`WINDOW`] at a time, and waits for the end of all; outcomes come in the same order.
+    /// Hands requests in, [`WINDOW`] or [`BATCH_BYTES`] at a time, and waits for the end of all; outcomes come in the same order.
     pub(crate) async fn all(&self, requests: Vec<Request>) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
-            let window: Vec<Request> = requests.by_ref().take(WINDOW).collect();
+            let (mut window, mut bytes) = (Vec::new(), 0);
+            while window.len() < WINDOW
+                && bytes < BATCH_BYTES
+                && let Some(request) = requests.next()
+            {
+                if let Action::Put { value, .. } = &request.action {
+                    bytes += request.key.len() + value.value().len();
+                }
+                window.push(request);
+            }
+            // The connection has waited for the disk before a command of one request.
+            if window.len() + requests.len() + outcomes.len() > 1
+                && matches!(
+                    window[0].action,
+                    Action::Put { .. } | Action::Delete { .. } | Action::Update(_)
+                )
+                && let Some(timeout_ms) = window[0].timeout_ms
+            {
+                self.wait_for_disk(timeout_ms).await;
+            }
             outcomes.extend(self.window(window).await);
         }
         outcomes
+    }
+
+    /// Waits until the disk's queue has room for more writes, but no longer than the timeout.
+    async fn wait_for_disk(&self, timeout_ms: u32) {
+        let mut since = None;
+        while self.disk_backlog_percent(timeout_ms) >= DISK_PAUSE_PERCENT
+            && since.get_or_insert_with(Instant::now).elapsed().as_millis() < timeout_ms.into()
+        {
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// How full the queue of the node's disk is, in percent; 0 if a write with this timeout gains nothing by waiting.
+    pub(crate) fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
+        match self {
+            Self::Node(handle) => handle.view(|node| node.disk_backlog_percent(timeout_ms)),
+            Self::Values(_) => 0,
+            #[cfg(test)]
+            Self::Fake(_) => 0,
+        }
     }
 
     /// Hands requests in, a few at a time, and shows each outcome in order until one is refused: what they hold is not kept.

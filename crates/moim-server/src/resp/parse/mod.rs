@@ -125,6 +125,11 @@ impl Parser {
         passed
     }
 
+    /// The length of a complete command in the input, in bytes.
+    pub(crate) fn command_bytes(&self) -> usize {
+        self.at
+    }
+
     /// Whether nothing has come behind a complete command.
     pub(crate) fn is_last(&self, input: &[u8]) -> bool {
         self.at == input.len()

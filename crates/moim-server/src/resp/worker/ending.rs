@@ -130,7 +130,7 @@ impl Worker {
         self.backlog.clear(&connection.server);
         connection.server.give_back(std::mem::take(&mut self.input));
         (self.begin, self.parser) = (0, Parser::default());
-        connection.flow.borrow_mut().abandon();
+        connection.abandon();
         connection.forget_kept();
         self.say_last(
             "ERR the buffers of all clients are full, and this connection is ended for it; what was not answered before may \

@@ -5,11 +5,13 @@
 //! polled next: so a pipeline costs one read, one turn and one write, and no timer, channel or task of its own.
 //!
 //! A command waits in the buffer, and all behind it, while an earlier one of the same connection must end first (see
-//! `order`), while too many are in progress, or while more replies wait than the connection has room for. The socket is read
-//! on only if the client takes no replies: it may want to write all of its pipeline first (see `backlog`).
+//! `order`), while too many are in progress (see `pacing`), or while more replies wait than the connection has room for. The
+//! socket is read on only if the client takes no replies: it may want to write all of its pipeline first (see `backlog`).
 
 mod backlog;
 mod ending;
+mod intake;
+mod pacing;
 mod patience;
 mod reading;
 
@@ -36,9 +38,12 @@ use crate::resp::order::{Access, KeyTag};
 use crate::resp::parse::{ParseLimits, Parser, Progress, ProtocolError};
 use crate::resp::redis_server::SHARE_BYTES;
 use crate::resp::store::WINDOW;
+use crate::resp::window::Window;
 
 use backlog::Backlog;
 use ending::LingeringClose;
+use intake::Intake;
+use pacing::Pacing;
 
 /// Rounds of one poll; then the other connections have their turn.
 const ROUNDS_MAX: usize = 4;
@@ -52,7 +57,13 @@ const ARGUMENTS_MAX: usize = i32::MAX as usize;
 /// Serves a connection until it ends.
 pub(crate) async fn run(connection: &Rc<Connection>, stream: TcpStream) {
     let mut worker = Worker::new(connection, stream);
-    poll_fn(|context| worker.poll(context)).await;
+    poll_fn(|context| {
+        worker.begin_pacing();
+        let poll = worker.poll(context);
+        worker.end_pacing();
+        poll
+    })
+    .await;
 }
 
 #[expect(
@@ -69,6 +80,9 @@ struct Worker {
     /// A command whose requests must wait for earlier ones; the parser stands still meanwhile.
     stalled: Option<(CommandNumber, Step)>,
     running: Option<(CommandNumber, Task)>,
+    window: Window,
+    pacing: Pacing,
+    intake: Intake,
     /// Replies that are being written.
     output: Out,
     /// What waits behind them, and commands that came meanwhile.
@@ -88,6 +102,8 @@ struct Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
+        self.leave_queue();
+        self.leave_intake();
         let server = &self.connection.server;
         server.give_back(std::mem::take(&mut self.input));
         server.give_back(std::mem::take(self.output.own()));
@@ -106,6 +122,9 @@ impl Worker {
             parser: Parser::default(),
             stalled: None,
             running: None,
+            window: Window::default(),
+            pacing: Pacing::default(),
+            intake: Intake::default(),
             output: Out::default(),
             backlog: Backlog::default(),
             crammed: false,
@@ -178,6 +197,7 @@ impl Worker {
             connection.seen.active.set(ended);
             let mut reply = slot.reply.unwrap_or(Reply::Silence);
             let took = ended.saturating_duration_since(slot.started);
+            self.window.note_ended(slot.started, took);
             if let Reply::Error(text) = &mut reply
                 && let Some(word) =
                     failure::known_word(text, connection.port, &connection.server.store)
@@ -248,13 +268,16 @@ impl Worker {
             self.connection.close(Closing::Now);
             return false;
         }
+        let Some(load) = self.admit(&found) else { return false };
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let seen = &self.connection.seen;
         seen.command.set(found.command.name);
         seen.input.set((self.input.len() - self.begin, self.input.capacity() - self.input.len()));
         let number = self.connection.flow.borrow_mut().open(found.index, self.now);
         let step = command::execute(&self.connection, number, found, arguments);
+        let step = self.count_in(number, load, step);
         self.begin += self.parser.finish();
+        self.end_large_command();
         self.start(number, step)
     }
 
@@ -290,17 +313,22 @@ impl Worker {
         let settings = &self.connection.server.settings;
         let flow = self.connection.flow.borrow();
         let waiting = self.waiting_bytes() + flow.held_bytes();
-        // Replies get half of the room, as commands may have to wait behind them.
-        let room = (self.connection.room_bytes() / 2).max(SHARE_BYTES);
+        let room = self.reply_room();
         // What is on its way will come all at once: it must fit as well.
         let expected = waiting.saturating_add(flow.expected_bytes());
         self.running.is_none()
             && self.connection.closing() == Closing::Open
             && !self.connection.server.is_draining()
             && flow.len() < settings.pipeline_max
+            && flow.unanswered() < self.window.size()
             && waiting < room
             && (expected == waiting
                 || expected < room && flow.expected_bytes() < settings.output_bytes_max / 4)
+    }
+
+    /// Bytes of replies that may wait for the client. They get half of the room, as commands may have to wait behind them.
+    fn reply_room(&self) -> usize {
+        (self.connection.room_bytes() / 2).max(SHARE_BYTES)
     }
 
     fn limits(&self) -> ParseLimits {
@@ -402,6 +430,7 @@ impl Worker {
     /// Gives buffers back that are not needed, and accounts for the others.
     fn tidy(&mut self) {
         let server = Rc::clone(&self.connection.server);
+        self.end_large_command();
         if self.begin == self.input.len() && self.input.capacity() > 0 {
             server.give_back(std::mem::take(&mut self.input));
             self.begin = 0;
@@ -411,9 +440,12 @@ impl Worker {
         }
         let unread = self.input.len() - self.begin;
         self.connection.seen.input.set((unread, self.input.capacity() - self.input.len()));
-        if !self.charge() && !server.reclaim() {
+        let is_queue_too_large = self.count_command_bytes();
+        let is_reclaiming = !self.charge() && server.reclaim();
+        if is_queue_too_large && !is_reclaiming {
             self.connection.overfull();
             self.cut_short();
+            self.count_command_bytes();
             self.charge();
         }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Worker;
 use crate::resp::connection::Closing;
+use crate::resp::store::PAUSE_POLL_INTERVAL;
 
 /// What a client is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ enum Awaited {
     Command,
     /// To close, after the last word.
     End,
+    /// Nothing: the connection is paused, and checks again whether it may go on.
+    Resume,
 }
 
 impl Worker {
@@ -29,7 +32,10 @@ impl Worker {
         if self.connection.closing() == Closing::Now {
             return Poll::Ready(());
         }
-        let Some((due, awaited)) = self.due() else { return Poll::Pending };
+        let resume =
+            self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
+        let first = [self.due(), resume].into_iter().flatten().min_by_key(|(due, _)| *due);
+        let Some((due, awaited)) = first else { return Poll::Pending };
         loop {
             let timer = match &mut self.timer {
                 Some(timer) if timer.deadline().into_std() <= due => timer,
@@ -42,6 +48,10 @@ impl Worker {
             if Instant::now() >= due {
                 break;
             }
+        }
+        if awaited == Awaited::Resume {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
         }
         if awaited != Awaited::End {
             self.connection.server.count(|stats| stats.connections_timed_out += 1);
@@ -73,14 +83,17 @@ impl Worker {
         let login_ms = if is_stranger { settings.login_timeout_ms } else { 0 };
         let login = after(since, login_ms, Awaited::Login);
         if !self.output.is_empty() {
-            let unread_ms = if self.crammed { settings.unread_timeout_ms } else { 0 };
+            let holds_excess =
+                self.connection.server.is_over_budget() && self.waiting_bytes() > self.reply_room();
+            let unread_ms =
+                if self.crammed || holds_excess { settings.unread_timeout_ms } else { 0 };
             let unread = after(seen.unread_since.get(), unread_ms, Awaited::Reading);
             return [unread, idle, login].into_iter().flatten().min_by_key(|(due, _)| *due);
         }
         if is_stranger {
             return login;
         }
-        if self.connection.flow.borrow().len() > 0 {
+        if self.connection.flow.borrow().len() > 0 || self.pacing.is_waiting() {
             return None;
         }
         let unfinished_ms = if self.begin < self.input.len() || self.parser.is_within() {
@@ -106,7 +119,7 @@ impl Worker {
                 "NOAUTH Authentication required, and not given within {} ms",
                 settings.login_timeout_ms
             ),
-            Awaited::Rest | Awaited::Command | Awaited::End => format!(
+            Awaited::Rest | Awaited::Command | Awaited::End | Awaited::Resume => format!(
                 "ERR Protocol error: the rest of a command did not come within {} ms",
                 settings.unfinished_timeout_ms
             ),

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
+use bytes::BufMut as _;
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, ReadBuf};
 
 use super::Worker;
@@ -29,6 +30,11 @@ impl Worker {
             self.read_ahead(context);
             return false;
         }
+        let unread = self.input.len() - self.begin;
+        let is_growing = unread > SHARE_BYTES && self.input.capacity() - unread < READ_BYTES;
+        if is_growing && !self.ended && !self.may_grow_input(growth(unread, READ_BYTES)) {
+            return false;
+        }
         if let Some(commands) = self.backlog.next_commands() {
             self.take_up(commands);
             return true;
@@ -38,9 +44,14 @@ impl Worker {
         }
         self.make_room();
         let before = self.input.len();
-        while self.input.len() < self.input.capacity() {
+        // A connection that exceeds the limit for commands must not read far beyond the end of its command.
+        let most = if self.intake.is_receiver { SHARE_BYTES } else { usize::MAX };
+        let end = self.input.capacity().min(before.saturating_add(most));
+        while self.input.len() < end {
+            let length = self.input.len();
+            let mut room = (&mut self.input).limit(end - length);
             // The future holds nothing between polls, so it may be made anew for each.
-            match pin!(self.stream.read_buf(&mut self.input)).poll(context) {
+            match pin!(self.stream.read_buf(&mut room)).poll(context) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(0) | Err(_)) => {
                     self.ended = true;
@@ -80,6 +91,12 @@ impl Worker {
         if self.output.is_empty() || self.ended || self.connection.closing() != Closing::Open {
             return;
         }
+        // While commands in progress can end, the connection goes on without the client's help.
+        let flow = self.connection.flow.borrow();
+        if flow.unanswered() > 0 || self.waiting_bytes() + flow.held_bytes() < self.reply_room() {
+            return;
+        }
+        drop(flow);
         let server = &self.connection.server;
         let mut count = 0;
         for _ in 0..AHEAD_BUFFERS_MAX {
@@ -150,10 +167,11 @@ impl Worker {
         if self.input.capacity() - length >= bytes {
             return;
         }
-        if length < DOUBLING_BYTES_MAX {
-            self.input.reserve(bytes.max(length));
-        } else {
-            self.input.reserve_exact(bytes.max(length / 4));
-        }
+        self.input.reserve_exact(growth(length, bytes));
     }
+}
+
+/// By how many bytes an input buffer of this length grows when it needs room for `bytes` more.
+fn growth(length: usize, bytes: usize) -> usize {
+    bytes.max(if length < DOUBLING_BYTES_MAX { length } else { length / 4 })
 }

@@ -1,0 +1,86 @@
+//! Limits the memory for large commands that are still arriving.
+//!
+//! Such commands may use half of the memory for clients' buffers. Beyond that, connections stop reading until memory is free.
+//! If all of them stopped, none would complete its command, so one connection at a time may go on. That connection is closed
+//! if its client stops sending while others wait.
+
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use super::Worker;
+use crate::resp::redis_server::SHARE_BYTES;
+
+/// A connection's use of the memory for commands.
+#[derive(Debug, Default)]
+pub(super) struct Intake {
+    /// The bytes that are counted for it.
+    counted: usize,
+    /// Whether it is the one connection that may exceed the limit.
+    pub(super) is_receiver: bool,
+}
+
+impl Worker {
+    /// Whether the input buffer may grow by this many bytes. If not, the connection pauses.
+    pub(super) fn may_grow_input(&mut self, bytes: usize) -> bool {
+        let server = &self.connection.server;
+        let others = server.throttle.command_bytes.get() - self.intake.counted;
+        let own = (self.input.capacity() + bytes).saturating_sub(2 * SHARE_BYTES);
+        let fits = own == 0 || others + own <= server.settings.buffers_bytes_max / 2;
+        if fits || self.intake.is_receiver {
+            return true;
+        }
+        let receiver = server.throttle.receiver.borrow().upgrade();
+        let Some(receiver) = receiver else {
+            server.throttle.receiver.replace(Rc::downgrade(&self.connection));
+            self.intake.is_receiver = true;
+            return true;
+        };
+        let silent = self.now.saturating_duration_since(receiver.seen.active.get());
+        let limit = Duration::from_millis(server.settings.unread_timeout_ms);
+        if silent >= limit && !receiver.is_overfull() {
+            receiver.overfull();
+        }
+        self.connection.seen.active.set(self.now);
+        self.pacing.is_paused = true;
+        false
+    }
+
+    /// Lets another connection exceed the limit, once this connection's large command has left the input buffer.
+    pub(super) fn end_large_command(&mut self) {
+        if self.intake.is_receiver && self.input.len() - self.begin <= SHARE_BYTES {
+            let mut rest = self.connection.server.lend();
+            rest.extend_from_slice(&self.input[self.begin..]);
+            self.input = rest;
+            self.begin = 0;
+            self.intake.is_receiver = false;
+            self.connection.server.throttle.receiver.replace(Weak::new());
+        }
+    }
+
+    /// Counts the memory that this connection holds for commands. Returns whether its queued transaction has grown beyond the
+    /// memory of all connections. Waiting does not help then, because a queue is only freed by further commands.
+    pub(super) fn count_command_bytes(&mut self) -> bool {
+        let held =
+            self.input.capacity() + self.parser.memory_bytes() + self.connection.kept_bytes();
+        let held = held.saturating_sub(2 * SHARE_BYTES);
+        let before = std::mem::replace(&mut self.intake.counted, held);
+        if held == before {
+            return false;
+        }
+        let server = &self.connection.server;
+        let total = server.throttle.command_bytes.get() + held - before;
+        server.throttle.command_bytes.set(total);
+        held > before
+            && total > server.settings.buffers_bytes_max
+            && self.connection.session.borrow().kept_bytes() > SHARE_BYTES
+    }
+
+    /// Called when the connection ends.
+    pub(super) fn leave_intake(&mut self) {
+        let throttle = &self.connection.server.throttle;
+        throttle.command_bytes.set(throttle.command_bytes.get() - self.intake.counted);
+        if self.intake.is_receiver {
+            throttle.receiver.replace(Weak::new());
+        }
+    }
+}

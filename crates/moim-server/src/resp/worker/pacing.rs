@@ -1,0 +1,175 @@
+//! Decides when the next command of a connection may start. A client that sends faster than the cluster can work is slowed
+//! down here; it is not refused or disconnected.
+//!
+//! A command waits for the connection's window (`window`), for the node's budget (`throttle`), for the node's disk if it may
+//! write, and for buffer memory if its reply may be large. The socket is not read meanwhile, so TCP slows the client down.
+//!
+//! A window cannot protect the commands that are already in progress when a disk stalls. So commands in a pipeline, and all
+//! commands on a busy node, get a longer timeout. The node still gives up early on a peer that does not answer pings.
+
+use std::time::{Duration, Instant};
+
+use super::Worker;
+use crate::resp::command::{self, Flag, Found, Step};
+use crate::resp::flow::{CommandNumber, Load};
+use crate::resp::redis_server::SHARE_BYTES;
+use crate::resp::store::{BATCH_BYTES, DISK_BUSY_PERCENT, DISK_FULL_PERCENT, DISK_PAUSE_PERCENT};
+
+/// Reads that a connection may have in progress however large the node's values are.
+const READS_MIN: usize = 32;
+
+/// A command that runs as a task submits its requests in batches, so it costs at most its full cost divided by this.
+const TASK_DIVISOR: usize = 4;
+
+/// What a connection waits for, apart from its own commands and its client.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    place: Place,
+    /// Whether it waits for the disk or for memory. Nothing signals the end of that wait, so a timer polls for it.
+    pub(super) is_paused: bool,
+    /// When the disk or the memory was first found full, if it has been full at every look since.
+    full_since: Option<Instant>,
+}
+
+/// A connection's place in the queue of the throttle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Outside,
+    Queued,
+    /// It has left the front of the queue, and may use the budget during this poll.
+    Served,
+}
+
+impl Pacing {
+    /// Whether the node, and not the client, is the reason that nothing happens.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_paused || self.place == Place::Queued
+    }
+}
+
+impl Worker {
+    /// Called when a poll begins.
+    pub(super) fn begin_pacing(&mut self) {
+        self.pacing.is_paused = false;
+        let throttle = &self.connection.server.throttle;
+        if self.pacing.place == Place::Queued && throttle.take_turn(&self.connection) {
+            self.pacing.place = Place::Served;
+        }
+    }
+
+    /// Called when a poll ends.
+    pub(super) fn end_pacing(&mut self) {
+        if self.pacing.place == Place::Served {
+            self.pacing.place = Place::Outside;
+            self.connection.server.throttle.wake_next();
+        }
+    }
+
+    /// Called when the connection ends.
+    pub(super) fn leave_queue(&mut self) {
+        if self.pacing.place == Place::Queued {
+            self.connection.server.throttle.leave_queue(&self.connection);
+        }
+    }
+
+    /// Returns the load of the parsed command if it may start now, and chooses its timeout.
+    pub(super) fn admit(&mut self, found: &Found) -> Option<Load> {
+        let input = &self.input[self.begin..];
+        let (bytes, is_last) = (self.parser.command_bytes(), self.parser.is_last(input));
+        // An estimate that needs no knowledge of the command: exact for MSET, half of the keys for MGET and DEL.
+        let keys = (self.parser.arguments(input).len() / 2).max(1);
+        let server = &self.connection.server;
+        let (throttle, flow) = (&server.throttle, self.connection.flow.borrow());
+        let in_progress = flow.unanswered();
+        let (likely, guess) = flow.predict_reply(found.index, keys);
+        let is_read = found.command.has(Flag::READONLY);
+        drop(flow);
+
+        // After many small replies, the next reads may all find the largest value. Their replies must fit even then.
+        let largest = if is_read { throttle.largest_value() } else { 0 };
+        if in_progress >= READS_MIN && in_progress * largest > server.settings.output_bytes_max {
+            return None;
+        }
+        let reply_bytes = likely.max(guess.min(largest));
+        let cost = throttle.cost(bytes, keys, reply_bytes);
+        let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
+        let is_pipelined = in_progress > 0 || !is_last;
+
+        let disk_percent = if may_write(found) { server.disk_backlog_percent() } else { 0 };
+        let disk_limit = if is_small_and_alone { DISK_FULL_PERCENT } else { DISK_PAUSE_PERCENT };
+        let is_full =
+            disk_percent >= disk_limit || reply_bytes > SHARE_BYTES && server.is_over_budget();
+        let is_busy =
+            is_pipelined || disk_percent >= DISK_BUSY_PERCENT || throttle.is_busy(self.now);
+        if self.pauses(is_full) || !is_small_and_alone && !self.has_budget() {
+            return None;
+        }
+        self.connection.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
+        if bytes > SHARE_BYTES {
+            self.connection.server.throttle.note_value(bytes / keys);
+        }
+        Some(Load { cost, keys, reply_bytes: likely.max(guess) })
+    }
+
+    /// Counts a command that was admitted as in progress. A large command of many keys is turned into a task, which submits
+    /// its requests in batches.
+    pub(super) fn count_in(&mut self, number: CommandNumber, mut load: Load, step: Step) -> Step {
+        let step = match step {
+            Step::Done(_) => return step,
+            Step::Many(requests, shape, together) if self.parser.command_bytes() > BATCH_BYTES => {
+                let server = &self.connection.server;
+                Step::Task(command::in_windows(server, requests.into_iter(), shape, together))
+            }
+            step => step,
+        };
+        if matches!(step, Step::Task(_)) && load.keys > 1 {
+            load.cost /= TASK_DIVISOR;
+        }
+        self.connection.count_in(number, load, self.now);
+        self.window.note_in_progress(self.connection.flow.borrow().unanswered());
+        step
+    }
+
+    /// Whether to wait for a disk or memory that is full. After the long timeout, commands go on to succeed or fail.
+    fn pauses(&mut self, is_full: bool) -> bool {
+        if !is_full {
+            self.pacing.full_since = None;
+            return false;
+        }
+        let server = &self.connection.server;
+        if self.pacing.full_since.is_none() {
+            server.count(|stats| stats.throttled += 1);
+        }
+        let since = *self.pacing.full_since.get_or_insert(self.now);
+        let limit = Duration::from_millis(server.settings.long_timeout_ms.into());
+        self.pacing.is_paused = self.now.duration_since(since) < limit;
+        self.connection.seen.active.set(self.now);
+        self.pacing.is_paused
+    }
+
+    /// Whether the node's budget allows this connection another command. If not, the connection joins the queue.
+    fn has_budget(&mut self) -> bool {
+        let server = &self.connection.server;
+        let is_next = match self.pacing.place {
+            Place::Queued => return false,
+            Place::Served => true,
+            Place::Outside => !server.throttle.has_queue(),
+        };
+        if is_next && server.throttle.has_room() {
+            return true;
+        }
+        server.throttle.enqueue(&self.connection);
+        server.count(|stats| stats.throttled += 1);
+        self.pacing.place = Place::Queued;
+        false
+    }
+}
+
+/// Whether a command may write. Scripts and transactions do not carry the write flag.
+fn may_write(found: &Found) -> bool {
+    let command = found.command;
+    command.has(Flag::WRITE)
+        || !command.has(Flag::READONLY)
+            && (command.has(Flag::NO_MANDATORY_KEYS) || command.name == "exec")
+}
