@@ -1,14 +1,14 @@
 //! [`Window`]: how many commands of one connection may be in progress at once.
 //!
 //! Commands beyond the window wait in the client's socket, where they use no memory of the node and cannot time out. The
-//! window follows the latency of the connection's own commands. It is adjusted once per round, that is, when a command ends
-//! that started after the last adjustment. The new size is the number of commands that would end within the target latency
-//! at the speed of the last round.
+//! window follows the latency of the connection's own commands. It is adjusted once per round. A round ends when a whole
+//! window of commands has ended, or earlier if a command took far too long. The new size is the number of commands that would
+//! end within the target latency at the speed of that round.
 //!
 //! The target includes the latency of a command that has no queue in front of it. A smaller window cannot shorten that part,
 //! so distant replicas or a slow disk do not keep the window small.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The smallest window, in commands.
 const SIZE_MIN: usize = 2;
@@ -32,13 +32,16 @@ pub(crate) struct Window {
     slowest: Duration,
     /// The latency without a queue, as far as it is known.
     base: Duration,
-    round_started: Option<Instant>,
+    /// Commands that have ended in this round.
+    ended: usize,
+    /// Commands that started before the last adjustment and have not ended. Their latency says nothing about the new size.
+    stale: usize,
 }
 
 impl Default for Window {
     fn default() -> Self {
         let (slowest, base) = (Duration::ZERO, Duration::ZERO);
-        Self { size: SIZE_FIRST, peak: 0, slowest, base, round_started: None }
+        Self { size: SIZE_FIRST, peak: 0, slowest, base, ended: 0, stale: 0 }
     }
 }
 
@@ -53,19 +56,33 @@ impl Window {
         self.peak = self.peak.max(commands);
     }
 
-    /// Notes that a command has ended, `took` after it `started`.
-    pub(crate) fn note_ended(&mut self, started: Instant, took: Duration) {
+    /// Notes that the oldest command has ended after this long, and that `open` commands remain.
+    pub(crate) fn note_ended(&mut self, took: Duration, open: usize) {
+        if self.stale > 0 {
+            self.stale -= 1;
+            return;
+        }
         self.slowest = self.slowest.max(took);
-        if self.peak > 0 && self.round_started.is_none_or(|round| started > round) {
+        self.ended += 1;
+        if self.ended >= self.peak || took > QUEUE_TARGET && took > 2 * self.target() {
             self.adjust();
-            self.round_started = Some(started + took);
+            self.stale = open;
         }
     }
 
+    fn target(&self) -> Duration {
+        QUEUE_TARGET + 2 * self.base
+    }
+
     fn adjust(&mut self) {
+        self.ended = 0;
         let (peak, took) = (std::mem::take(&mut self.peak), std::mem::take(&mut self.slowest));
+        if peak == 0 {
+            // The node took no part in these commands.
+            return;
+        }
         self.base = if peak <= SIZE_MIN { took } else { self.base.min(took) };
-        let target = QUEUE_TARGET + 2 * self.base;
+        let target = self.target();
         if took <= target && peak < self.size {
             return;
         }
@@ -82,12 +99,11 @@ mod tests {
     /// A client that always fills its window, up to 1,000 commands.
     struct Loader {
         window: Window,
-        now: Instant,
     }
 
     impl Loader {
         fn new() -> Self {
-            Self { window: Window::default(), now: Instant::now() }
+            Self { window: Window::default() }
         }
 
         /// Runs rounds against a cluster with a fixed latency and a time for each command. Returns the last round's size.
@@ -103,10 +119,9 @@ mod tests {
         fn round(&mut self, commands: usize, micros: u64) {
             let took = Duration::from_micros(micros);
             self.window.note_in_progress(commands);
-            for _ in 0..commands {
-                self.window.note_ended(self.now, took);
+            for open in (0..commands).rev() {
+                self.window.note_ended(took, open);
             }
-            self.now += took + Duration::from_micros(1);
         }
     }
 

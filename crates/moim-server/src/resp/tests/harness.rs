@@ -53,7 +53,7 @@ impl Ports {
         Self::of(RedisServer::new(lone_node().await, settings)).await
     }
 
-    async fn of(server: Rc<RedisServer>) -> Self {
+    pub(super) async fn of(server: Rc<RedisServer>) -> Self {
         let plain = listen(&server, Port::Plain).await;
         let cluster = listen(&server, Port::Cluster).await;
         Self { server, plain, cluster }
@@ -74,8 +74,8 @@ async fn listen(server: &Rc<RedisServer>, port: Port) -> SocketAddr {
     address
 }
 
-/// A node that is a cluster by itself, and keeps everything in memory.
-async fn lone_node() -> NodeHandle {
+/// How a node starts that is a cluster by itself.
+pub(super) fn lone_boot() -> Boot {
     let member = Member {
         node: NodeId(1),
         machine: MachineId(1),
@@ -91,8 +91,12 @@ async fn lone_node() -> NodeHandle {
         cluster_address: address(),
         http_address: address(),
     };
-    let boot = Boot { partitions: PartitionCount::new(256).unwrap(), ..Boot::on_empty_disk(info) };
-    let (handle, turns) = alone(boot, Arc::new(MemoryEngine::new(None))).unwrap();
+    Boot { partitions: PartitionCount::new(256).unwrap(), ..Boot::on_empty_disk(info) }
+}
+
+/// A node that is a cluster by itself, and keeps everything in memory.
+async fn lone_node() -> NodeHandle {
+    let (handle, turns) = alone(lone_boot(), Arc::new(MemoryEngine::new(None))).unwrap();
     tokio::task::spawn_local(turns);
     while handle.view(|node| node.readiness().is_err()) {
         tokio::task::yield_now().await;

@@ -4,6 +4,7 @@ mod abuse;
 pub(super) mod fake;
 mod harness;
 mod order;
+mod pacing;
 mod patience;
 mod pipelines;
 mod races;

@@ -197,7 +197,7 @@ impl Worker {
             connection.seen.active.set(ended);
             let mut reply = slot.reply.unwrap_or(Reply::Silence);
             let took = ended.saturating_duration_since(slot.started);
-            self.window.note_ended(slot.started, took);
+            self.window.note_ended(took, connection.flow.borrow().len());
             if let Reply::Error(text) = &mut reply
                 && let Some(word) =
                     failure::known_word(text, connection.port, &connection.server.store)

@@ -1,0 +1,304 @@
+//! Clients that send faster than the node can work are slowed down. They are not refused or disconnected.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use moim_node::options::Options;
+use moim_node::{Boot, Node};
+use moim_storage::memory::MemoryEngine;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::spawn_local;
+
+use super::harness::{Client, Ports, encode, lone_boot, on_loop};
+use crate::NodeHandle;
+use crate::clock::Clock;
+use crate::disk::{Disk, InjectedLatency, Syncing};
+use crate::inbox::Inbox;
+use crate::links::Trust;
+use crate::resp::{RedisServer, RespSettings};
+use crate::turn::TurnTask;
+
+const MIB: usize = 1 << 20;
+
+/// The limits of a node with 64 MiB of memory, and timeouts that a busy machine does not reach.
+fn small() -> (RespSettings, Options) {
+    let settings = RespSettings {
+        buffers_bytes_max: 4 * MIB,
+        in_progress_bytes_max: MIB / 2,
+        long_timeout_ms: 60_000,
+        unread_timeout_ms: 60_000,
+        ..RespSettings::default()
+    };
+    let options =
+        Options { unsynced_bytes_max: 4 << 20, request_timeout_ms: 30_000, ..Options::default() };
+    (settings, options)
+}
+
+/// Runs a test against a real node whose disk can be slowed down.
+fn with<F: Future<Output = ()>>(
+    (settings, options): (RespSettings, Options),
+    test: impl FnOnce(Ports, Arc<InjectedLatency>) -> F,
+) {
+    on_loop(async {
+        let (clock, inbox) = (Clock::start(), Rc::<Inbox>::default());
+        let node = Node::new(clock.now(), Boot { options, ..lone_boot() }).unwrap();
+        let engine = Arc::new(MemoryEngine::new(None));
+        let disk = Disk::threaded(engine, Rc::clone(&inbox), Syncing::EveryGroup).unwrap();
+        let latency = disk.injected_latency();
+        let handle = NodeHandle::new(node, clock, inbox);
+        let links = handle.links(Trust::in_anybody());
+        spawn_local(TurnTask::new(handle.clone(), disk, links).run());
+        until(|| handle.readiness().is_ok()).await;
+        test(Ports::of(RedisServer::new(handle, settings)).await, Arc::clone(&latency)).await;
+        latency.set(0, 0);
+    });
+}
+
+async fn until(is_so: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !is_so() {
+        assert!(started.elapsed() < Duration::from_mins(1), "the condition was never met");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Encodes a command whose last argument is a value of this size. `encode` is too slow for large values.
+fn with_value(words: &str, bytes: usize) -> Vec<u8> {
+    let mut command = encode(&format!("{words} x"));
+    command.truncate(command.len() - b"$1\r\nx\r\n".len());
+    [command, bulk(bytes)].concat()
+}
+
+fn bulk(bytes: usize) -> Vec<u8> {
+    [format!("${bytes}\r\n").as_bytes(), &vec![b'x'; bytes], b"\r\n"].concat()
+}
+
+fn sets(prefix: &str, count: usize, bytes: usize) -> Vec<u8> {
+    let set = |number| with_value(&format!("SET {prefix}{number}"), bytes);
+    (0..count).map(set).collect::<Vec<_>>().concat()
+}
+
+/// Writes all requests before it reads, and expects exactly these bytes in return.
+async fn exchange(client: &mut Client, requests: &[u8], expected: &[u8]) {
+    let mut replies = vec![0; expected.len()];
+    let talk = async {
+        client.stream.write_all(requests).await.unwrap();
+        client.stream.read_exact(&mut replies).await
+    };
+    let outcome = tokio::time::timeout(Duration::from_mins(2), talk).await;
+    if replies != expected {
+        let at = replies.iter().zip(expected).position(|(got, wanted)| got != wanted).unwrap();
+        let got = String::from_utf8_lossy(&replies[at..replies.len().min(at + 200)]);
+        panic!("{outcome:?}: the replies differ at byte {at}: {got:?}");
+    }
+}
+
+fn oks(count: usize) -> Vec<u8> {
+    b"+OK\r\n".repeat(count)
+}
+
+#[test]
+fn a_pipeline_of_large_values_waits_for_a_slow_disk() {
+    with(small(), |ports, disk| async move {
+        let mut client = Client::connect(ports.plain).await;
+        disk.set(0, 20);
+        exchange(&mut client, &sets("a", 50, 1_000_000), &oks(50)).await;
+        exchange(&mut client, &sets("b", 200, 100_000), &oks(200)).await;
+        assert!(ports.server.stats().throttled > 0);
+    });
+}
+
+#[test]
+fn many_loaders_share_the_budget() {
+    with(small(), |ports, disk| async move {
+        disk.set(0, 10);
+        let load = |number| async move {
+            let mut client = Client::connect(ports.plain).await;
+            exchange(&mut client, &sets(&format!("{number}:"), 30, 30_000), &oks(30)).await;
+        };
+        for loader in (0..30).map(|number| spawn_local(load(number))).collect::<Vec<_>>() {
+            loader.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn large_commands_of_many_connections_take_turns_in_memory() {
+    with(small(), |ports, disk| async move {
+        disk.set(0, 5);
+        let load = |number| async move {
+            let mut client = Client::connect(ports.plain).await;
+            exchange(&mut client, &sets(&format!("{number}:"), 2, 1_000_000), &oks(2)).await;
+        };
+        let loaders: Vec<_> = (0..30).map(|number| spawn_local(load(number))).collect();
+        until(|| {
+            let held = ports.server.stats().buffers_bytes;
+            assert!(held <= 4 << 20, "buffers hold {held} bytes");
+            loaders.iter().all(tokio::task::JoinHandle::is_finished)
+        })
+        .await;
+        for loader in loaders {
+            loader.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn an_mset_larger_than_the_disk_queue_is_written_in_batches() {
+    let (settings, options) = small();
+    with(
+        (RespSettings { buffers_bytes_max: 64 * MIB, ..settings }, options),
+        |ports, disk| async move {
+            let mut client = Client::connect(ports.plain).await;
+            disk.set(0, 5);
+            for (pairs, bytes) in [(100, 100_000), (1_100, 8_000)] {
+                let mut mset = format!("*{}\r\n$4\r\nMSET\r\n", 2 * pairs + 1).into_bytes();
+                for number in 0..pairs {
+                    mset.extend(format!("$9\r\n{{a}}{number:06}\r\n").bytes());
+                    mset.extend(bulk(bytes));
+                }
+                exchange(&mut client, &mset, &oks(1)).await;
+                exchange(&mut client, &encode("GET {a}000099"), &bulk(bytes)).await;
+            }
+        },
+    );
+}
+
+#[test]
+fn a_pipeline_waits_out_a_stall_that_is_longer_than_the_request_timeout() {
+    let (settings, options) = small();
+    with((settings, Options { request_timeout_ms: 100, ..options }), |ports, disk| async move {
+        let mut client = Client::connect(ports.plain).await;
+        disk.set(0, 250);
+        let requests = [sets("a", 5, 10), encode("INCR n"), encode("DEL a0")].concat();
+        exchange(&mut client, &requests, &[&oks(5), b":1\r\n:1\r\n".as_slice()].concat()).await;
+    });
+}
+
+#[test]
+fn a_hung_disk_ends_a_pipeline_in_errors() {
+    let (settings, options) = small();
+    let settings = RespSettings { long_timeout_ms: 200, ..settings };
+    with((settings, Options { request_timeout_ms: 100, ..options }), |ports, disk| async move {
+        let mut client = Client::connect(ports.plain).await;
+        disk.set(0, 6_000);
+        let replies = client.say(&sets("a", 100, 10_000), 100).await;
+        let is_error =
+            |reply: &String| reply.starts_with("-UNAVAILABLE") || reply.starts_with("-OVERLOADED");
+        assert!(replies.len() == 100 && replies.iter().all(is_error), "{replies:?}");
+    });
+}
+
+#[test]
+fn writes_wait_while_other_clients_have_filled_the_disk_queue() {
+    let (settings, options) = small();
+    // The budget does not bind, as when the queue is filled by peers.
+    let settings = RespSettings { in_progress_bytes_max: 1 << 30, ..settings };
+    with((settings, options), |ports, disk| async move {
+        let mut client = Client::connect(ports.plain).await;
+        disk.set(0, 100);
+        let mut loaders = Vec::new();
+        for number in 0..16 {
+            let mut loader = Client::connect(ports.plain).await;
+            exchange(&mut loader, &encode("PING"), b"+PONG\r\n").await;
+            loader.stream.write_all(&sets(&format!("{number}:"), 1, 500_000)).await.unwrap();
+            loaders.push(loader);
+        }
+        assert_eq!(client.ask(&["SET a 1", "GET a"]).await, ["+OK", "\"1\""]);
+        for loader in &mut loaders {
+            exchange(loader, b"", &oks(1)).await;
+        }
+    });
+}
+
+#[test]
+fn a_small_command_skips_the_queue_and_a_closed_connection_leaves_it() {
+    with(small(), |ports, disk| async move {
+        let mut clients = Vec::new();
+        for _ in 0..4 {
+            clients.push(Client::connect(ports.plain).await);
+        }
+        let [first, killed, last, other] = &mut clients[..] else { unreachable!() };
+        let id = killed.ask(&["CLIENT ID"]).await[0][1..].to_owned();
+        disk.set(0, 1_000);
+        for (client, throttled) in [(&mut *first, 0), (killed, 1), (&mut *last, 2)] {
+            let (set, read) = (sets("a", 1, 600_000), ports.server.stats().input_bytes);
+            client.stream.write_all(&set).await.unwrap();
+            until(|| {
+                let stats = ports.server.stats();
+                stats.input_bytes >= read + set.len() as u64
+                    && (stats.throttled >= throttled || ports.server.throttle.has_room())
+            })
+            .await;
+        }
+        assert_eq!(other.ask(&[&format!("CLIENT KILL ID {id}")]).await, [":1"]);
+        disk.set(0, 0);
+        exchange(first, b"", &oks(1)).await;
+        exchange(last, b"", &oks(1)).await;
+        assert!(ports.server.throttle.has_room() && !ports.server.throttle.has_queue());
+    });
+}
+
+#[test]
+fn large_replies_after_small_ones_are_all_sent() {
+    with(small(), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        exchange(&mut client, &sets("large", 1, 1_000_000), &oks(1)).await;
+        let large = (encode("GET large0").repeat(100), bulk(1_000_000).repeat(100));
+        for (small, reply) in [("SET s 1", "+OK\r\n"), ("GET s", "$1\r\n1\r\n")] {
+            let requests = [encode(small).repeat(300), large.0.clone()].concat();
+            exchange(&mut client, &requests, &[reply.repeat(300).as_bytes(), &large.1].concat())
+                .await;
+        }
+        assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
+        assert_eq!(ports.server.stats().buffers_bytes, 0);
+    });
+}
+
+#[test]
+fn one_reply_may_be_larger_than_all_buffers() {
+    with(small(), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        exchange(&mut client, &sets("a", 1, 10_000), &oks(1)).await;
+        let mget = encode(&format!("MGET{}", " a0".repeat(1_700)));
+        let reply = [b"*1700\r\n".to_vec(), bulk(10_000).repeat(1_700)].concat();
+        exchange(&mut client, &mget.repeat(2), &reply.repeat(2)).await;
+    });
+}
+
+#[test]
+fn replies_that_find_no_memory_become_errors_and_the_connection_stays() {
+    let settings = RespSettings { buffers_bytes_max: MIB, output_bytes_max: 4 * MIB, ..small().0 };
+    with((settings, small().1), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        exchange(&mut client, &sets("a", 1, 500_000), &oks(1)).await;
+        // Nothing warns the connection of the large values that follow.
+        for _ in 0..5 {
+            exchange(&mut client, &encode("GET b").repeat(100), &b"$-1\r\n".repeat(100)).await;
+        }
+        let replies = client.ask(&["GET a0"; 16]).await;
+        let (dropped, values): (Vec<_>, Vec<_>) = replies
+            .iter()
+            .partition(|reply| reply.starts_with("-TOOLARGE the command was executed"));
+        assert!(!dropped.is_empty() && !values.is_empty(), "{} dropped", dropped.len());
+        assert!(values.iter().all(|value| value.len() == 500_002));
+        assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
+    });
+}
+
+#[test]
+fn a_client_that_leaves_an_oversized_reply_unread_is_closed() {
+    with(
+        (RespSettings { unread_timeout_ms: 200, ..small().0 }, small().1),
+        |ports, _| async move {
+            let mut client = Client::connect(ports.plain).await;
+            exchange(&mut client, &sets("a", 1, 1_000_000), &oks(1)).await;
+            client.stream.write_all(&encode(&format!("MGET{}", " a0".repeat(60)))).await.unwrap();
+            until(|| ports.server.connections() == 0).await;
+            let stats = ports.server.stats();
+            assert!(stats.connections_timed_out + stats.connections_overfull > 0);
+            assert_eq!(stats.buffers_bytes, 0);
+        },
+    );
+}
