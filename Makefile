@@ -1,6 +1,6 @@
 # `make help` lists what there is. Variables:
 #
-#   ARGS="…"         more arguments for `moim dev` and `make bench`
+#   ARGS="…"         more arguments for `moim dev`, `make bench` and `make differential`
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep nothing when they stop
 #   SIMULATION="…"   another command to run the simulator with
 
@@ -18,14 +18,15 @@ OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 
-.PHONY: help dev test lint sim soak bench bootstrap rocksdb
+.PHONY: help dev test lint sim differential soak bench bootstrap rocksdb
 .NOTPARALLEL:
 
 help:
 	@echo 'make dev     build Moim and start a cluster of three nodes on this machine'
-	@echo 'make test    everything that has to pass: format, lints, docs, tests, simulation'
+	@echo 'make test    everything that has to pass: format, lints, docs, tests, comparison with Redis, simulation'
 	@echo 'make lint    what needs tools of its own: licences, unused dependencies, spelling'
 	@echo 'make sim     the simulator alone, for as long as it takes; SEEDS=20000 OPERATIONS=2000'
+	@echo 'make differential   compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak    property tests with a fresh seed and many cases; CASES=20000'
 	@echo 'make bench   CPU, latency, memory and disk beside Redis, Redis Cluster and etcd; ARGS="--full"'
 
@@ -41,6 +42,8 @@ test: bootstrap
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 	$(CARGO) test --workspace
+# The tests have built both programs. A slow machine runs fewer seeds instead of taking longer.
+	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
 # The simulator that the tests have built: its assertions are on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 
@@ -51,6 +54,11 @@ sim: SEEDS = 20000
 sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
 sim:
 	$(or $(SIMULATION),$(CARGO) run --release --quiet -p moim-sim -- $(SWEEP)) --keep-going --resume "$(SUMS)"
+
+differential: BOOTSTRAP = --checks
+differential: bootstrap
+	$(CARGO) build -p moim -p moim-differential
+	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" $(ARGS)
 
 # A fresh seed each time; a failure prints it, and the minimal case is kept in `proptest-regressions`.
 soak:

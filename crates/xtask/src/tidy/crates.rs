@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Findings;
 
 /// Our crates, and those of ours that each may depend on.
-const EDGES: [(&str, &[&str]); 9] = [
+const EDGES: [(&str, &[&str]); 10] = [
     // The allocator of the program: the one crate that may call what the compiler cannot.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
@@ -23,6 +23,8 @@ const EDGES: [(&str, &[&str]); 9] = [
     ("moim-sim", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
     ("moim-server", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
     ("moim", &["moim-alloc", "moim-core", "moim-server"]),
+    // A black-box test: code shared with the server could hide a bug in both.
+    ("moim-differential", &[]),
     ("xtask", &[]),
 ];
 

@@ -1,0 +1,29 @@
+//! Commands for keys of any type.
+
+use super::{Draw, Family};
+use crate::replies::Check;
+
+pub(super) const FAMILY: Family = Family {
+    name: "keys",
+    weight: 25,
+    commands: &[
+        "( DEL | UNLINK ) <key>",
+        "( DEL | UNLINK ) ( <key> )+",
+        "( EXISTS | TOUCH ) ( <key> )+",
+        "TYPE <key>",
+        "RENAME <key> <key>",
+        "RENAMENX <key> <key>",
+        "COPY <key> <key> ( REPLACE )*",
+        "OBJECT ( ENCODING | REFCOUNT | IDLETIME | FREQ | NOTHING ) <key>",
+    ],
+    sequences: &["( SORT | SORT_RO ) <key> ( ALPHA | DESC | LIMIT 0 1 )*", "OBJECT HELP"],
+    placeholders: &[("key", Draw::key)],
+    checks: &[
+        // These describe how a server stores a value, which depends on its settings.
+        ("OBJECT ENCODING", Check::Type),
+        ("OBJECT REFCOUNT", Check::Type),
+        ("OBJECT HELP", Check::Type),
+        ("OBJECT IDLETIME", Check::Duration(1000)),
+    ],
+    ..Family::EMPTY
+};

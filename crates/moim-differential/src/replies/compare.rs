@@ -1,0 +1,240 @@
+//! Decides whether two replies to one command agree.
+//!
+//! Replies must be equal byte for byte, unless the command's family declares another [`Check`].
+//! Those checks cover replies in which two runs of Redis would also differ.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::{Command, intended};
+use crate::generate;
+use crate::resp::{self, Reply};
+
+/// Covers rounding to seconds, and the precision of Lua's numbers for very late deadlines.
+const CLOCK_SLACK: Duration = Duration::from_secs(2);
+const SIGNATURE_CHARS_MAX: usize = 60;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    Exact,
+    /// A duration in units of this many milliseconds. It may differ by the case's running time.
+    Duration(u32),
+    /// A Unix time in such units. It must be exact if the client gave it as an absolute time.
+    Deadline(u32),
+    /// An aggregate whose items come in any order.
+    Unordered,
+    /// A cursor with a page. The client follows the cursor and compares the sets of all items.
+    Scan,
+    /// The value is random or describes the server. The type must be equal, and errors exact.
+    Type,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Comparison {
+    /// The time since the case began, which bounds the difference between the servers' deadlines.
+    pub(super) elapsed: Duration,
+    /// The names of the intended differences that occurred.
+    pub(super) intended: Vec<&'static str>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Difference {
+    /// The innermost command whose replies differ. It may be part of a transaction or script.
+    pub(super) command: Command,
+    pub(super) reference: Reply,
+    pub(super) subject: Reply,
+    /// Whether the command read the final contents, after the steps of the case.
+    pub(super) in_contents: bool,
+}
+
+impl Comparison {
+    /// Compares two replies. `parts` are the commands whose replies an array reply consists of.
+    pub(super) fn compare(
+        &mut self,
+        command: &Command,
+        parts: &[Command],
+        reference: &Reply,
+        subject: &Reply,
+    ) -> Option<Difference> {
+        if let (Reply::Aggregate(b'*', expected), Reply::Aggregate(b'*', found)) =
+            (reference, subject)
+            && !parts.is_empty()
+            && expected.len() == parts.len()
+            && found.len() == parts.len()
+        {
+            return parts.iter().zip(expected.iter().zip(found)).find_map(
+                |(part, (expected, found))| self.compare(part, &part.calls, expected, found),
+            );
+        }
+        if self.agree(generate::check_for(command), reference, subject) {
+            return None;
+        }
+        if let Some(name) = intended::other_reply(command, reference, subject) {
+            self.intended.push(name);
+            return None;
+        }
+        let (command, reference, subject) = (command.clone(), reference.clone(), subject.clone());
+        Some(Difference { command, reference, subject, in_contents: false })
+    }
+
+    fn agree(&self, check: Check, reference: &Reply, subject: &Reply) -> bool {
+        if reference == subject {
+            return true;
+        }
+        if reference.kind() != subject.kind() || reference.as_error().is_some() {
+            return false;
+        }
+        match check {
+            Check::Exact => false,
+            Check::Duration(unit_ms) => self.are_close(unit_ms, reference, subject),
+            Check::Deadline(unit_ms) => {
+                let seconds = reference.as_integer().map(|time| time / i64::from(1000 / unit_ms));
+                !seconds.is_some_and(|seconds| generate::ABSOLUTE_SECONDS.contains(&seconds))
+                    && self.are_close(unit_ms, reference, subject)
+            }
+            Check::Unordered => {
+                sorted(reference).is_some_and(|items| Some(items) == sorted(subject))
+            }
+            // A cursor is left only where the client could not follow it, as in a transaction.
+            Check::Scan => [reference, subject].iter().all(|reply| scan_page(reply).is_some()),
+            Check::Type => true,
+        }
+    }
+
+    fn are_close(&self, unit_ms: u32, reference: &Reply, subject: &Reply) -> bool {
+        let (Some(expected), Some(found)) = (reference.as_integer(), subject.as_integer()) else {
+            return false;
+        };
+        let distance_ms = u128::from(expected.abs_diff(found)) * u128::from(unit_ms);
+        // The negative values mean "no key" and "no expiry".
+        expected >= 0 && found >= 0 && distance_ms <= (self.elapsed + CLOCK_SLACK).as_millis()
+    }
+}
+
+fn sorted(reply: &Reply) -> Option<Vec<&[Reply]>> {
+    let Reply::Aggregate(marker, items) = reply else { return None };
+    let mut entries: Vec<_> = items.chunks(if *marker == b'%' { 2 } else { 1 }).collect();
+    entries.sort();
+    Some(entries)
+}
+
+/// Splits a reply of `SCAN` into its cursor and its items.
+pub(super) fn scan_page(reply: &Reply) -> Option<(&[u8], &[Reply])> {
+    let [cursor, page] = reply.as_items()? else { return None };
+    Some((cursor.as_blob()?, page.as_items()?))
+}
+
+impl Difference {
+    /// One line that is the same for differences with the same probable cause.
+    pub(crate) fn signature(&self) -> String {
+        let command = &self.command;
+        let place = if self.in_contents { "final contents, " } else { "" };
+        let is_fixed_script =
+            (command.is("EVAL") || command.is("EVAL_RO")) && command.calls.is_empty();
+        let name = match command.arguments.get(1..2) {
+            Some(script) if is_fixed_script => format!("EVAL {}", resp::show(script)),
+            Some(word) if command.is("OBJECT") || command.is("SCRIPT") => {
+                format!("{} {}", command.name(), resp::show(word).to_uppercase())
+            }
+            _ if !command.calls.is_empty() => "a generated script".to_owned(),
+            _ => command.name(),
+        };
+        let subject = outline(&self.subject);
+        if subject.starts_with("-ERR unknown command") || subject.contains("not allowed") {
+            return format!("{name}: Moim {subject}");
+        }
+        format!("{place}{name}: Redis {}, Moim {subject}", outline(&self.reference))
+    }
+}
+
+/// Describes a reply without the parts that depend on the arguments.
+fn outline(reply: &Reply) -> String {
+    let Some(error) = reply.as_error() else { return reply.kind().to_owned() };
+    let fixed = error.split(['\'', '`', '"']).next().unwrap_or_default();
+    let fixed = fixed.split(" script: ").next().unwrap_or_default().chars();
+    let is_kept = |char: &char| *char == ' ' || (char.is_ascii_graphic() && !char.is_ascii_digit());
+    let text: String = fixed.filter(is_kept).take(SIGNATURE_CHARS_MAX).collect();
+    format!("-{}", text.trim_end())
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = if self.in_contents { "In the final contents, the" } else { "The" };
+        writeln!(out, "{place} replies differ for: {}", self.command)?;
+        write!(out, "  Redis: {}\n  Moim:  {}", self.reference, self.subject)?;
+        if let (Some(expected), Some(found)) = (self.reference.as_items(), self.subject.as_items())
+            && let Some(index) = expected.iter().zip(found).position(|(a, b)| a != b)
+        {
+            write!(
+                out,
+                "\n  Item {index} is {} in Redis and {} in Moim.",
+                expected[index], found[index]
+            )?;
+        }
+        if let (Some(expected), Some(found)) = (self.reference.as_blob(), self.subject.as_blob())
+            && let Some(index) = expected.iter().zip(found).position(|(a, b)| a != b)
+        {
+            write!(out, "\n  The first different byte is at offset {index}.")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compare(
+        command: &str,
+        parts: &[&str],
+        reference: &Reply,
+        subject: &Reply,
+    ) -> Option<String> {
+        let mut comparison = Comparison { elapsed: Duration::from_secs(1), intended: Vec::new() };
+        let parts: Vec<_> = parts.iter().copied().map(Command::parse).collect();
+        let difference = comparison.compare(&Command::parse(command), &parts, reference, subject);
+        difference.map(|difference| difference.command.to_string())
+    }
+
+    fn integers(numbers: &[i64]) -> Reply {
+        Reply::Aggregate(b'*', numbers.iter().map(Reply::integer).collect())
+    }
+
+    #[test]
+    fn only_clock_readings_may_differ_and_only_by_the_running_time() {
+        let absolute = generate::ABSOLUTE_SECONDS.start * 1000;
+        for (command, expected, found, agrees) in [
+            ("ttl k", 10_000, 9_998, true),
+            ("TTL k", 10_000, 9_990, false),
+            ("PTTL k", 10_000, 8_000, true),
+            ("TTL k", -1, -2, false),
+            ("TTL k", 0, -1, false),
+            ("INCR k", 10_000, 9_999, false),
+            ("PEXPIRETIME k", 1_800_000_000_000, 1_800_000_000_001, true),
+            ("PEXPIRETIME k", absolute, absolute + 1, false),
+        ] {
+            let difference =
+                compare(command, &[], &Reply::integer(expected), &Reply::integer(found));
+            assert_eq!(difference.is_none(), agrees, "{command}: {expected} and {found}");
+        }
+    }
+
+    #[test]
+    fn order_is_ignored_only_where_redis_promises_none() {
+        assert!(compare("KEYS *", &[], &integers(&[1, 2]), &integers(&[2, 1])).is_none());
+        assert!(compare("KEYS *", &[], &integers(&[1, 2]), &integers(&[2, 1, 1])).is_some());
+        assert!(compare("MGET a b", &[], &integers(&[1, 2]), &integers(&[2, 1])).is_some());
+    }
+
+    #[test]
+    fn each_part_of_a_transaction_uses_its_own_check() {
+        let found = compare("EXEC", &["TTL k", "INCR k"], &integers(&[9, 9]), &integers(&[8, 8]));
+        assert_eq!(found.as_deref(), Some("INCR k"));
+    }
+
+    #[test]
+    fn errors_are_exact_even_where_values_are_not() {
+        let error = |text: &str| Reply::Line(b'-', text.into());
+        assert!(compare("RANDOMKEY x", &[], &error("ERR a"), &error("ERR b")).is_some());
+    }
+}

@@ -1,0 +1,206 @@
+//! Runs a case on both servers, up to the first difference.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+
+use super::compare::{Comparison, Difference, scan_page};
+use super::{Case, Check, Command, intended};
+use crate::generate;
+use crate::resp::{Bytes, Connection, Reply};
+
+/// The databases that cases may write to.
+pub(crate) const DATABASES: Range<u8> = 0..4;
+/// Each server receives the other server's latest `DUMP` payload in place of this argument.
+pub(crate) const OTHER_DUMP: &str = "(payload-from-the-other-server)";
+const SCAN_PAGES_MAX: usize = 100_000;
+/// The connection that reads the final contents. Steps use the connections before it.
+const READER: usize = 2;
+
+/// The two systems that are compared.
+pub(crate) struct Pair<'a> {
+    pub(crate) reference: SocketAddr,
+    pub(crate) nodes: &'a [SocketAddr],
+}
+
+pub(crate) struct Outcome {
+    pub(crate) replies: usize,
+    pub(crate) intended: Vec<&'static str>,
+    pub(crate) difference: Option<Difference>,
+    /// The number of steps that were sent.
+    pub(super) steps: usize,
+}
+
+/// Deletes all keys and scripts.
+pub(crate) fn reset(address: SocketAddr) -> Result<()> {
+    let mut connection = Connection::open(address)?;
+    connection.require("FLUSHALL")?;
+    connection.require("SCRIPT FLUSH")?;
+    Ok(())
+}
+
+pub(crate) fn execute(pair: &Pair<'_>, case: &Case) -> Result<Outcome> {
+    let mut session = Session {
+        reference: Side::open(&[pair.reference], case)?,
+        subject: Side::open(pair.nodes, case)?,
+        queued: Default::default(),
+        comparison: Comparison { elapsed: Duration::ZERO, intended: Vec::new() },
+        started: Instant::now(),
+        replies: 0,
+        difference: None,
+    };
+    let mut steps = 0;
+    for pipeline in case.pipelines() {
+        if session.difference.is_none() {
+            let commands: Vec<_> = pipeline.iter().map(|step| step.command.clone()).collect();
+            session.send(pipeline[0].connection, &commands)?;
+            steps += pipeline.len();
+        }
+    }
+    if session.difference.is_none() {
+        session.compare_contents()?;
+    }
+    let Session { replies, comparison, difference, .. } = session;
+    Ok(Outcome { replies, intended: comparison.intended, difference, steps })
+}
+
+struct Session {
+    reference: Side,
+    subject: Side,
+    /// The commands of the open transaction, for each connection.
+    queued: [Vec<Command>; READER + 1],
+    comparison: Comparison,
+    started: Instant,
+    replies: usize,
+    /// The first difference.
+    difference: Option<Difference>,
+}
+
+impl Session {
+    /// Sends a pipeline to both servers, compares the replies, and returns those of Redis.
+    fn send(&mut self, connection: usize, commands: &[Command]) -> Result<Vec<Reply>> {
+        let subject_dump = self.subject.dump.clone();
+        let all: Vec<_> = commands.iter().collect();
+        let (mut accepted, mut found) = (Vec::new(), Vec::new());
+        for (command, reply) in
+            all.iter().zip(self.subject.send(connection, &all, &self.reference.dump))
+        {
+            if let Some(name) = intended::rejection(command, &reply) {
+                self.comparison.intended.push(name);
+            } else {
+                accepted.push(*command);
+                found.push(reply);
+            }
+        }
+        let expected = self.reference.send(connection, &accepted, &subject_dump);
+        self.comparison.elapsed = self.started.elapsed();
+        for ((command, expected), found) in accepted.into_iter().zip(&expected).zip(&found) {
+            if let Reply::Missing(cause) = expected {
+                bail!("Redis did not answer {command}: {cause}");
+            }
+            let queued = &mut self.queued[connection];
+            if *expected == Reply::status("QUEUED") {
+                queued.push(command.clone());
+            } else if command.is("MULTI") && *expected == Reply::status("OK") {
+                queued.clear();
+            }
+            if self.difference.is_none() {
+                let parts = if command.is("EXEC") { &*queued } else { &command.calls };
+                self.difference = self.comparison.compare(command, parts, expected, found);
+                self.replies += 1;
+            }
+        }
+        Ok(expected)
+    }
+
+    /// Compares the keys of every database, and the type, value and expiry of every key.
+    fn compare_contents(&mut self) -> Result<()> {
+        for database in DATABASES {
+            self.send(READER, &[Command::parse(&format!("SELECT {database}"))])?;
+            let listing = self.send(READER, &[Command::parse("KEYS *")])?;
+            let keys = listing[0].as_items().context("Redis did not list its keys")?;
+            let mut keys: Vec<_> = keys.iter().filter_map(Reply::as_blob).collect();
+            keys.sort_unstable();
+            let types: Vec<_> = keys.iter().map(|key| Command::on_key("TYPE", key)).collect();
+            let mut reads = Vec::new();
+            for (key, kind) in keys.iter().zip(self.send(READER, &types)?) {
+                let read = generate::read_value(&kind, key);
+                reads.push(read.with_context(|| format!("no family reads the type {kind}"))?);
+                reads.push(Command::on_key("PEXPIRETIME", key));
+            }
+            self.send(READER, &reads)?;
+        }
+        if let Some(difference) = &mut self.difference {
+            difference.in_contents = true;
+        }
+        Ok(())
+    }
+}
+
+/// The connections to one of the two systems.
+struct Side {
+    connections: Vec<Connection>,
+    /// The latest payload that `DUMP` returned.
+    dump: Bytes,
+}
+
+impl Side {
+    fn open(nodes: &[SocketAddr], case: &Case) -> Result<Self> {
+        let node = |connection: usize| nodes[(case.node + connection) % nodes.len()];
+        reset(node(0))?;
+        let mut connections = Vec::new();
+        for index in 0..=READER {
+            let mut connection = Connection::open(node(index))?;
+            if case.protocol != 2 {
+                connection.require(&format!("HELLO {}", case.protocol))?;
+            }
+            if case.database != 0 {
+                connection.require(&format!("SELECT {}", case.database))?;
+            }
+            connections.push(connection);
+        }
+        Ok(Self { connections, dump: Bytes::new() })
+    }
+
+    fn send(&mut self, connection: usize, commands: &[&Command], other_dump: &[u8]) -> Vec<Reply> {
+        let connection = &mut self.connections[connection];
+        let resolve = |argument: &Bytes| {
+            if argument == OTHER_DUMP.as_bytes() { other_dump.to_vec() } else { argument.clone() }
+        };
+        let requests: Vec<Vec<_>> = commands
+            .iter()
+            .map(|command| command.arguments.iter().map(resolve).collect())
+            .collect();
+        let mut replies = connection.pipeline(&requests);
+        match (commands, &mut replies[..]) {
+            ([command], [Reply::Blob(_, payload)]) if command.is("DUMP") => {
+                self.dump.clone_from(payload);
+            }
+            ([command], [reply]) if generate::check_for(command) == Check::Scan => {
+                *reply = finish_scan(connection, command, reply.clone());
+            }
+            _ => {}
+        }
+        replies
+    }
+}
+
+/// Follows the cursor to its end and returns the set of all items, or the first other reply.
+fn finish_scan(connection: &mut Connection, command: &Command, mut reply: Reply) -> Reply {
+    let cursor_index = if command.is("SCAN") { 1 } else { 2 };
+    let mut items = BTreeSet::new();
+    for _ in 0..SCAN_PAGES_MAX {
+        let Some((cursor, page)) = scan_page(&reply) else { return reply };
+        items.extend(page.iter().cloned());
+        if cursor == b"0" {
+            return Reply::Aggregate(b'~', items.into_iter().collect());
+        }
+        let mut arguments = command.arguments.clone();
+        arguments[cursor_index] = cursor.to_vec();
+        reply = connection.call(arguments);
+    }
+    Reply::Missing(format!("the scan did not end within {SCAN_PAGES_MAX} pages"))
+}
