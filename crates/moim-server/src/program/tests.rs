@@ -358,3 +358,22 @@ fn the_steps_of_the_last_script_are_reported() {
     eval(&programs, "while true do end");
     assert!(programs.scripts.steps_spent() > 1_000_000);
 }
+
+#[test]
+fn error_and_status_replies_keep_their_bytes() {
+    let programs = programs();
+    for (script, expected) in [
+        ("return redis.error_reply(s)", b"-\xff\xfe x\r\n".as_slice()),
+        ("return redis.error_reply(s:sub(1, 2))", b"-ERR \xff\xfe\r\n"),
+        ("return redis.status_reply(s)", b"+\xff\xfe x\r\n"),
+        ("return {err = s}", b"-\xff\xfe x\r\n"),
+        ("return {ok = s}", b"+\xff\xfe x\r\n"),
+        ("error(s, 0)", b"-ERR \xff\xfe x script: "),
+        ("error({err = s})", b"-\xff\xfe x script: "),
+        ("return select(2, pcall(error, redis.error_reply(s)))", b"$4\r\n\xff\xfe x\r\n"),
+    ] {
+        let ran = run(&programs, &[], &[&format!("EVAL|local s = '\\255\\254 x' {script}|0")]);
+        let reply = ran.reply.strip_prefix(b"*1\r\n").unwrap();
+        assert!(reply.starts_with(expected), "{script}: {:?}", ran.reply);
+    }
+}

@@ -27,7 +27,7 @@ type Api = fn(&Host, &Lua, &MultiValue) -> mlua::Result<Value>;
 
 /// Builds the table that the prelude knows as `host`.
 pub(super) fn table(lua: &Lua, host: &Rc<Host>, compiler: Compiler) -> mlua::Result<Table> {
-    let functions: [(&str, Api); 13] = [
+    let functions: [(&str, Api); 14] = [
         ("call", |host, lua, values| raised(call(host, lua, values)?)),
         ("pcall", call),
         ("sha1hex", |host, lua, values| raised(sha1hex(host, lua, values)?)),
@@ -36,6 +36,7 @@ pub(super) fn table(lua: &Lua, host: &Rc<Host>, compiler: Compiler) -> mlua::Res
         ("acl_check_cmd", |host, lua, values| raised(acl_check_cmd(host, lua, values)?)),
         ("error_reply", error_reply),
         ("caught", |host, lua, values| errors::caught(host, lua, first(values))),
+        ("fail", |_, lua, values| Err(errors::at_caller(lua, &first(values).to_string()?))),
         ("record_line", record_line),
         ("kilobytes", |_, lua, _| Ok(kilobytes(lua))),
         ("clock", |host, _, _| Ok(Value::Number(host.meter.seconds()))),
@@ -74,7 +75,7 @@ fn raised(result: Value) -> mlua::Result<Value> {
 /// The error handler of every script. It records the line while the stack still exists.
 #[expect(clippy::unnecessary_wraps, reason = "all functions of the table have one type")]
 fn record_line(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
-    host.error_line.set(errors::caller(lua).map(|(_, line)| line));
+    host.error_line.set(errors::current_line(lua));
     Ok(first(values))
 }
 
@@ -92,7 +93,7 @@ fn collect(host: &Host, lua: &Lua, _: &MultiValue) -> mlua::Result<Value> {
 /// A coroutine has its own instruction counter, and may end before the hook is first called.
 fn before_coroutine(host: &Host, lua: &Lua, _: &MultiValue) -> mlua::Result<Value> {
     host.meter.charge(lua, STEPS_PER_COMMAND)?;
-    host.meter.shorten_hook_interval(lua)?;
+    host.meter.allow_coroutines(lua)?;
     Ok(Value::Nil)
 }
 
@@ -223,7 +224,7 @@ fn log(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
 
 fn acl_check_cmd(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
     let known = match arguments(host, lua, values)? {
-        Some(arguments) if arguments.borrow().len() > 0 => knows(arguments.borrow()),
+        Some(arguments) if !arguments.borrow().is_empty() => knows(arguments.borrow()),
         _ => false,
     };
     if known {

@@ -41,17 +41,47 @@ impl fmt::Display for Raised {
 
 impl std::error::Error for Raised {}
 
-/// The chunk name and current line of the nearest frame that belongs to the script.
-pub(super) fn caller(lua: &Lua) -> Option<(String, usize)> {
-    let frame = |level| {
+/// A frame of Lua's call stack.
+enum Frame {
+    /// A function of the script, with its chunk name and current line.
+    Script(String, usize),
+    /// A C or Rust function.
+    Native,
+    /// A function of the prelude, or the trace of a tail call.
+    Hidden,
+}
+
+/// The frames above the running function, nearest first.
+fn frames(lua: &Lua) -> impl Iterator<Item = Frame> {
+    (1..FRAMES_MAX).map_while(|level| {
         lua.inspect_stack(level, |frame| {
             let source = frame.source();
             let is_ours = source.source.is_some_and(|name| name.starts_with(PRELUDE_NAME));
-            let name = source.short_src.map(std::borrow::Cow::into_owned);
-            name.zip(frame.current_line()).filter(|_| !is_ours)
+            match (source.short_src, frame.current_line()) {
+                _ if source.what == "C" => Frame::Native,
+                (Some(name), Some(line)) if !is_ours => Frame::Script(name.into_owned(), line),
+                _ => Frame::Hidden,
+            }
         })
+    })
+}
+
+/// The line of the script that is running.
+pub(super) fn current_line(lua: &Lua) -> Option<usize> {
+    frames(lua).find_map(|frame| match frame {
+        Frame::Script(_, line) => Some(line),
+        _ => None,
+    })
+}
+
+/// The error that a library function raises. As in Lua, the message begins with the position of the
+/// call, unless the caller is a C function such as `pcall`.
+pub(super) fn at_caller(lua: &Lua, message: &str) -> mlua::Error {
+    let text = match frames(lua).find(|frame| !matches!(frame, Frame::Hidden)) {
+        Some(Frame::Script(name, line)) => format!("{name}:{line}: {message}"),
+        _ => message.to_owned(),
     };
-    (1..FRAMES_MAX).map_while(frame).flatten().next()
+    mlua::Error::external(Raised { text: text.into(), is_reply: false })
 }
 
 /// Converts a caught error to the value that the script sees. A script cannot catch a limit: in

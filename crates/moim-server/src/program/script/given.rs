@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Function, Lua, LuaString, MultiValue, Value};
 use moim_commands::decimal;
 
-use super::errors::{Raised, caller};
+use super::errors;
 use super::host::Host;
 
 /// Why a library function failed.
@@ -54,11 +54,7 @@ pub(super) fn function(
     lua.create_function(move |lua, values: MultiValue| {
         let call = Call { lua, host: &host, name, values };
         host.meter.uncapped(lua, || run(&call))?.map_err(|fault| match fault {
-            Fault::Said(why) => {
-                let text = caller(lua)
-                    .map_or_else(|| why.clone(), |(name, line)| format!("{name}:{line}: {why}"));
-                mlua::Error::external(Raised { text: text.into(), is_reply: false })
-            }
+            Fault::Said(why) => errors::at_caller(lua, &why),
             Fault::Lua(error) => error,
         })
     })

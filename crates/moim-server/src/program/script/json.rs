@@ -412,6 +412,10 @@ impl Reader<'_> {
         let begin = self.at;
         let rest = &self.text[begin..];
         let sign = usize::from(matches!(rest, [b'-' | b'+', ..]));
+        if let Some((length, number)) = hexadecimal(&rest[sign..]) {
+            self.at += sign + length;
+            return (begin, Token::Number(if rest[0] == b'-' { -number } else { number }));
+        }
         let word = rest[sign..].iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
         let is_word = word > 0
             && ["inf", "nan", "infinity"]
@@ -568,4 +572,13 @@ fn decimal_length(text: &[u8]) -> usize {
         end += if exponent > 0 { 1 + sign + exponent } else { 0 };
     }
     end
+}
+
+/// The length and value of the hexadecimal integer at the start of the text, such as `0x1f`.
+fn hexadecimal(text: &[u8]) -> Option<(usize, f64)> {
+    let [b'0', b'x' | b'X', digits @ ..] = text else { return None };
+    let digits = digits.iter().map_while(|byte| char::from(*byte).to_digit(16));
+    let (count, number) =
+        digits.fold((0, 0.0), |(count, sum), digit| (count + 1, sum * 16.0 + f64::from(digit)));
+    (count > 0).then_some((2 + count, number))
 }

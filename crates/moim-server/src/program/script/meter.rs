@@ -16,15 +16,15 @@ use mlua::{HookTriggers, Lua, Value, VmState};
 
 use super::limits::{Limit, Limits};
 
-/// Instructions between two calls of the hook.
-const HOOK_INTERVAL: u32 = 64;
+/// The most instructions between two calls of the hook.
+const HOOK_INTERVAL_MAX: u32 = 32;
 
-/// The same for a script that may hold long strings. One instruction that compares or joins them
-/// can take many milliseconds.
-const HOOK_INTERVAL_SHORT: u32 = 8;
+/// The fewest instructions between two calls of the hook, while the script may continue.
+const HOOK_INTERVAL_MIN: u32 = 8;
 
-/// The memory from which a script gets the short hook interval.
-const SHORT_INTERVAL_FROM_BYTES: usize = 2 << 20;
+/// One instruction can scan a whole string, for example to compare it. The hook interval shrinks as
+/// strings get longer, so that the instructions of one interval scan at most about this much.
+const SCANNED_BYTES_MAX: usize = 128 << 20;
 
 /// Library functions trigger a check after this many steps.
 const STEPS_PER_CHECK: u64 = 4_096;
@@ -62,6 +62,10 @@ pub(super) struct Meter {
     cpu_check_after: Cell<Duration>,
     /// Lua's heap without a script and without garbage: the libraries and the compiled scripts.
     idle_bytes: Cell<usize>,
+    /// Lua's heap after the last check or collection.
+    checked_bytes: Cell<usize>,
+    /// The largest growth of the heap between two checks. No string of the script is longer.
+    growth_bytes_max: Cell<usize>,
     /// The value of [`Self::held_bytes`] above which the next check collects garbage.
     collect_above_bytes: Cell<usize>,
     /// Memory outside Lua's heap that belongs to garbage inside it.
@@ -82,6 +86,8 @@ impl Meter {
             cpu_began: Cell::default(),
             cpu_check_after: Cell::default(),
             idle_bytes: Cell::default(),
+            checked_bytes: Cell::default(),
+            growth_bytes_max: Cell::default(),
             collect_above_bytes: Cell::default(),
             outside_garbage_bytes: Cell::default(),
             written_bytes: Cell::default(),
@@ -97,8 +103,10 @@ impl Meter {
         self.cpu_began.set(None);
         self.cpu_check_after.set(UNTIMED);
         self.collect_above_bytes.set(self.idle_garbage_bytes_max());
+        self.checked_bytes.set(lua.used_memory());
+        self.growth_bytes_max.set(0);
         self.cap_allocator(lua)?;
-        self.set_hook(lua, HOOK_INTERVAL)
+        self.set_hook(lua, HOOK_INTERVAL_MAX)
     }
 
     /// Turns the limits off, and collects garbage if enough has accumulated.
@@ -181,7 +189,12 @@ impl Meter {
     pub(super) fn string(self: &Rc<Self>, lua: &Lua, bytes: &[u8]) -> mlua::Result<Value> {
         self.charge_bytes(lua, bytes.len())?;
         self.reserve(lua, bytes.len())?;
-        lua.create_string(bytes).map(Value::String)
+        let text = lua.create_string(bytes)?;
+        if bytes.len() > SCANNED_BYTES_MAX / HOOK_INTERVAL_MAX as usize {
+            self.record_growth(lua);
+            self.adapt_hook_interval(lua)?;
+        }
+        Ok(Value::String(text))
     }
 
     /// Records the total size of the values that the script has written to keys.
@@ -201,7 +214,7 @@ impl Meter {
     /// several times the allocation. The cap is therefore lifted while the heap is so small that
     /// even a table that doubles stays below the limit.
     pub(super) fn uncapped<T>(&self, lua: &Lua, run: impl FnOnce() -> T) -> mlua::Result<T> {
-        if self.is_far_from_cap(lua) {
+        if self.is_far_from_cap(self.held_bytes(lua)) {
             lua.set_memory_limit(0)?;
         }
         let result = run();
@@ -209,11 +222,11 @@ impl Meter {
         Ok(result)
     }
 
-    /// Selects the short hook interval for the rest of the script. Each coroutine copies the
-    /// interval when it is created, so this must be called before the first coroutine exists.
-    pub(super) fn shorten_hook_interval(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
-        if self.hook_interval.get() > HOOK_INTERVAL_SHORT {
-            self.set_hook(lua, HOOK_INTERVAL_SHORT)?;
+    /// Selects the shortest hook interval for the rest of the script. A coroutine keeps the interval
+    /// with which it was created, so this must be called before the first coroutine exists.
+    pub(super) fn allow_coroutines(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        if self.hook_interval.get() > HOOK_INTERVAL_MIN {
+            self.set_hook(lua, HOOK_INTERVAL_MIN)?;
         }
         Ok(())
     }
@@ -241,9 +254,11 @@ impl Meter {
 
     /// Runs one garbage collection.
     pub(super) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
+        self.record_growth(lua);
         lua.gc_collect()?;
         // A collection turns automatic collection back on.
         lua.gc_stop();
+        self.checked_bytes.set(lua.used_memory());
         self.outside_garbage_bytes.set(0);
         // Waiting until the heap has doubled keeps the total cost of collections linear.
         let (live, max) = (self.held_bytes(lua), self.limits.memory_bytes_max);
@@ -280,13 +295,31 @@ impl Meter {
             self.collect(lua)?;
             self.reserve(lua, 0)?;
         }
-        if held > SHORT_INTERVAL_FROM_BYTES {
-            self.shorten_hook_interval(lua)?;
-        }
-        if held >= self.limits.memory_bytes_max / 4 {
+        self.record_growth(lua);
+        self.adapt_hook_interval(lua)?;
+        if !self.is_far_from_cap(held) {
             self.cap_allocator(lua)?;
         }
         self.check_time(lua)
+    }
+
+    fn record_growth(&self, lua: &Lua) {
+        let used = lua.used_memory();
+        let growth = used.saturating_sub(self.checked_bytes.replace(used));
+        self.growth_bytes_max.set(self.growth_bytes_max.get().max(growth));
+    }
+
+    /// Shortens the hook interval if the script may have long strings.
+    fn adapt_hook_interval(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        let mut interval = self.hook_interval.get();
+        let longest = self.growth_bytes_max.get();
+        while interval > HOOK_INTERVAL_MIN && interval as usize * longest > SCANNED_BYTES_MAX {
+            interval /= 2;
+        }
+        if interval < self.hook_interval.get() {
+            self.set_hook(lua, interval)?;
+        }
+        Ok(())
     }
 
     fn set_hook(self: &Rc<Self>, lua: &Lua, interval: u32) -> mlua::Result<()> {
@@ -306,8 +339,8 @@ impl Meter {
         lua.set_memory_limit(self.idle_bytes.get() + max + max / 2).map(drop)
     }
 
-    fn is_far_from_cap(&self, lua: &Lua) -> bool {
-        self.held_bytes(lua) < self.limits.memory_bytes_max / 4
+    fn is_far_from_cap(&self, held_bytes: usize) -> bool {
+        held_bytes < self.limits.memory_bytes_max / 4
     }
 
     /// The script's memory, including garbage.

@@ -14,7 +14,7 @@ local rawget, rawset, select, setmetatable = rawget, rawset, select, setmetatabl
 local tonumber, tostring, type, unpack, xpcall = tonumber, tostring, type, unpack, xpcall
 local format, sub, modf, sort = string.format, string.sub, math.modf, table.sort
 local create, resume = coroutine.create, coroutine.resume
-local caught, concat = host.caught, libraries.table.concat
+local caught, fail, concat = host.caught, host.fail, libraries.table.concat
 
 -- The most results that fit on the stack of one call.
 local RESULTS_MAX = 7999
@@ -57,17 +57,16 @@ local function copy(contents)
   return copied
 end
 
--- Raises Lua's error for an argument of the wrong type. The position is in this file, and the host
--- replaces it.
+-- Raises Lua's error for an argument of the wrong type.
 local function mistyped(name, at, expected, value)
-  error(format("bad argument #%d to '%s' (%s expected, got %s)", at, name, expected, type(value)))
+  fail(format("bad argument #%d to '%s' (%s expected, got %s)", at, name, expected, type(value)))
 end
 
 -- Converts an argument to a table index.
 local function index(name, at, value)
   local number = tonumber(value) or mistyped(name, at, "number", value)
   if not (number >= -INDEX_MAX and number <= INDEX_MAX) then
-    error(format("bad argument #%d to '%s' (position out of bounds)", at, name))
+    fail(format("bad argument #%d to '%s' (position out of bounds)", at, name))
   end
   return number % 1 == 0 and number or (modf(number))
 end
@@ -92,6 +91,7 @@ local globals = {
 
 function globals.pairs(list)
   if shown[list] then return next_shown, list, nil end
+  if type(list) ~= "table" then mistyped("pairs", 1, "table", list) end
   return pairs(list)
 end
 
@@ -134,6 +134,7 @@ function globals.rawset(list, name, value)
 end
 
 function globals.setmetatable(list, ...)
+  if type(list) ~= "table" then mistyped("setmetatable", 1, "table", list) end
   if shown[list] then refuse() end
   return setmetatable(list, ...)
 end
@@ -178,9 +179,11 @@ function globals.loadstring(text, name)
 end
 
 function globals.load(reader, name)
+  if type(reader) ~= "function" then mistyped("load", 1, "function", reader) end
   local parts = {}
   while true do
-    local part = reader()
+    local succeeded, part = pcall(reader)
+    if not succeeded then return nil, caught(part) end
     if part == nil or part == "" then break end
     if type(part) ~= "string" then return nil, "reader function must return a string" end
     parts[#parts + 1] = part
@@ -219,7 +222,7 @@ function text.gsub(subject, pattern, with, count)
     if not value then
       value = sub(subject, from + 1, to)
     elseif type(value) ~= "string" and type(value) ~= "number" then
-      error(format("invalid replacement value (a %s)", type(value)))
+      fail(format("invalid replacement value (a %s)", type(value)))
     end
     parts[size + 1], parts[size + 2] = sub(subject, at + 1, from), value
     size = size + 2
@@ -253,11 +256,12 @@ local function shift(list, first, last, by)
   end
 end
 
-local append = table.insert
+local insert = table.insert
 function lists.insert(list, ...)
-  if shown[list] then refuse() end
-  if select("#", ...) ~= 2 then return append(list, ...) end
+  local count = select("#", ...)
+  if count == 1 and list and not shown[list] then return insert(list, ...) end
   check_writable("insert", list)
+  if count ~= 2 then fail("wrong number of arguments to 'insert'") end
   local position, value = ...
   position = index("insert", 2, position)
   shift(list, #list, position, 1)

@@ -100,7 +100,10 @@ fn find(call: &Call<'_>) -> Given<MultiValue> {
     call.charge_bytes(pattern.len())?;
     if plain || !pattern.iter().any(|byte| SPECIALS.contains(byte)) {
         // This search takes linear time, so it can be charged afterwards for what it has scanned.
-        let found = memchr::memmem::find(&text[from..], &pattern);
+        let found = match *pattern {
+            [byte] => memchr::memchr(byte, &text[from..]),
+            _ => memchr::memmem::find(&text[from..], &pattern),
+        };
         call.charge_bytes(found.unwrap_or(text.len() - from))?;
         let Some(at) = found.map(|at| from + at) else { return one(Value::Nil) };
         return results(call, &[at + 1, at + pattern.len()], &text, &[]);
