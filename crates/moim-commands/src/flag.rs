@@ -71,6 +71,8 @@ impl Flag {
         self.0 & other.0 != 0
     }
 
+    /// Both sets of flags.
+    #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }

@@ -184,15 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn hostile_patterns_end_soon() {
+    fn hostile_patterns_take_few_steps() {
         let text = "a".repeat(10_240);
         let run = "a".repeat(PATTERN_BYTES_MAX - 2);
         for pattern in ["a*".repeat(PATTERN_BYTES_MAX / 2 - 1) + "b", format!("*{run}b")] {
             let mut glob = Glob::new(pattern.as_bytes());
             assert!(glob.steps(text.len()) < 1_000_000);
-            let started = std::time::Instant::now();
             assert!(!glob.matches(text.as_bytes()));
-            assert!(started.elapsed().as_secs() < 2, "took {:?}", started.elapsed());
         }
     }
 

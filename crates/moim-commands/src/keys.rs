@@ -6,7 +6,7 @@
 //! A command may name a key that was not loaded. The key then looks empty and is noted as unread. The caller undoes the
 //! program, loads the unread keys and runs the program again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use moim_core::ring::Slot;
@@ -143,6 +143,7 @@ pub struct Keys {
     entries: BTreeMap<Bytes, Entry>,
     /// Bytes of the keys and values that finished runs have written.
     written_bytes: u64,
+    has_edits: bool,
     run: Run,
 }
 
@@ -153,7 +154,8 @@ struct Run {
     now_us: u64,
     /// The entries that the run has written, as they were before; `None` if there was no entry.
     undo: Vec<(Bytes, Option<Entry>)>,
-    unread: BTreeSet<Bytes>,
+    /// Keys that were not loaded, each with the number of those that the run met before it.
+    unread: BTreeMap<Bytes, usize>,
     refusal: Option<Refusal>,
     listings: Option<Listings>,
     keys: usize,
@@ -182,6 +184,16 @@ impl Keys {
     /// Whether a finished run has changed this key.
     pub fn is_changed(&self, key: &[u8]) -> bool {
         self.entries.get(key).is_some_and(|entry| entry.changed)
+    }
+
+    /// Whether programs may use this key.
+    pub fn allows(&self, key: &[u8]) -> bool {
+        self.rules.slot.is_none_or(|slot| slot == Slot::of_key(key))
+    }
+
+    /// Whether a finished run has written any key.
+    pub fn has_edits(&self) -> bool {
+        self.has_edits
     }
 
     /// How many keys are loaded or written.
@@ -222,11 +234,14 @@ impl Keys {
         // A run that took unread keys for empty may have gone wrong for that reason alone.
         let unfinished = match self.run.refusal.take() {
             _ if !unread.is_empty() && self.run.keys <= KEYS_MAX => {
-                Unfinished::Unread(unread.into_iter().collect())
+                let mut unread: Vec<_> = unread.into_iter().collect();
+                unread.sort_unstable_by_key(|(_, earlier)| *earlier);
+                Unfinished::Unread(unread.into_iter().map(|(key, _)| key).collect())
             }
             Some(refusal) => Unfinished::Refused(refusal),
             None => {
                 self.written_bytes += self.run.written_bytes;
+                self.has_edits |= !self.run.undo.is_empty();
                 return Ok(());
             }
         };
@@ -275,6 +290,16 @@ impl Keys {
     /// Refuses the program with this error text.
     pub fn refuse_with(&mut self, text: impl Into<Bytes>) -> Reply {
         self.refuse(Refusal::Other(Reply::error(text)))
+    }
+
+    /// Bytes of the keys and values that this run has written and not replaced.
+    pub fn bytes_of_run(&self) -> usize {
+        usize::try_from(self.run.written_bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the client's node understands every [`Need`]. A node of release 2 does not.
+    pub fn may_ask(&self) -> bool {
+        self.run.listings.is_some()
     }
 
     /// Whether the program was refused, so that there is no point in going on.
@@ -383,12 +408,17 @@ impl Keys {
     /// Deletes the key and returns whether it had a value. The deletion is stored even if it had none, because a
     /// replica that was not read may hold one.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Reply> {
+        Ok(self.remove(key)? != Held::Missing)
+    }
+
+    /// As [`Self::delete`], but returns what the key held.
+    pub fn remove(&mut self, key: &[u8]) -> Result<Held, Reply> {
         let now_ms = self.now_ms();
         self.fetch(key)?;
         let entry = self.prepare_write(key, 0)?;
-        let existed = std::mem::take(&mut entry.held).is_live(now_ms);
-        entry.changed |= existed;
-        Ok(existed)
+        let held = Some(std::mem::take(&mut entry.held)).filter(|held| held.is_live(now_ms));
+        entry.changed |= held.is_some();
+        Ok(held.unwrap_or_default())
     }
 
     fn put(&mut self, key: &[u8], value: Value) -> Result<(), Reply> {
@@ -414,7 +444,8 @@ impl Keys {
     /// The key's entry. If there is none, the key is noted as unread.
     fn fetch(&mut self, key: &[u8]) -> Result<Option<&mut Entry>, Reply> {
         if !self.admit(key)? {
-            self.run.unread.insert(Bytes::copy_from_slice(key));
+            let earlier = self.run.unread.len();
+            self.run.unread.entry(Bytes::copy_from_slice(key)).or_insert(earlier);
         }
         Ok(self.entries.get_mut(key))
     }
@@ -424,9 +455,9 @@ impl Keys {
         let number = self.run.number;
         let (is_known, is_new) = match self.entries.get_mut(key) {
             Some(entry) => (true, std::mem::replace(&mut entry.used_in, number) != number),
-            None => (false, !self.run.unread.contains(key)),
+            None => (false, !self.run.unread.contains_key(key)),
         };
-        if !is_known && self.rules.slot.is_some_and(|slot| slot != Slot::of_key(key)) {
+        if !is_known && !self.allows(key) {
             return Err(self.refuse(Refusal::Other(crate::program::cross_slot(key))));
         }
         if !is_known {

@@ -154,8 +154,8 @@ pub fn set_if(
 ) -> Result<bool, Reply> {
     let holds = match condition {
         Condition::Always => true,
-        Condition::IfMissing => !keys.exists(key)?,
-        Condition::IfPresent => keys.exists(key)?,
+        Condition::IfMissing => keys.expires_ms(key)?.is_none(),
+        Condition::IfPresent => keys.expires_ms(key)?.is_some(),
     };
     match expiry {
         _ if !holds => {}
@@ -412,6 +412,20 @@ mod tests {
             ("SETRANGE k 5 x", "6"),
             ("GET k", "13.5\0x"),
             ("PTTL k", "7000"),
+        ]);
+    }
+
+    #[test]
+    fn getrange_counts_negative_positions_from_the_end() {
+        check(&[
+            ("GETRANGE k 0 -1", ""),
+            ("SET k hello", "OK"),
+            ("GETRANGE k 1 3", "ell"),
+            ("GETRANGE k -3 -1", "llo"),
+            ("GETRANGE k 3 99", "lo"),
+            ("GETRANGE k -1 -5", ""),
+            ("GETRANGE k 5 3", ""),
+            ("GETRANGE k -9223372036854775808 9223372036854775807", "hello"),
         ]);
     }
 

@@ -7,6 +7,7 @@
 #![expect(clippy::print_stdout, reason = "the result")]
 
 use bytes::{Bytes, BytesMut};
+use moim_commands::program::NoScripts;
 use moim_core::object::Draft;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NamespaceId, NodeId};
@@ -86,7 +87,7 @@ impl Cluster {
     fn pass(&mut self) {
         for at in 0..self.machines.len() {
             let machine = &mut self.machines[at];
-            machine.node.turn(self.now, &mut machine.inputs, &mut machine.effects);
+            machine.node.turn(self.now, &mut machine.inputs, &mut machine.effects, &mut NoScripts);
             for effect in machine.effects.drain(..) {
                 match effect {
                     Effect::Commit(batch, _) => machine.inputs.push(Input::Durable(batch)),
@@ -103,8 +104,8 @@ impl Cluster {
                         assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
                         self.answered += 1;
                     }
-                    Effect::Run(..)
-                    | Effect::Disconnect(..)
+
+                    Effect::Disconnect(..)
                     | Effect::Introduced(_)
                     | Effect::Adopted(_)
                     | Effect::Halted(_) => {}

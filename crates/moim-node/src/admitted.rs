@@ -1,5 +1,7 @@
 //! A request that was let in, and what it is to write.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -37,7 +39,13 @@ pub(crate) struct Admitted {
     pub(crate) started_mono_ms: u64,
     /// When it began in hybrid time: whatever it sends was stamped or read later (see `stability`).
     pub(crate) begun: Hlc,
+    /// Set for a write that replicas must store together with the other writes of its step.
+    pub(crate) group: Option<GroupId>,
 }
+
+/// Names the writes of one step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupId(pub(crate) NonZeroU64);
 
 impl Admitted {
     /// How many of all owners must answer a read.
@@ -116,22 +124,17 @@ pub(crate) struct NewVersion<V = Bytes> {
     pub(crate) expires_ms: u64,
     /// What it goes back to, if it is a revision.
     pub(crate) base: Option<Stamp>,
+    /// For a deletion that found nothing, the time of the last write that changed the key.
+    pub(crate) unchanged_since: Option<Hlc>,
 }
 
 impl NewVersion {
     pub(crate) fn deletion() -> Self {
-        Self { content: Content::Deleted, expires_ms: 0, base: None }
+        Self { content: Content::Deleted, expires_ms: 0, base: None, unchanged_since: None }
     }
 
     pub(crate) fn value(value: Bytes, expires_ms: u64) -> Self {
-        Self { content: Content::Value(value), expires_ms, base: None }
-    }
-
-    pub(crate) fn value_bytes(&self) -> u64 {
-        match &self.content {
-            Content::Value(value) => value.len() as u64,
-            Content::Deleted | Content::Dropped => 0,
-        }
+        Self { content: Content::Value(value), expires_ms, base: None, unchanged_since: None }
     }
 }
 

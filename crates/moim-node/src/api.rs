@@ -3,6 +3,8 @@
 use std::fmt;
 
 use bytes::Bytes;
+pub use moim_commands::Expiry;
+use moim_commands::program::Access;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
 use moim_core::object::{Context, Draft, Version};
@@ -14,7 +16,7 @@ use moim_storage::{Batch, Family};
 use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record};
 use crate::message::Message;
-use crate::program::{Program, Ran, Running};
+use crate::program::Program;
 use crate::update::{Reply, Update, UpdateError};
 
 /// The time of a turn, given by whoever runs the node.
@@ -37,10 +39,6 @@ pub struct BatchId(pub u64);
 /// Names a read from disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
-
-/// Names a program that is to be run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RunId(pub(crate) u64);
 
 /// What a client asks of one key. Any node takes any request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,11 +78,13 @@ pub enum Action {
         /// What the client had read.
         context: Option<Context>,
     },
-    /// Reads and writes in one, serialised per key at its first reachable owner. Answers [`Outcome::Updated`].
+    /// Changes one key in a step of its slot's queue. Answers [`Outcome::Updated`].
     Update(Update),
-    /// Reads and writes several keys of one slot in one step, serialised with all that does so for one of them. Answers
-    /// [`Outcome::Ran`].
+    /// Runs commands on keys of one slot in a step of that slot's queue. Answers [`Outcome::Ran`].
     Run(Box<Program>),
+    /// Runs programs of one slot in order, each as [`Self::Run`] would. There is at least one. Answers
+    /// [`Outcome::Pipeline`], and needs [`crate::membership::FeatureLevel::STEPS`].
+    Pipeline(Vec<Program>),
     /// Each owner's copy, for people. Answers [`Outcome::Inspected`].
     Inspect,
     /// A page of the keys of one partition, in the order of their hashes. Answers [`Outcome::Keys`].
@@ -111,26 +111,27 @@ impl Action {
         !matches!(self, Self::Inspect | Self::Keys { .. } | Self::Count { .. } | Self::Heat)
     }
 
-    /// Whether it changes nothing: then it is coordinated where it arrives.
+    /// Whether it changes nothing.
     pub(crate) fn is_read(&self) -> bool {
-        !matches!(self, Self::Put { .. } | Self::Delete { .. } | Self::Update(_) | Self::Run(_))
+        match self {
+            Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
+            _ => self.programs().iter().all(|program| program.access() == Access::Read),
+        }
     }
 
-    /// Whether it depends on what the key holds, and so runs where all that does is serialised.
+    /// Whether it goes through the queue of its slot.
     pub(crate) fn is_serialised(&self) -> bool {
-        matches!(self, Self::Update(_) | Self::Run(_))
+        matches!(self, Self::Update(_) | Self::Run(_) | Self::Pipeline(_))
     }
-}
 
-/// When a written value expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
-    /// As the namespace says (its `ttl_ms`, or never).
-    Default,
-    /// Never, whatever the namespace says.
-    Never,
-    /// At this Unix millisecond. One in the past deletes.
-    At(u64),
+    /// The programs that it runs.
+    pub(crate) fn programs(&self) -> &[Program] {
+        match self {
+            Self::Run(program) => std::slice::from_ref(program),
+            Self::Pipeline(programs) => programs,
+            _ => &[],
+        }
+    }
 }
 
 /// How a request ended.
@@ -147,8 +148,10 @@ pub enum Outcome {
     },
     /// What an [`Action::Update`] answers.
     Updated(Reply),
-    /// What an [`Action::Run`] answers; `None` if what was watched has changed, and nothing was done.
+    /// The encoded reply of an [`Action::Run`], or a [`moim_commands::program::Need`]. `None` if a watched key has changed.
     Ran(Option<Bytes>),
+    /// The outcomes of the first programs of an [`Action::Pipeline`], at least one. The others were not run.
+    Pipeline(Vec<Self>),
     /// Each owner's copy.
     Inspected(Inspection),
     /// Keys of a partition.
@@ -379,8 +382,8 @@ pub enum Queue {
     Operations,
     /// Bytes of writes that wait for their sync.
     UnsyncedBytes,
-    /// Updates that wait for one key.
-    UpdatesPerKey,
+    /// Requests that wait in the queue of one slot.
+    UpdatesPerSlot,
     /// Milliseconds that requests wait until the node gets round to them.
     TurnDelay,
     /// Milliseconds that writes wait for their sync.
@@ -396,7 +399,7 @@ impl fmt::Display for Queue {
         f.write_str(match self {
             Self::Operations => "requests in progress",
             Self::UnsyncedBytes => "bytes waiting for the disk",
-            Self::UpdatesPerKey => "updates waiting for one key",
+            Self::UpdatesPerSlot => "updates waiting for one slot",
             Self::TurnDelay => "milliseconds of waiting for this node",
             Self::SyncDelay => "milliseconds of waiting for the disk",
             Self::ClockPairs => {
@@ -481,8 +484,6 @@ pub enum Input {
     Loaded(ReadId, Result<Option<Bytes>, String>),
     /// A page of keys has been read from disk.
     Listed(ReadId, Result<ListedPage, String>),
-    /// A program has been worked out.
-    Ran(RunId, Ran),
     /// The disk failed: nothing after this is durable.
     DiskFailed(String),
     /// Compare with every other owner soon, and exchange what differs.
@@ -537,8 +538,6 @@ pub enum Effect {
     },
     /// Send to a peer, in order, if a connection stands; otherwise drop it (the node has been or will be told).
     Send(NodeId, Message),
-    /// Work out what this program does, and answer [`Input::Ran`] in any case: its keys wait for it.
-    Run(RunId, Box<Running>),
     /// Answer a client.
     Reply(RequestId, Outcome),
     /// Close the connection to a peer and do not dial it again for a while; the reason is for the log.

@@ -38,6 +38,30 @@ pub struct RelayedWrite {
     pub budget_ms: u32,
 }
 
+/// The writes of one step, which a replica stores in one batch or not at all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteGroup {
+    /// The namespace of the keys.
+    pub namespace: NamespaceId,
+    /// The owner that the receiver stands in for, if it is a fallback.
+    pub fallback_for: Option<NodeId>,
+    /// The writes, of keys of one slot.
+    pub writes: Vec<GroupedWrite>,
+    /// Milliseconds that the asker still waits.
+    pub budget_ms: u32,
+}
+
+/// One write of a [`WriteGroup`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupedWrite {
+    /// The operation that counts this key's votes.
+    pub op: OpId,
+    /// The key.
+    pub key: Bytes,
+    /// An encoded object.
+    pub object: Bytes,
+}
+
 /// One message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -89,6 +113,10 @@ pub enum Message {
         /// How it ended.
         result: WriteResult,
     },
+    /// Join all of these objects into your copies, or none.
+    WriteGroup(Box<WriteGroup>),
+    /// The result of each write of a [`Message::WriteGroup`].
+    WriteGroupReply(Vec<(OpId, WriteResult)>),
     /// Tell me of your copy.
     Read {
         /// Answer to this.
@@ -270,6 +298,7 @@ impl Message {
             | Self::Forward { budget_ms, .. }
             | Self::Keys { budget_ms, .. }
             | Self::Count { budget_ms, .. } => Some(budget_ms),
+            Self::WriteGroup(group) => Some(&mut group.budget_ms),
             _ => None,
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use moim_commands::{Rules, TtlPolicy};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
@@ -153,6 +154,21 @@ impl Namespace {
             0 => NamespaceId::of_name(&self.name),
             // No name has a line break.
             made => NamespaceId::of_name(&format!("{}\n{made}", self.name)),
+        }
+    }
+
+    /// How long its values live.
+    pub fn ttl(&self) -> TtlPolicy {
+        TtlPolicy { default_ms: self.ttl_ms.unwrap_or(0), max_ms: self.max_ttl_ms.unwrap_or(0) }
+    }
+
+    /// The rules for commands on the keys of one of its slots.
+    pub fn rules(&self, slot: Slot) -> Rules {
+        Rules {
+            ttl: self.ttl(),
+            pair_bytes_max: self.pair_bytes_max(),
+            slot: (self.slots == Slots::ByKey).then_some(slot),
+            reads_before_writes: self.conflict == Conflict::Siblings,
         }
     }
 

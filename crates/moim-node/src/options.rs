@@ -73,8 +73,9 @@ pub struct Options {
     /// Messages that may wait until what they reveal is durable; beyond it replicas refuse as overload. Above
     /// `operations_max`: this node's own come on top of its peers'.
     pub held_max: usize,
-    /// Updates that may wait for one key; beyond it they are refused as overload.
-    pub updates_per_key_max: usize,
+    /// Requests that may wait in the queue of one slot; further ones are refused as overload. A connection has at most one
+    /// there.
+    pub updates_per_slot_max: usize,
     /// Pairs in the clock of one key; a put that would add one beyond, of its own or of its context, is refused. Far below
     /// what a stored object may hold, so that no object becomes unreadable by growing.
     pub clock_pairs_refused: usize,
@@ -160,7 +161,7 @@ impl Options {
         reads_waiting_max: 100_000,
         listings_max: 1_000,
         held_max: 200_000,
-        updates_per_key_max: 1_000,
+        updates_per_slot_max: 50_000,
         clock_pairs_refused: 2_000,
         clock_pairs_max: 32,
         stability_tick_ms: 1_000,
@@ -280,6 +281,8 @@ pub enum Mutation {
     MovedAtOnce,
     /// A read is answered by a quorum read that was under way when it arrived.
     LateReadersJoin,
+    /// The writes of a step travel key by key, so a crash can leave some of them unwritten.
+    StepsKeyByKey,
 }
 
 /// Every mutation, for the simulator's sweep.

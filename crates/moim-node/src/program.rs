@@ -1,97 +1,130 @@
-//! Programs: several commands on keys of one slot, done in one step by the node that serialises those keys.
-//!
-//! What a program says the node does not know. It reads the keys, has whoever runs the node work out what follows
-//! ([`crate::Effect::Run`]), and writes that. So what is worked out must be a pure function of the program, of what was read
-//! and of the time given: it is worked out again when somebody else's write went through first.
+//! Programs as requests: the commands of [`moim_commands::program`] with the keys that they name and the keys that the
+//! client has watched. The owner of the keys' slot runs a program in one step.
 
 use bytes::Bytes;
+use moim_commands::program::{Access, Code, ScriptCall, keys_of};
+use moim_commands::{Held, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
-use moim_core::object::Context;
+use moim_core::object::{Context, Version};
 
-use crate::api::{Expiry, Found};
+use crate::api::{Failure, Found, Outcome};
 
-/// Keys that one program may touch: each is read and held until all are written.
-pub const PROGRAM_KEYS_MAX: usize = 1_024;
+/// The most keys that a program may name while the cluster's feature level is the lowest. Release 2 accepts no more.
+pub const BASE_KEYS_MAX: usize = 1_024;
 
-/// What is to be worked out, and of what.
+/// The most bytes of values that are kept for one step. Of further keys it is only known that they exist.
+pub const KEPT_BYTES_MAX: u64 = 128 << 20;
+
+/// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// The keys that it may read and write, each once, all of one slot. The first is that of the request.
+    /// The keys that it names, each once, all of one slot. The first is that of the request. It may use others of that slot.
     pub keys: Vec<Bytes>,
-    /// What it says, in bytes that only whoever runs the node understands.
-    pub code: Bytes,
-    /// What must not have changed since it was read; otherwise nothing is done.
+    /// Its commands.
+    pub code: Code,
+    /// Keys that must not have changed since the client read them; otherwise nothing is done.
     pub watched: Vec<Watched>,
+    access: Access,
 }
 
-/// What somebody had read of a key before it decided on a program.
+impl Program {
+    /// A program on these keys.
+    pub fn new(keys: Vec<Bytes>, code: Code, watched: Vec<Watched>) -> Self {
+        let access = match code.access() {
+            Access::Overwrite if !watched.is_empty() => Access::Update,
+            access => access,
+        };
+        Self { keys, code, watched, access }
+    }
+
+    /// A program on the keys that its commands name and the keys that are watched.
+    pub fn of(code: Code, watched: impl IntoIterator<Item = (Bytes, Watched)>) -> Self {
+        let numbered = watched.into_iter().enumerate();
+        let (mut keys, watched): (Vec<Bytes>, Vec<Watched>) =
+            numbered.map(|(at, (key, seen))| (key, Watched { key: at, ..seen })).unzip();
+        let mut named: Vec<&[u8]> =
+            code.commands.iter().flat_map(|it| keys_of(it.borrow())).collect();
+        named.sort_unstable();
+        named.dedup();
+        if !keys.is_empty() {
+            let mut known: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
+            known.sort_unstable();
+            named.retain(|key| known.binary_search(key).is_err());
+        }
+        keys.extend(named.into_iter().map(Bytes::copy_from_slice));
+        Self::new(keys, code, watched)
+    }
+
+    /// How it uses its keys.
+    pub fn access(&self) -> Access {
+        self.access
+    }
+
+    /// Whether one of its commands is a script.
+    pub fn has_script(&self) -> bool {
+        self.code.commands.iter().any(|command| ScriptCall::is_script(command.borrow()))
+    }
+
+    /// The keys of [`Self::watched`], in the same order.
+    pub(crate) fn watched_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.watched.iter().map(|watched| &self.keys[watched.key])
+    }
+
+    /// The time that it gets beyond the usual timeout because of its size, in milliseconds.
+    pub(crate) fn extra_time_ms(&self) -> u32 {
+        let extra_ms = self.keys.len() / 4 + self.code.weight() / 10_000;
+        u32::try_from(extra_ms).unwrap_or(u32::MAX)
+    }
+}
+
+/// What a client read of a key when it watched it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watched {
-    /// Which of [`Program::keys`].
+    /// The key's position in [`Program::keys`].
     pub key: usize,
-    /// What the read covered.
+    /// The context of the read.
     pub context: Option<Context>,
-    /// The live version that it saw: one may expire without a write.
+    /// The live version that it saw. A version can expire without a write.
     pub live: Option<Dot>,
-    /// When it began to read, in Unix milliseconds.
+    /// When the read began, in Unix milliseconds.
     pub since_ms: u64,
 }
 
 impl Watched {
-    /// What a read that began at `since_ms` found of the key with this number.
+    /// What a read that began at `since_ms` found of the key at this position.
     pub fn new(key: usize, found: &Found, since_ms: u64) -> Self {
         let live = found.versions.last().map(|version| version.dot);
         Self { key, context: found.context.clone(), live, since_ms }
     }
 }
 
-/// A program that is to run now, and what its keys hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Running {
-    /// The program.
-    pub program: Program,
-    /// What each of its keys holds, in their order.
-    pub held: Vec<Held>,
-    /// The time, in Unix milliseconds.
-    pub wall_ms: u64,
+/// What commands see of a key with these live versions.
+pub fn held_of(live: &[Version]) -> Held {
+    match live {
+        [] => Held::Missing,
+        [version] => version.value().map_or(Held::Missing, |bytes| {
+            Held::Value(Value { bytes: bytes.clone(), expires_ms: version.expires_ms })
+        }),
+        several => Held::Siblings(u32::try_from(several.len()).unwrap_or(u32::MAX)),
+    }
 }
 
-/// What a key holds when a program runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
-    /// The value, if there is a live one.
-    pub value: Option<Bytes>,
-    /// When it expires, in Unix milliseconds; 0 for never.
-    pub expires_ms: u64,
-}
-
-/// What becomes of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyChange {
-    /// It stays as it is.
-    None,
-    /// It has this value from now on.
-    Put {
-        /// The value.
-        value: Bytes,
-        /// When it expires; what keeps its expiry says [`Expiry::At`] or [`Expiry::Never`].
-        expiry: Expiry,
-        /// Whether this is so whatever the key held: the program had not looked at it before. Then it is a write like any
-        /// other, and no revision of what was there.
-        blind: bool,
-    },
-    /// It has none any more.
-    Delete {
-        /// As of [`Self::Put`].
-        blind: bool,
-    },
-}
-
-/// What a program came to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ran {
-    /// What becomes of each key, in the order of [`Program::keys`].
-    pub changes: Vec<KeyChange>,
-    /// What the client is answered, in bytes that the node passes on.
-    pub reply: Bytes,
+/// The outcome of a program that was refused.
+pub fn outcome_of(refusal: Refusal) -> Outcome {
+    let error = match refusal {
+        Refusal::TooLarge { pair_bytes, limit_bytes } => {
+            return Outcome::Failed(Failure::TooLarge { pair_bytes, limit_bytes });
+        }
+        Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
+        Refusal::Needs(need) => return Outcome::Ran(Some(need.encode())),
+        Refusal::Omitted => Reply::error(
+            "TOOLARGE the values of these keys take more than 128 MiB together; nothing was changed. Read fewer keys \
+             at once",
+        ),
+        Refusal::Other(error) => error,
+    };
+    // An error has the same bytes in both protocols.
+    let mut encoded = Vec::new();
+    error.encode(Protocol::Resp2, &mut encoded);
+    Outcome::Ran(Some(encoded.into()))
 }

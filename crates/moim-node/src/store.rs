@@ -66,6 +66,8 @@ pub(crate) struct Store {
     unsynced_bytes: u64,
     trees: Trees,
     dropped: Option<Dropped>,
+    /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
+    pinned: BTreeMap<Bytes, u32>,
 }
 
 /// A batch on its way to the disk.
@@ -91,6 +93,7 @@ impl Store {
             unsynced_bytes: 0,
             trees: Trees::default(),
             dropped: None,
+            pinned: BTreeMap::new(),
         }
     }
 
@@ -176,6 +179,23 @@ impl Store {
     /// What is in memory of its header.
     pub(crate) fn peek_header(&self, key: &Bytes) -> Option<Header> {
         self.peek_at(key).and_then(|entry| entry.object.header())
+    }
+
+    /// Whether [`Self::header`] would answer.
+    pub(crate) fn knows(&self, key: &Bytes) -> bool {
+        self.peek_at(key).is_some()
+    }
+
+    /// Keeps the header of `key` in memory, once it is there, until [`Self::unpin`].
+    pub(crate) fn pin(&mut self, key: &Bytes) {
+        *self.pinned.entry(key.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn unpin(&mut self, key: &Bytes) {
+        match self.pinned.get_mut(key) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.pinned.remove(key)),
+        }
     }
 
     /// Names a read.
@@ -367,7 +387,8 @@ impl Store {
     fn evict(&mut self) {
         let durable = self.oldest_unsynced();
         for _ in 0..EVICTION_STEPS_MAX {
-            if self.cache.bytes() <= self.bytes_max || !self.cache.step(durable) {
+            let is_pinned = |key: &[u8]| self.pinned.contains_key(key);
+            if self.cache.bytes() <= self.bytes_max || !self.cache.step(durable, is_pinned) {
                 return;
             }
         }

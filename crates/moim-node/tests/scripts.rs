@@ -7,12 +7,13 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on should stop where it stands")]
 
 mod changes;
-mod counting;
+mod programs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use moim_commands::program::NoScripts;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
@@ -28,7 +29,7 @@ use moim_node::membership::{Hello, MemberInfo};
 use moim_node::message::Message;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
 use moim_node::options::Options;
-use moim_node::program::{Program, Watched};
+use moim_node::program::Watched;
 use moim_node::update::{Condition, ExpiryCondition, Reply, Update};
 use moim_node::{Boot, Node, Now, RequestId};
 use moim_storage::memory::MemoryEngine;
@@ -223,7 +224,7 @@ impl World {
         let mut inputs = std::mem::take(&mut machine.inputs);
         let Some(node) = &mut machine.node else { return };
         let mut effects = Vec::new();
-        node.turn(now, &mut inputs, &mut effects);
+        node.turn(now, &mut inputs, &mut effects, &mut NoScripts);
         for effect in effects {
             self.apply(id, effect);
         }
@@ -250,9 +251,6 @@ impl World {
             }
             Effect::Disconnect(peer, why) => {
                 writeln!(self.out, "{id} disconnects {}: {why}", peer.0).unwrap();
-            }
-            Effect::Run(run, running) => {
-                machine.inputs.push(Input::Ran(run, counting::work_out(&running)));
             }
             Effect::Introduced(_) => {}
             Effect::Adopted(record) => {
@@ -405,7 +403,11 @@ impl World {
                 "written".to_owned()
             }
             Outcome::Ran(None) => "changed meanwhile".to_owned(),
-            Outcome::Ran(Some(sums)) => String::from_utf8_lossy(&sums).into_owned(),
+            Outcome::Pipeline(outcomes) => {
+                let shown = outcomes.into_iter().map(|outcome| self.show(key, outcome));
+                shown.collect::<Vec<_>>().join("; ")
+            }
+            Outcome::Ran(Some(reply)) => programs::show(&reply),
             Outcome::Updated(Reply::Integer(number)) => number.to_string(),
             Outcome::Updated(Reply::Value(value)) => {
                 format!("{:?}", value.map(|v| String::from_utf8_lossy(&v).into_owned()))
@@ -752,14 +754,10 @@ impl World {
                 expiry: Expiry::At(self.time_ms + words[3].parse::<u64>().expect("ms")),
                 condition: ExpiryCondition::Always,
             }),
-            "add" => Action::Run(Box::new(Program {
-                keys: words[2..].iter().map(|word| bytes(word)).collect(),
-                code: Bytes::new(),
-                watched: option("watched")
-                    .map(|key| self.watched[key].clone())
-                    .into_iter()
-                    .collect(),
-            })),
+            "add" | "exec" => {
+                let watched = option("watched").map(|key| (bytes(key), self.watched[key].clone()));
+                Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
+            }
             "append" => Action::Update(Update::Append(bytes(words[3]))),
             "inspect" => Action::Inspect,
             "heat" => Action::Heat,

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::clock::Clock;
 use crate::inbox::{Inbox, Mailbox};
 use crate::links::{Links, Trust};
-use crate::program::{Limits, Programs};
+use crate::program::{Limits, ScriptRunner};
 use crate::stats::LoopStats;
 
 /// What is called with the outcome of a request.
@@ -32,8 +32,7 @@ pub(crate) struct HandleState {
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
     pub(crate) stats: LoopStats,
-    /// Works programs out, once one has come.
-    programs: OnceCell<Programs>,
+    scripts: OnceCell<ScriptRunner>,
     /// What a script may take.
     script_limits: Cell<Limits>,
     /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
@@ -77,7 +76,7 @@ impl NodeHandle {
         let (node, waiting) = (RefCell::new(node), RefCell::default());
         let stats = LoopStats::default();
         let (leaving, halted, left) = (Cell::default(), Notify::new(), Notify::new());
-        let (programs, script_limits) = (OnceCell::new(), Cell::default());
+        let (scripts, script_limits) = (OnceCell::new(), Cell::default());
         let readiness = ReadinessAsked::default();
         let shared = HandleState {
             node,
@@ -85,7 +84,7 @@ impl NodeHandle {
             inbox,
             waiting,
             stats,
-            programs,
+            scripts,
             script_limits,
             leaving,
             readiness,
@@ -139,14 +138,14 @@ impl NodeHandle {
         look(&self.shared.node.borrow())
     }
 
-    /// How many steps a script may take. Holds for programs that have not been run yet.
+    /// How many steps a script may take. Must be set before the node's first turn.
     pub(crate) fn limit_scripts(&self, steps_max: u64) {
         self.shared.script_limits.set(Limits::with_steps(steps_max));
     }
 
-    /// Works programs out.
-    pub(crate) fn programs(&self) -> &Programs {
-        self.shared.programs.get_or_init(|| Programs::new(self.shared.script_limits.get()))
+    /// The engine for scripts.
+    pub(crate) fn scripts(&self) -> &ScriptRunner {
+        self.shared.scripts.get_or_init(|| ScriptRunner::new(self.shared.script_limits.get()))
     }
 
     /// Reads both clocks.

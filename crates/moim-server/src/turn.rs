@@ -116,7 +116,12 @@ impl TurnTask {
         for _ in 0..ROUNDS_MAX {
             shared.inbox.take(&mut self.inputs);
             shared.stats.turned(self.inputs.len());
-            shared.node.borrow_mut().turn(self.now, &mut self.inputs, &mut self.effects);
+            shared.node.borrow_mut().turn(
+                self.now,
+                &mut self.inputs,
+                &mut self.effects,
+                &mut handle.scripts(),
+            );
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
             self.act();
             if shared.inbox.is_empty() {
@@ -143,10 +148,6 @@ impl TurnTask {
                     self.disk.list(id, family, (from, to), limit);
                 }
                 Effect::Send(peer, message) => self.links.send(peer, message),
-                Effect::Run(id, running) => {
-                    let ran = self.handle.programs().run(*running);
-                    self.handle.input(Input::Ran(id, ran));
-                }
                 Effect::Disconnect(peer, why) => self.links.disconnect(peer, &why),
                 Effect::Introduced(record) => self.links.adopt(&record),
                 Effect::Adopted(record) => {

@@ -385,7 +385,7 @@ impl Plan {
         Options {
             unsynced_bytes_max: 1_000,
             operations_max: 12,
-            updates_per_key_max: 2,
+            updates_per_slot_max: 2,
             tasks_bytes_max: 4_000,
             tasks_in_flight_max: 2,
             clock_pairs_max: clock_pairs_max.min(8),

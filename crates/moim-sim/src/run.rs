@@ -107,6 +107,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::NextOwnersIgnored => "next-owners-ignored",
         Mutation::MovedAtOnce => "moved-at-once",
         Mutation::LateReadersJoin => "late-readers-join",
+        Mutation::StepsKeyByKey => "steps-key-by-key",
     }
 }
 

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_commands::program::NoScripts;
 use moim_core::clock::Hlc;
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
@@ -124,7 +125,7 @@ impl World {
             due.iter().map(|when| self.inputs.remove(when).unwrap().1).collect();
         let now = Now { mono_ms: self.now_ms, wall_ms: 1_000_000 + self.now_ms };
         let mut effects = Vec::new();
-        self.nodes[at].0.turn(now, &mut inputs, &mut effects);
+        self.nodes[at].0.turn(now, &mut inputs, &mut effects, &mut NoScripts);
         for effect in effects {
             self.apply(at, effect);
         }

@@ -47,7 +47,7 @@ pub enum Access {
 /// Why a run was undone.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Unfinished {
-    /// It used these keys, which must be loaded before it runs again.
+    /// It used these keys, in this order. They must be loaded before it runs again.
     Unread(Vec<Bytes>),
     /// It cannot run.
     Refused(Refusal),

@@ -127,6 +127,19 @@ impl<V> Object<V> {
         }
     }
 
+    /// If this is a tombstone that deleted nothing, the time of the last write that did change the key.
+    pub fn unchanged_since(&self) -> Option<Hlc> {
+        match self {
+            Self::Lww(version) => version.unchanged_since(),
+            Self::Siblings(_) => None,
+        }
+    }
+
+    /// The time of the last write that changed the key; zero if none was known.
+    pub fn last_change(&self) -> Hlc {
+        self.unchanged_since().unwrap_or_else(|| self.written())
+    }
+
     /// What a client hands back to say which versions it has seen.
     pub fn context(&self) -> Context {
         match self {

@@ -31,7 +31,8 @@ pub struct Version<V = Bytes> {
     pub written: Hlc,
     /// Which write it is.
     pub dot: Dot,
-    /// When the key came into being, in Unix milliseconds, as far as the coordinator knew.
+    /// When the key came into being, in Unix milliseconds, as far as the coordinator knew. A tombstone that deleted nothing
+    /// keeps something else here: see [`Version::unchanged_since`].
     pub created_ms: u64,
     /// The absolute deadline in Unix milliseconds, 0 for none. Whoever serves a read judges it; nothing is sent.
     pub expires_ms: u64,
@@ -43,7 +44,27 @@ pub struct Version<V = Bytes> {
     pub base: Option<Box<Stamp>>,
 }
 
+/// Set in `created_ms` of a tombstone that deleted nothing. No time in milliseconds or in hybrid time has this bit.
+const DELETED_NOTHING: u64 = 1 << 63;
+
 impl<V> Version<V> {
+    /// If this tombstone deleted nothing, the time of the last write that did change the key; zero if none was known.
+    pub fn unchanged_since(&self) -> Option<Hlc> {
+        let is_marked = self.value().is_none() && self.created_ms & DELETED_NOTHING != 0;
+        is_marked.then(|| Hlc::from_u64(self.created_ms & !DELETED_NOTHING))
+    }
+
+    /// Marks a tombstone as one that deleted nothing, because the key has been missing since this write.
+    pub fn mark_unchanged(&mut self, since: Hlc) {
+        debug_assert!(self.value().is_none(), "only a deletion can leave a key unchanged");
+        self.created_ms = since.as_u64() | DELETED_NOTHING;
+    }
+
+    /// When the key came into being, in Unix milliseconds. For a tombstone that deleted nothing, when it was written.
+    pub fn creation_ms(&self) -> u64 {
+        if self.unchanged_since().is_some() { self.written.millis() } else { self.created_ms }
+    }
+
     /// When it was written, and which write it is.
     pub fn stamp(&self) -> Stamp {
         Stamp { written: self.written, dot: self.dot }

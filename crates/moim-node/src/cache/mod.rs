@@ -292,7 +292,7 @@ impl Cache {
 
     /// Second chance (CLOCK): moves the hand on by one place. What it meets goes if it is durable and was not used for its
     /// rounds, a large value before its header. Returns whether there was anything to meet.
-    pub(crate) fn step(&mut self, durable: BatchId) -> bool {
+    pub(crate) fn step(&mut self, durable: BatchId, is_pinned: impl Fn(&[u8]) -> bool) -> bool {
         if self.len == 0 {
             return false;
         }
@@ -306,7 +306,7 @@ impl Cache {
         entry.was_missed = false;
         if let Some(rounds) = entry.rounds.checked_sub(1) {
             entry.rounds = rounds;
-        } else if !self.evict_value(At(at), None) {
+        } else if !self.evict_value(At(at), None) && !is_pinned(self.get(At(at)).key.bytes()) {
             self.remove(At(at));
         }
         true
@@ -397,7 +397,7 @@ mod tests {
             cache.get_mut(at).rounds = u8::from(number % 4 == 2);
         }
         for _ in 0..4 * CHUNK_ENTRIES {
-            assert!(cache.step(BatchId(9)));
+            assert!(cache.step(BatchId(9), |_| false));
         }
         let left: Vec<_> =
             (0..2_000).filter(|&number| cache.find(&key(number)).is_some()).collect();
@@ -413,7 +413,7 @@ mod tests {
         }
         assert_eq!(cache.chunks.len(), chunks);
         let mut steps = 0;
-        while cache.step(BatchId(10)) {
+        while cache.step(BatchId(10), |_| false) {
             steps += 1;
         }
         assert_eq!((cache.len(), cache.bytes()), (0, 0), "until nothing is left to meet");

@@ -11,6 +11,7 @@ use crate::api::{Action, DiskRoom, Failure, Intent, NotReady, Queue, Request};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::options::Mutation;
 use crate::owners::{OwnerSets, Owners, Voters, majority};
+use crate::program::Program;
 use crate::target::Target;
 use crate::turn::Turn;
 
@@ -21,7 +22,9 @@ impl Coordinator {
         allowed_bytes: u64,
         turn: &mut Turn,
     ) -> Result<Admitted, Failure> {
-        if self.load() + self.serial.waiting() >= turn.options.operations_max {
+        if self.load() - self.operations.grouped() + self.updates.len()
+            >= turn.options.operations_max
+        {
             let limit = turn.options.operations_max as u64;
             return Err(Failure::Overloaded { queue: Queue::Operations, limit });
         }
@@ -36,7 +39,10 @@ impl Coordinator {
         let pair_bytes_max = policy.pair_bytes_max().max(allowed_bytes.min(PAIR_BYTES_MAX));
         check_size(pair_bytes_max, request)?;
         let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
-        let timeout_ms = request.timeout_ms.unwrap_or(turn.options.request_timeout_ms);
+        let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
+            let extra = request.action.programs().iter().map(Program::extra_time_ms);
+            extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
+        });
         let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
         let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms);
         if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
@@ -67,6 +73,7 @@ impl Coordinator {
             deadline_mono_ms,
             started_mono_ms,
             begun: turn.clock.last(),
+            group: None,
         })
     }
 
@@ -136,7 +143,7 @@ impl Coordinator {
     pub(crate) fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
         let has_moved =
             |target: &Target, turn: &Turn| !turn.placement.is_known_at(before, target.partition);
-        self.serial.place_anew(|admitted| {
+        self.updates.place_anew(|admitted| {
             if has_moved(&admitted.target, turn) {
                 Self::place_anew(admitted, turn);
             }
@@ -202,7 +209,7 @@ pub(crate) fn seen_by(
     }
 }
 
-pub(crate) fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Failure> {
+fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Failure> {
     let pair_bytes = key.len() as u64 + value_bytes;
     if pair_bytes > limit_bytes {
         Err(Failure::TooLarge { pair_bytes, limit_bytes })
@@ -217,7 +224,9 @@ fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Res
     let asked = match action {
         Action::Get => [Some((Intent::Read, r)), None],
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
-        Action::Update(_) | Action::Run(_) => [Some((Intent::Read, r)), Some((Intent::Write, w))],
+        Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
+            [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
+        }
         Action::Inspect | Action::Keys { .. } | Action::Count { .. } | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
@@ -242,6 +251,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         Action::Get
         | Action::Delete { .. }
         | Action::Run(_)
+        | Action::Pipeline(_)
         | Action::Inspect
         | Action::Keys { .. }
         | Action::Count { .. }

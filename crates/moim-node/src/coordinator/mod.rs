@@ -18,17 +18,13 @@
 //! | `hedge` | when a read asks one more replica, and how often reads may |
 //! | `staleness` | how stale reads are: a few are looked at again |
 //! | `sibling_write` | writes of which a replica makes the version first |
-//! | `serial` | updates, one after the other per key |
-//! | `handover` | a node that has started takes its keys back from those that serialised them |
-//! | `selection`, `forward` | which node coordinates a change; what goes to another |
+//! | `update` | requests that read and write: one queue for each slot, at one node |
 //! | `heat` | how busy all members are |
 //! | `listing` | pages of keys, and every replica's copy for people |
 
 mod admission;
 mod counting;
 mod fallback;
-mod forward;
-mod handover;
 mod heat;
 mod hedge;
 mod holders;
@@ -37,15 +33,14 @@ mod operations;
 mod read;
 mod relay;
 mod restamp;
-mod selection;
-mod serial;
 mod sharing;
 mod sibling_write;
 mod slots;
 mod staleness;
+mod update;
 mod write;
 
-pub(crate) use admission::{check_pair, seen_by};
+pub(crate) use admission::seen_by;
 pub(crate) use staleness::Staleness;
 
 use std::collections::BTreeMap;
@@ -56,8 +51,7 @@ use moim_core::clock::Hlc;
 
 use crate::admitted::{Admitted, OwnWrite, unavailable};
 use crate::api::{
-    Action, Effect, Expiry, Failure, Found, Intent, NotReady, Outcome, Queue, Request, RequestId,
-    Why,
+    Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, Request, RequestId, Why,
 };
 use crate::message::{Message, OpId};
 use crate::overload::Shedding;
@@ -66,18 +60,17 @@ use crate::stored::Stored;
 use crate::target::Target;
 use crate::turn::Timer;
 use crate::turn::Turn;
-use forward::{ForwardOp, Forwarded};
-use handover::Handover;
 use hedge::Hedging;
 use operations::{Operation, Operations};
-use serial::{Command, Serial, SerialId};
 use sharing::{Reader, Sharing};
+use update::{Event, ForwardOp, Forwarded, Handover, Outbox, StepPart, Task, Updates};
 
 /// What this node coordinates.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     operations: Operations,
-    serial: Serial,
+    updates: Updates,
+    outbox: Outbox,
     /// Who waits for versions of siblings that are being made, by their numbers.
     siblings: BTreeMap<u64, Origin>,
     last_sibling: u64,
@@ -97,8 +90,8 @@ pub(crate) enum Origin {
     Client(RequestId),
     /// A node that forwarded its client's request.
     Forwarded(NodeId, OpId),
-    /// A change that reads and writes in one, and which of its keys this is about.
-    Serial(SerialId, usize),
+    /// A step of a slot's queue.
+    Step(StepPart),
     /// A deletion that had to read first what it deletes.
     DeleteOfRead(Box<Job>),
     /// Several that read the same.
@@ -125,7 +118,8 @@ impl Coordinator {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             operations: Operations::new(seed),
-            serial: Serial::default(),
+            updates: Updates::default(),
+            outbox: Outbox::default(),
             siblings: BTreeMap::new(),
             last_sibling: 0,
             handover: Handover::default(),
@@ -160,7 +154,7 @@ impl Coordinator {
 
     /// Whether updates are under way that nobody else may do meanwhile.
     pub(crate) fn has_updates(&self) -> bool {
-        !self.serial.is_empty()
+        !self.updates.is_empty()
     }
 
     /// An answer to this operation is about to come: brings what it changes into the processor's cache.
@@ -234,10 +228,13 @@ impl Coordinator {
         let job = Job { origin, admitted };
         if request.action.is_read() {
             turn.stats.reads += 1;
-            return self.serve(job, request.action, turn);
+            if !request.action.is_serialised() {
+                return self.serve(job, request.action, turn);
+            }
+        } else {
+            turn.stats.writes += 1;
+            self.begin_reads_before(&job.admitted.target, turn);
         }
-        turn.stats.writes += 1;
-        self.begin_reads_before(&job.admitted.target, turn);
         if let Origin::Forwarded(..) = job.origin
             && let Some(failure) = self.refusal(&job.admitted, &request.action, turn)
         {
@@ -273,8 +270,9 @@ impl Coordinator {
                 self.begin_put(job, (value, expiry), context, turn);
             }
             Action::Delete { context } => self.begin_delete(job, context, turn),
-            Action::Update(update) => self.begin_serial(job, Command::Update(update), turn),
-            Action::Run(program) => self.begin_serial(job, Command::Program(program), turn),
+            Action::Update(update) => self.queue_update(job, Task::Update(update), turn),
+            Action::Run(program) => self.queue_update(job, Task::Program(program), turn),
+            Action::Pipeline(programs) => self.queue_update(job, Task::Pipeline(programs), turn),
             Action::Inspect => self.begin_inspect(job, turn),
             Action::Keys { from_hash, limit, .. } => {
                 self.begin_listing(job, from_hash, limit, turn);
@@ -302,7 +300,7 @@ impl Coordinator {
             Origin::Forwarded(node, op) => {
                 turn.send_plain(node, Message::ForwardReply { op, outcome });
             }
-            Origin::Serial(id, at) => self.serial_ended(id, at, outcome, turn),
+            Origin::Step(part) => self.updates.note(part, Event::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
             Origin::Readers(_) | Origin::Nobody => {}
         }
@@ -317,7 +315,7 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         match origin {
-            Origin::Serial(id, at) => self.serial_read(id, at, object, turn),
+            Origin::Step(part) => self.updates.note(part, Event::Read(object.cloned())),
             Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
             Origin::Readers(readers) => {
                 self.sharing.answered(readers.len());
@@ -399,7 +397,7 @@ impl Coordinator {
         match self.operations.get(id) {
             Some(Operation::Write(_)) => self.write_refused(id, node, why, turn),
             Some(Operation::Read(_)) => self.read_refused(id, node, why, turn),
-            Some(Operation::Forward(_)) => return self.on_deadline(id, turn),
+            Some(Operation::Forward(_)) => self.forward_lost(id, turn),
             Some(Operation::Listing(_)) => self.on_keys_reply(node, id, Err(why), turn),
             Some(Operation::Inspect(_)) => self.inspect_refused(id, node, why, turn),
             Some(Operation::Counting(_)) => self.on_count_reply(node, id, Err(why), turn),
@@ -421,28 +419,6 @@ impl Coordinator {
         self.operations.insert(id, operation);
         turn.timers.set(deadline_mono_ms, Timer::Deadline(id));
         id
-    }
-
-    /// Turns an expiry into Unix milliseconds by the namespace's rules; 0 for never.
-    pub(crate) fn deadline_of(
-        namespace: moim_core::NamespaceId,
-        expiry: Expiry,
-        turn: &Turn,
-    ) -> u64 {
-        let now_ms = turn.now.wall_ms;
-        let policy = turn.placement.policy(namespace);
-        let wanted = match expiry {
-            Expiry::Never => 0,
-            Expiry::Default => {
-                policy.and_then(|policy| policy.ttl_ms).map_or(0, |ttl_ms| now_ms + ttl_ms)
-            }
-            Expiry::At(at_ms) => at_ms.max(1),
-        };
-        match policy.and_then(|policy| policy.max_ttl_ms) {
-            Some(max_ms) if wanted == 0 => now_ms.saturating_add(max_ms),
-            Some(max_ms) => wanted.min(now_ms.saturating_add(max_ms)),
-            None => wanted,
-        }
     }
 }
 

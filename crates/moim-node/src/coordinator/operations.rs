@@ -3,7 +3,7 @@
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
-use super::{counting, forward, heat, holders, listing, staleness, write};
+use super::{counting, heat, holders, listing, staleness, update, write};
 use crate::message::OpId;
 use crate::stored::Stored;
 use crate::target::Target;
@@ -14,7 +14,7 @@ use crate::target::Target;
 pub(crate) enum Operation {
     Write(Box<write::WriteOp>),
     Read(Box<holders::ReadOp>),
-    Forward(Box<forward::ForwardOp>),
+    Forward(Box<update::ForwardOp>),
     Listing(Box<listing::ListingOp>),
     Inspect(Box<listing::InspectOp>),
     Counting(Box<counting::CountingOp>),
@@ -44,6 +44,10 @@ impl Operation {
         self.written().map(|(target, _)| target).or_else(|| self.read())
     }
 
+    fn is_grouped(&self) -> bool {
+        matches!(self, Self::Write(write) if write.admitted.group.is_some())
+    }
+
     /// When it began, if it may send objects.
     fn begun(&self) -> Option<Hlc> {
         match self {
@@ -69,20 +73,29 @@ type Map = std::collections::HashMap<OpId, Operation, FixedState>;
 #[derive(Debug)]
 pub(crate) struct Operations {
     by_id: Map,
+    grouped: usize,
 }
 
 impl Operations {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { by_id: Map::with_hasher(FixedState::with_seed(seed)) }
+        Self { by_id: Map::with_hasher(FixedState::with_seed(seed)), grouped: 0 }
     }
 
     pub(crate) fn insert(&mut self, id: OpId, operation: Operation) {
+        self.grouped += usize::from(operation.is_grouped());
         let replaced = self.by_id.insert(id, operation);
         assert!(replaced.is_none(), "an operation id was used twice");
     }
 
     pub(crate) fn remove(&mut self, id: OpId) -> Option<Operation> {
-        self.by_id.remove(&id)
+        let operation = self.by_id.remove(&id)?;
+        self.grouped -= usize::from(operation.is_grouped());
+        Some(operation)
+    }
+
+    /// Writes of steps with several keys. One large request makes many, so they do not count as requests.
+    pub(crate) fn grouped(&self) -> usize {
+        self.grouped
     }
 
     pub(crate) fn get(&self, id: OpId) -> Option<&Operation> {

@@ -59,7 +59,7 @@ impl Coordinator {
     /// because its disk is slow.
     fn own_copy_of(job: &Job, turn: &Turn) -> Option<NodeId> {
         let own = turn.own();
-        let serialises = matches!(job.origin, Origin::Serial(..))
+        let serialises = matches!(job.origin, Origin::Step(_))
             && turn.options.mutation != Some(Mutation::OwnCopySkipped);
         (serialises && job.admitted.owners.contains(&own)).then_some(own)
     }

@@ -17,7 +17,7 @@ pub(super) type Relays = SmallVec<[(NodeId, Vec<NodeId>); 1]>;
 impl Coordinator {
     /// One for each data centre whose owners do not count, if several of them can be reached.
     pub(super) fn relays(admitted: &Admitted, turn: &Turn) -> Relays {
-        if admitted.centres.is_empty() {
+        if admitted.centres.is_empty() || admitted.group.is_some() {
             return Relays::new();
         }
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);

@@ -4,13 +4,14 @@
 //! reached are heard: a read may have shown it by one of them, and then those that hold something later count as if they had taken it
 //! first (`slots`). So do those to whom the later version came after the write had begun: they are asked once more, with the same
 //! stamp, if an owner that may have shown it cannot be reached. What was decided on the strength of what was read is decided anew
-//! instead (`serial`), and a read reads again.
+//! instead (`update`), and a read reads again.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object, Version};
 
 use super::slots::Vote;
+use super::update::Event;
 use super::write::{WriteOp, slots_of};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::api::{Intent, Why};
@@ -77,7 +78,7 @@ impl Coordinator {
     pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
         let least = Self::least_read(&op.admitted);
-        matches!(op.origin, Some(Origin::Serial(serial, _)) if self.decides_again(serial))
+        matches!(op.origin, Some(Origin::Step(part)) if part.runs_again)
             && op.slots.got() < least
             && op.slots.may_hold() >= least
     }
@@ -94,9 +95,9 @@ impl Coordinator {
         }
         match op.origin.take() {
             Some(origin) if op.intent == Intent::Read => return self.read_again(origin, *op, turn),
-            Some(Origin::Serial(serial, at)) if self.decides_again(serial) => {
-                let is_read = op.slots.may_hold() >= Self::least_read(&op.admitted);
-                return self.serial_outranked((serial, at), is_read, turn);
+            Some(Origin::Step(part)) if part.runs_again => {
+                let may_be_read = op.slots.may_hold() >= Self::least_read(&op.admitted);
+                return self.updates.note(part, Event::Outranked { may_be_read });
             }
             origin => op.origin = origin,
         }
@@ -107,7 +108,9 @@ impl Coordinator {
         let written = turn.stamp();
         debug_assert!(written > version.written, "a write that is stamped anew would lose again");
         debug_assert!(op.intent == Intent::Write, "what a read has found keeps its stamp");
-        let object = Object::Lww(Version { written, ..version });
+        // A deletion that found nothing now deletes the version that outranked it.
+        let created_ms = version.creation_ms();
+        let object = Object::Lww(Version { written, created_ms, ..version });
         op.context = object.context();
         op.stored = Stored::new(object);
         op.slots = op.slots.again(&op.admitted.owners);

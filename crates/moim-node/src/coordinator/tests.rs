@@ -67,7 +67,7 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
 
 fn put(key: &'static str) -> Request {
     let value = Draft::new(b"v");
-    let action = Action::Put { value, expiry: Expiry::Never, context: None };
+    let action = Action::Put { value, expiry: crate::api::Expiry::Never, context: None };
     let key = Bytes::from_static(key.as_bytes());
     Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None }
 }

@@ -16,7 +16,7 @@ use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{Admitted, NewVersion, unavailable};
 use crate::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, Why};
 use crate::message::{Message, OpId, RelayedWrite, WriteResult};
-use crate::namespace::Conflict;
+use crate::namespace::{Conflict, Namespace};
 use crate::options::Mutation;
 use crate::owners::{Centres, Owners, Voters};
 use crate::stored::Stored;
@@ -116,7 +116,9 @@ impl Coordinator {
         context: Option<Context>,
         turn: &mut Turn,
     ) {
-        let expires_ms = Self::deadline_of(job.admitted.target.namespace, expiry, turn);
+        let policy = turn.placement.policy(job.admitted.target.namespace);
+        let expires_ms =
+            policy.map(Namespace::ttl).unwrap_or_default().deadline(expiry, turn.now.wall_ms);
         let dead = expires_ms != 0 && expires_ms <= turn.now.wall_ms;
         match job.admitted.conflict {
             _ if dead => self.begin_delete_of(job, context, turn),
@@ -130,7 +132,8 @@ impl Coordinator {
             }
             Conflict::Lww => match Self::observe_context(context.as_ref(), turn) {
                 Ok(()) => {
-                    let new = NewVersion { content: Content::Value(()), expires_ms, base: None };
+                    let content = Content::Value(());
+                    let new = NewVersion { content, expires_ms, base: None, unchanged_since: None };
                     let version = self.new_version(&job.admitted, new, turn);
                     let (header, encoded) = value.into_object(version);
                     self.begin_write(job, Stored { header, encoded }, None, turn);
@@ -188,7 +191,7 @@ impl Coordinator {
     fn new_version<V>(
         &mut self,
         admitted: &Admitted,
-        NewVersion { content, expires_ms, base }: NewVersion<V>,
+        NewVersion { content, expires_ms, base, unchanged_since }: NewVersion<V>,
         turn: &mut Turn,
     ) -> Version<V> {
         debug_assert_eq!(admitted.conflict, Conflict::Lww, "siblings are made by a replica");
@@ -198,14 +201,24 @@ impl Coordinator {
             is_later,
             "what goes by stamps would take a revision for older than its base"
         );
+        let dot = self.next_lww_dot(turn);
         self.lww_counter += 1;
-        let epoch = Epoch { run: turn.run, serial: 0 };
-        let dot = Dot { actor: Actor { node: turn.own(), epoch }, counter: self.lww_counter };
         // Of the live value at hand, as far as memory knows.
         let held = turn.store.peek_header(&admitted.target.data_key);
         let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
         let created_ms = created_ms.unwrap_or_else(|| written.millis());
-        Version { written, dot, created_ms, expires_ms, content, base: base.map(Box::new) }
+        let base = base.map(Box::new);
+        let mut version = Version { written, dot, created_ms, expires_ms, content, base };
+        if let Some(since) = unchanged_since {
+            version.mark_unchanged(since);
+        }
+        version
+    }
+
+    /// The dot that the next `lww` version will get.
+    pub(super) fn next_lww_dot(&self, turn: &Turn) -> Dot {
+        let epoch = Epoch { run: turn.run, serial: 0 };
+        Dot { actor: Actor { node: turn.own(), epoch }, counter: self.lww_counter + 1 }
     }
 
     /// Sends an object to all owners. One that this node's own replica has `made` is in that batch of it already, and the replica
@@ -265,6 +278,7 @@ impl Coordinator {
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
+        let group = op.admitted.group;
         let watched = Self::may_seek_fallbacks(&op.admitted, turn);
         // Nobody has to vote on that.
         let asks_too_much = op.slots.ask_too_much();
@@ -280,6 +294,12 @@ impl Coordinator {
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),
                 _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
                 _ if turn.can_ask(owner) => {
+                    if let Some(group) = group {
+                        if let Some(Operation::Write(op)) = self.operations.get(id) {
+                            self.outbox.add((id, op), (group, owner, None), turn);
+                        }
+                        continue;
+                    }
                     let message = match relays.iter().find(|(relay, _)| *relay == owner) {
                         Some((_, others)) => {
                             let (asker, pass_to) = (own, others.clone());
@@ -424,6 +444,10 @@ impl Coordinator {
         }
         // What was refused for want of room is not written after all.
         if op.slots.hints_full().is_some() {
+            return;
+        }
+        // Retries travel key by key. If no replica has the whole group, a crash of this node would leave a part of it.
+        if op.admitted.group.is_some() && op.slots.got() == 0 {
             return;
         }
         let is_owner =

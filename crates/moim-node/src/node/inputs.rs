@@ -34,7 +34,6 @@ impl Node {
             Input::Reading(id) => self.replica.note_disk(id),
             Input::Loaded(id, result) => self.on_loaded(id, result),
             Input::Listed(id, page) => self.on_listed(id, page),
-            Input::Ran(id, ran) => self.coordinator.on_ran(id, ran, turn),
             Input::DiskFailed(reason) => self.halt(reason),
             Input::DiskRoom(room) => turn.disk_room = room,
             Input::Usage(usage) => turn.heat.usage = usage,
@@ -56,6 +55,8 @@ impl Node {
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
+            // Every turn ends by advancing the steps.
+            Timer::Updates => {}
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
@@ -139,6 +140,13 @@ impl Node {
                 self.replica.on_hint(asker, request, turn);
             }
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
+            Message::WriteGroup(group) => {
+                turn.stats.replica_requests += group.writes.len() as u64;
+                self.replica.on_write_group(from, *group, turn);
+            }
+            Message::WriteGroupReply(results) => {
+                results.into_iter().for_each(|(op, result)| self.on_write_reply(from, op, result));
+            }
             Message::Read { op, namespace, key, want, budget_ms } => {
                 turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);

@@ -22,6 +22,7 @@ mod records;
 mod status;
 mod transfers;
 
+use moim_commands::program::ScriptEngine;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
@@ -30,7 +31,7 @@ use crate::api::{Effect, Failure, Input, Now};
 use crate::boot::{Boot, BootError};
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
-use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, Record};
+use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::message::Message;
 use crate::replica::Replica;
 use crate::ring_change::RingChange;
@@ -92,8 +93,15 @@ impl Node {
         self.turn.timers.set(mono_ms + seed % period_ms, Timer::Gossip);
     }
 
-    /// Takes everything that has arrived (drains `inputs`) and appends what to do to `effects`, in order.
-    pub fn turn(&mut self, now: Now, inputs: &mut Vec<Input>, effects: &mut Vec<Effect>) {
+    /// Takes everything that has arrived (drains `inputs`) and appends what to do to `effects`, in order. `scripts` runs the
+    /// scripts that requests contain.
+    pub fn turn(
+        &mut self,
+        now: Now,
+        inputs: &mut Vec<Input>,
+        effects: &mut Vec<Effect>,
+        scripts: &mut dyn ScriptEngine,
+    ) {
         self.begin_turn(now, inputs);
         for input in inputs.drain(..) {
             self.turn.prefetch_next();
@@ -106,6 +114,9 @@ impl Node {
         }
         // What the turn began with may have asked this node itself, and nothing need have arrived or been due since.
         self.run_local();
+        while self.coordinator.advance_updates(scripts, &mut self.turn) {
+            self.run_local();
+        }
         self.coordinator.hand_over_keys(&mut self.turn);
         self.announce_drain();
         self.replica.drop_leftovers(&mut self.turn);
@@ -184,6 +195,11 @@ impl Node {
     /// The cluster's feature level; the lowest until this node has adopted a record.
     pub fn feature_level(&self) -> FeatureLevel {
         self.turn.feature_level()
+    }
+
+    /// Whether no member is known to run release 1, which runs no programs.
+    pub fn do_all_run_programs(&self) -> bool {
+        self.feature_level() >= FeatureLevel::STEPS || self.turn.peers.speak_since(REVISIONS_SINCE)
     }
 
     /// Whether this node serves all that it owns, and if not, what it waits for.

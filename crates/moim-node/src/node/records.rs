@@ -172,6 +172,9 @@ impl Node {
             Message::Write { key, .. } | Message::Read { key, .. } | Message::Hint { key, .. } => {
                 is_right(ring.partition_of(key))
             }
+            Message::WriteGroup(group) => {
+                group.writes.first().is_none_or(|write| is_right(ring.partition_of(&write.key)))
+            }
             Message::Relay { write, .. } => is_right(ring.partition_of(&write.key)),
             Message::Keys { partition, .. } => is_right(*partition),
             Message::Count { from, .. } => {
@@ -203,6 +206,7 @@ fn depends_on_owners(message: &Message) -> bool {
     matches!(
         message,
         Message::Write { .. }
+            | Message::WriteGroup(_)
             | Message::Relay { .. }
             | Message::Read { .. }
             | Message::Hint { .. }

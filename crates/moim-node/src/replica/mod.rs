@@ -6,6 +6,7 @@
 //! | file | what |
 //! |---|---|
 //! | `join` | what becomes of a copy and an object that comes |
+//! | `group` | the writes of one step, stored together |
 //! | `refusal`, `forget` | what is not taken, and what may go, because nothing older can appear |
 //! | `sibling` | a new version of a `siblings` object |
 //! | `epochs` | what it may be counted under |
@@ -17,6 +18,7 @@
 
 mod epochs;
 mod forget;
+mod group;
 mod handoff;
 mod join;
 mod leftovers;
@@ -46,6 +48,7 @@ use crate::target::{Asker, Target};
 use crate::turn::Turn;
 use crate::turn::{NOTHING, NewSibling};
 use epochs::Epochs;
+use group::Groups;
 use handoff::{HintTransfer, Ledger, Sent, WriteRetries};
 use leftovers::Leftovers;
 use loads::{Loads, Waiting};
@@ -56,6 +59,7 @@ use recent::RecentVersions;
 #[derive(Debug)]
 pub(crate) struct Replica {
     loads: Loads,
+    groups: Groups,
     recent: RecentVersions,
     epochs: Epochs,
     hints: Ledger,
@@ -83,6 +87,8 @@ pub(crate) enum Work {
     Join { asker: Asker, target: Target, incoming: Stored, fallback_for: Option<NodeId> },
     /// Join this into it, and give back what it held beside.
     Merge { asker: Asker, target: Target, incoming: Stored },
+    /// Tell a group of writes that this key's header is in memory.
+    GroupKey { number: u64, target: Target },
     /// Tell `from` of it.
     Read { asker: Asker, target: Target, want: Want, from_disk: bool },
     /// Make a new version of it.
@@ -101,6 +107,7 @@ impl Work {
             Self::Join { target, .. }
             | Self::Merge { target, .. }
             | Self::Read { target, .. }
+            | Self::GroupKey { target, .. }
             | Self::Release { target }
             | Self::Forget { target } => &target.data_key,
             Self::MakeSibling(write) => &write.admitted.target.data_key,
@@ -117,7 +124,10 @@ impl Work {
 
     /// Whether an object without its value is all that it needs.
     fn takes_header(&self) -> bool {
-        matches!(self, Self::Join { .. } | Self::Read { want: Want::Digest, .. })
+        matches!(
+            self,
+            Self::Join { .. } | Self::GroupKey { .. } | Self::Read { want: Want::Digest, .. }
+        )
     }
 
     /// When nobody waits for it any more, on the monotonic clock.
@@ -129,6 +139,8 @@ impl Work {
             Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
             // Nobody waits, but it has to be done.
             Self::HandOff(_) | Self::Release { .. } | Self::Forget { .. } => u64::MAX,
+            // The group checks its own deadline.
+            Self::GroupKey { .. } => u64::MAX,
         }
     }
 }
@@ -138,6 +150,7 @@ impl Replica {
     pub(crate) fn new(seed: u64, run: u64, none_left: u64) -> Self {
         Self {
             loads: Loads::new(seed),
+            groups: Groups::default(),
             recent: RecentVersions::default(),
             epochs: Epochs::new(run),
             hints: Ledger::new(),
@@ -151,7 +164,12 @@ impl Replica {
     /// Since when everything began that may still be sent from here: copies retried, hints, and objects that wait for the disk
     /// on their way in.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
-        let sources = [self.write_retries.oldest(), self.hints.oldest(), self.loads.oldest()];
+        let sources = [
+            self.write_retries.oldest(),
+            self.hints.oldest(),
+            self.loads.oldest(),
+            self.groups.oldest(),
+        ];
         sources.into_iter().flatten().min()
     }
 }
@@ -340,6 +358,7 @@ impl Replica {
             Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
+            Work::GroupKey { number, .. } => self.refuse_group(number, &why, turn),
             Work::MakeSibling(write) => Self::not_made(&write, why, turn),
             Work::HandOff(handoff) => self.handoff_failed(&handoff, turn),
             Work::Release { target } => self.release_failed(&target, turn),
@@ -359,20 +378,8 @@ impl Replica {
         let held = self.unless_left_over(held, work.data_key(), turn);
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
-                let is_filled = turn.copies.is_filled(target.partition);
-                debug_assert!(
-                    !self.loads.has(&target.data_key),
-                    "what is being read would replace it"
-                );
-                let at = (target, fallback_for);
-                let (result, reveals) = self.join(at, (held, batch), incoming, turn);
-                let result = match result {
-                    // It is here, but whether something outranks it this replica cannot tell yet.
-                    WriteResult::Stored | WriteResult::Superseded { .. } if !is_filled => {
-                        WriteResult::Refused(Why::NotReady)
-                    }
-                    result => result,
-                };
+                let (result, reveals) =
+                    self.join_write((target, fallback_for), (held, batch), incoming, turn);
                 turn.send(asker.node, reveals, Message::WriteReply { op: asker.op, result });
             }
             Work::Read { asker, from_disk, .. } => {
@@ -383,7 +390,30 @@ impl Replica {
                     turn,
                 );
             }
+            Work::GroupKey { number, .. } => self.on_group_key(number, turn),
             work => unreachable!("it takes no header: {work:?}"),
+        }
+    }
+
+    /// Joins a coordinator's write. Returns the answer and the batch that it reveals.
+    fn join_write(
+        &mut self,
+        (target, fallback_for): (Target, Option<NodeId>),
+        held: (Option<&Header>, BatchId),
+        incoming: Stored,
+        turn: &mut Turn,
+    ) -> (WriteResult, BatchId) {
+        let is_filled = turn.copies.is_filled(target.partition);
+        debug_assert!(
+            !self.loads.has(&target.data_key),
+            "a read from disk would replace the write"
+        );
+        match self.join((target, fallback_for), held, incoming, turn) {
+            // The write is stored, but this replica cannot tell yet whether another version outranks it.
+            (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
+                (WriteResult::Refused(Why::NotReady), reveals)
+            }
+            joined => joined,
         }
     }
 
@@ -391,7 +421,7 @@ impl Replica {
         let stored = self.unless_left_over(stored, work.data_key(), turn);
         let held = stored.as_ref().map(|stored| &stored.header);
         match work {
-            Work::Join { .. } | Work::Read { want: Want::Digest, .. } => {
+            Work::Join { .. } | Work::GroupKey { .. } | Work::Read { want: Want::Digest, .. } => {
                 self.run_on_header(work, held, batch, turn);
             }
             Work::Merge { asker, target, incoming } => {

@@ -81,7 +81,7 @@ impl Replica {
             Content::Value(_) => {
                 let created_ms = created_ms(&siblings, &seen, turn.now.wall_ms)
                     .unwrap_or_else(|| written.millis());
-                let NewVersion { content, expires_ms, base } = new;
+                let NewVersion { content, expires_ms, base, .. } = new;
                 assert!(base.is_none(), "siblings know what they replace by their context");
                 let version = Version { written, dot, created_ms, expires_ms, content, base: None };
                 siblings.put(version, &seen);

@@ -109,9 +109,11 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
         Input::Request(_, request) => {
             let writes = match request.action {
                 Action::Get => false,
-                Action::Put { .. } | Action::Delete { .. } | Action::Update(_) | Action::Run(_) => {
-                    true
-                }
+                Action::Put { .. }
+                | Action::Delete { .. }
+                | Action::Update(_)
+                | Action::Run(_)
+                | Action::Pipeline(_) => true,
                 Action::Inspect | Action::Keys { .. } | Action::Count { .. } | Action::Heat => {
                     return None;
                 }

@@ -16,6 +16,8 @@ pub(crate) enum Timer {
     ReadRetry(OpId),
     /// A write that met a later version has waited long enough for the other owners.
     Restamp(OpId),
+    /// Steps that had spent their turn's budget go on.
+    Updates,
     /// Look after the peers.
     PeerTick,
     /// Raise the own heartbeat and tell a few.

@@ -7,8 +7,8 @@ use moim_core::ring::PartitionCount;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{
-    NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, heat, kind, outcome, relay,
-    request, vote,
+    NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, group, heat, kind, outcome,
+    relay, request, vote,
 };
 use crate::api::Why;
 use crate::exchange::Answer;
@@ -74,6 +74,8 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Adopted { .. }
         | Message::Moving { .. }
         | Message::Vote { .. }
+        | Message::WriteGroup(_)
+        | Message::WriteGroupReply(_)
         | Message::Gossip(_) => put_without_operation(out, message),
         Message::Handover { .. }
         | Message::HandedOver { .. }
@@ -168,6 +170,14 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);
             gossip::put_entries(out, entries);
+        }
+        Message::WriteGroup(writes) => {
+            out.put_u8(kind::WRITE_GROUP);
+            group::put(out, writes);
+        }
+        Message::WriteGroupReply(results) => {
+            out.put_u8(kind::WRITE_GROUP_REPLY);
+            group::put_results(out, results);
         }
         Message::Adopted { version } => {
             out.put_u8(kind::ADOPTED);
@@ -299,7 +309,7 @@ pub(super) fn target(reader: &mut Reader) -> Result<(NamespaceId, Bytes, u32), D
     Ok((namespace, reader.slice("key")?, budget_ms))
 }
 
-fn put_write_result(out: &mut Vec<u8>, result: &WriteResult) {
+pub(super) fn put_write_result(out: &mut Vec<u8>, result: &WriteResult) {
     match result {
         WriteResult::Stored => out.put_u8(0),
         WriteResult::Superseded { by, held_ms } => {
@@ -314,7 +324,7 @@ fn put_write_result(out: &mut Vec<u8>, result: &WriteResult) {
     }
 }
 
-fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeError> {
+pub(super) fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeError> {
     match reader.u8("write result")? {
         0 => Ok(WriteResult::Stored),
         1 => {

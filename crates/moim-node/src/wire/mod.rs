@@ -14,6 +14,7 @@ mod cluster;
 mod count;
 mod exchange;
 mod gossip;
+mod group;
 mod heat;
 mod message;
 mod namespace;
@@ -105,6 +106,8 @@ mod kind {
     pub(super) const VOTE: u8 = 0x94;
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
+    pub(super) const WRITE_GROUP: u8 = 0xa0;
+    pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
 }
 
 /// Appends a whole frame; nothing if it would be longer than peers take. What a message carries has limits that add up to
@@ -244,6 +247,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
             let (left, total) = (reader.u64("left")?, reader.u64("total")?);
             Ok(Message::Moving { version, progress: MoveProgress { left, total } })
         }
+        kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
+        kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
         kind::VOTE => vote::take(reader),
         _ => Ok(Message::Unknown { op: None }),
     }

@@ -34,6 +34,11 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
             out.put_u8(4);
             put_optional(out, reply.as_ref());
         }
+        Outcome::Pipeline(outcomes) => {
+            out.put_u8(5);
+            out.put_varint(outcomes.len() as u64);
+            outcomes.iter().for_each(|outcome| put(out, outcome));
+        }
         Outcome::Found(_)
         | Outcome::Inspected(_)
         | Outcome::Keys(_)
@@ -46,6 +51,18 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
 
 pub(super) fn take(reader: &mut Reader) -> Result<Outcome, DecodeError> {
     match reader.u8("outcome")? {
+        5 => {
+            let count = reader.count("number of outcomes", reader.remaining())?;
+            let outcomes =
+                (0..count).map(|_| reader.u8("outcome").and_then(|kind| single(kind, reader)));
+            Ok(Outcome::Pipeline(outcomes.collect::<Result<_, _>>()?))
+        }
+        kind => single(kind, reader),
+    }
+}
+
+fn single(kind: u8, reader: &mut Reader) -> Result<Outcome, DecodeError> {
+    match kind {
         1 => {
             let version = Hlc::from_u64(reader.u64("version")?);
             let context = context(reader)?.ok_or(DecodeError::Invalid("context"))?;
@@ -173,7 +190,7 @@ fn queue_code(queue: Queue) -> u8 {
     match queue {
         Queue::Operations => 0,
         Queue::UnsyncedBytes => 1,
-        Queue::UpdatesPerKey => 2,
+        Queue::UpdatesPerSlot => 2,
         Queue::ClockPairs => 3,
         Queue::HintStore => 4,
         Queue::TurnDelay => 5,
@@ -189,7 +206,7 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
             let queue = match reader.u8("queue")? {
                 0 => Queue::Operations,
                 1 => Queue::UnsyncedBytes,
-                2 => Queue::UpdatesPerKey,
+                2 => Queue::UpdatesPerSlot,
                 3 => Queue::ClockPairs,
                 4 => Queue::HintStore,
                 5 => Queue::TurnDelay,

@@ -1,18 +1,17 @@
 //! Bytes of a client's request, as it is forwarded to the node that serialises its key. Listing keys and inspecting
 //! are never forwarded.
 
-use std::collections::BTreeSet;
-
 use bytes::{BufMut, Bytes};
+use moim_commands::KEYS_MAX;
+use moim_commands::program::Code;
 use moim_core::clock::{Actor, Dot, Epoch};
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::object::Context;
 use moim_core::quorum::{COPIES_MAX, Level};
-use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{Action, Expiry, Request};
-use crate::program::{PROGRAM_KEYS_MAX, Program, Watched};
+use crate::program::{Program, Watched};
 use crate::update::{Condition, ExpiryCondition, Update};
 
 /// Contexts between nodes are not bound to a key: the client's was, when it came in.
@@ -43,6 +42,11 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
             out.put_u8(4);
             put_program(out, program);
         }
+        Action::Pipeline(programs) => {
+            out.put_u8(5);
+            out.put_varint(programs.len() as u64);
+            programs.iter().for_each(|program| put_program(out, program));
+        }
         Action::Get
         | Action::Inspect
         | Action::Keys { .. }
@@ -65,17 +69,24 @@ pub(super) fn take(reader: &mut Reader) -> Result<Request, DecodeError> {
         }
         2 => Action::Delete { context: context(reader)? },
         3 => Action::Update(update(reader)?),
-        4 => Action::Run(Box::new(program(reader, &key)?)),
+        4 => Action::Run(Box::new(program(reader)?)),
+        5 => {
+            let count = reader.count("number of programs", reader.remaining())?;
+            let programs = (0..count.max(1)).map(|_| program(reader));
+            Action::Pipeline(programs.collect::<Result<_, _>>()?)
+        }
         _ => return Err(DecodeError::Invalid("action")),
     };
     Ok(Request { namespace, key, action, r, w, timeout_ms })
 }
 
 fn put_program(out: &mut Vec<u8>, program: &Program) {
-    debug_assert!(program.keys.len() <= PROGRAM_KEYS_MAX, "peers take no longer list");
+    debug_assert!(program.keys.len() <= KEYS_MAX, "list exceeds the length that peers accept");
     out.put_varint(program.keys.len() as u64);
     program.keys.iter().for_each(|key| out.put_length_prefixed(key));
-    out.put_length_prefixed(&program.code);
+    let mut code = Vec::with_capacity(program.code.weight() + 32);
+    program.code.encode(&mut code);
+    out.put_length_prefixed(&code);
     out.put_varint(program.watched.len() as u64);
     for watched in &program.watched {
         out.put_varint(watched.key as u64);
@@ -88,20 +99,16 @@ fn put_program(out: &mut Vec<u8>, program: &Program) {
     }
 }
 
-/// A program on the keys of one slot, of which the first is `first`.
-fn program(reader: &mut Reader, first: &Bytes) -> Result<Program, DecodeError> {
-    let count = reader.count("number of keys", PROGRAM_KEYS_MAX)?;
+fn program(reader: &mut Reader) -> Result<Program, DecodeError> {
+    let count = reader.count("number of keys", KEYS_MAX)?;
     let keys: Vec<Bytes> = (0..count).map(|_| reader.slice("key")).collect::<Result<_, _>>()?;
-    let slot = Slot::of_key(first);
-    let distinct = keys.iter().collect::<BTreeSet<_>>().len();
-    let is_one_slot = keys.iter().all(|key| Slot::of_key(key) == slot);
-    if keys.first() != Some(first) || distinct != count || !is_one_slot {
+    if keys.is_empty() {
         return Err(DecodeError::Invalid("keys of a program"));
     }
-    let code = reader.slice("program")?;
-    let watched = reader.count("watched keys", PROGRAM_KEYS_MAX)?;
+    let code = Code::decode(reader.slice("program")?).or(Err(DecodeError::Invalid("program")))?;
+    let watched = reader.count("watched keys", KEYS_MAX)?;
     let watched = (0..watched).map(|_| watched_key(reader, count)).collect::<Result<_, _>>()?;
-    Ok(Program { keys, code, watched })
+    Ok(Program::new(keys, code, watched))
 }
 
 fn watched_key(reader: &mut Reader, keys: usize) -> Result<Watched, DecodeError> {

@@ -8,6 +8,9 @@ use moim_core::{MachineId, NodeId};
 use proptest::prelude::*;
 
 use super::*;
+use moim_commands::OwnedArguments;
+use moim_commands::program::Code;
+
 use crate::api::{
     Action, BatchId, Expiry, Failure, Intent, NotReady, Outcome, Queue, Request, Why,
 };
@@ -15,7 +18,7 @@ use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSu
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{Founding, FoundingStep, MemberInfo, PROTOCOL, Record};
-use crate::message::{KeyEntries, RelayedWrite, ValueSums, Want};
+use crate::message::{GroupedWrite, KeyEntries, RelayedWrite, ValueSums, Want, WriteGroup};
 use crate::namespace::{Agreed, Conflict, Namespace};
 use crate::program::{Program, Watched};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
@@ -77,7 +80,7 @@ fn failures() -> Vec<Failure> {
         },
         Failure::Timeout { node: NodeId(1), waited_ms: 5 },
         Failure::Outranked { node: NodeId(1), waited_ms: 5 },
-        Failure::Overloaded { queue: Queue::UpdatesPerKey, limit: 3 },
+        Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: 3 },
         Failure::Overloaded { queue: Queue::HintStore, limit: 3 },
         Failure::TooLarge { pair_bytes: 10_241, limit_bytes: 10_240 },
         Failure::Conflict { siblings: 2 },
@@ -101,7 +104,7 @@ fn program(key: &Bytes, context: Option<Context>) -> Program {
         Watched { key: 0, context: None, live: None, since_ms: 6 },
     ];
     let keys = vec![key.clone(), Bytes::from_static(b"{key}")];
-    Program { keys, code: Bytes::from_static(b"code"), watched }
+    Program::new(keys, Code::single(OwnedArguments::of(&["incr", "key"])), watched)
 }
 
 fn actions(key: &Bytes) -> Vec<Action> {
@@ -109,11 +112,14 @@ fn actions(key: &Bytes) -> Vec<Action> {
     let put = Action::Put { value: "v".into(), expiry: Expiry::At(5), context: context.clone() };
     let run = Action::Run(Box::new(program(key, context.clone())));
     let updates = updates().into_iter().map(Action::Update);
-    [put, run, Action::Delete { context }].into_iter().chain(updates).collect()
+    let pipeline = Action::Pipeline(vec![program(key, None); 2]);
+    [put, run, pipeline, Action::Delete { context }].into_iter().chain(updates).collect()
 }
 
 fn outcomes(key: &Bytes) -> Vec<Outcome> {
     let mut outcomes: Vec<_> = failures().into_iter().map(Outcome::Failed).collect();
+    outcomes
+        .push(Outcome::Pipeline(vec![Outcome::Ran(None), Outcome::Failed(Failure::BadContext)]));
     outcomes.push(Outcome::Written {
         context: Context::Lww(Hlc::from_millis(3)),
         version: Hlc::from_millis(3),
@@ -131,6 +137,16 @@ fn outcomes(key: &Bytes) -> Vec<Outcome> {
 fn hint(op: OpId) -> Message {
     let (key, object) = (Bytes::from_static(b"key"), Bytes::from_static(b"object"));
     Message::Hint { op, namespace: NamespaceId(3), key, owner: NodeId(7), object, budget_ms: 1 }
+}
+
+fn write_group(op: OpId, fallback_for: Option<NodeId>) -> Message {
+    let writes = vec![GroupedWrite { op, key: "key".into(), object: "object".into() }; 2];
+    Message::WriteGroup(Box::new(WriteGroup {
+        namespace: NamespaceId(3),
+        fallback_for,
+        writes,
+        budget_ms: 1,
+    }))
 }
 
 fn relay(op: OpId) -> Message {
@@ -202,6 +218,12 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),
         relay(op),
+        write_group(op, None),
+        write_group(op, Some(NodeId(7))),
+        Message::WriteGroupReply(vec![
+            (op, WriteResult::Superseded { by: Hlc::from_millis(3), held_ms: 4 }),
+            (op, WriteResult::Stored),
+        ]),
         Message::WriteReply { op, result: WriteResult::Stored },
         Message::WriteReply { op, result: superseded() },
         Message::WriteReply { op, result: WriteResult::Refused(Why::Overloaded) },

@@ -240,6 +240,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "Connections of HTTP clients; beyond it they are answered 503. Fewer where redis_connections_max is."
     ),
     key!(
+        node.pipeline_order,
+        "Which commands of one connection take effect in order. 'slot': commands within a slot, and commands that take or release a lock; all others run in parallel. 'full': every command waits for the one before it, unless both use the same slot."
+    ),
+    key!(
         node.script_steps_max,
         "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),

@@ -8,6 +8,8 @@ use moim_core::ring::{Copies, PartitionCount};
 use moim_node::namespace::Conflict;
 use toml::Value;
 
+use crate::resp::PipelineOrder;
+
 /// Which storage engine keeps the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EngineKind {
@@ -181,6 +183,7 @@ macro_rules! words {
 }
 
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
+words!(PipelineOrder { "slot" => Slot, "full" => Full });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });
 
 impl Setting for DurabilityKind {

@@ -150,7 +150,7 @@ fn timeout(
 fn overloaded(queue: Queue, limit: u64, intent: Intent) -> Refusal {
     let kind = match queue {
         // One key is asked too much; all others are served as ever.
-        Queue::UpdatesPerKey | Queue::ClockPairs => Kind::TooManyRequests,
+        Queue::UpdatesPerSlot | Queue::ClockPairs => Kind::TooManyRequests,
         Queue::HintStore
         | Queue::Operations
         | Queue::UnsyncedBytes
@@ -315,7 +315,7 @@ mod tests {
             (Failure::Outranked { node: NodeId(1), waited_ms: 5 }, 504),
             (Failure::Overloaded { queue: Queue::Operations, limit: 1 }, 503),
             (Failure::Overloaded { queue: Queue::UnsyncedBytes, limit: 1 }, 503),
-            (Failure::Overloaded { queue: Queue::UpdatesPerKey, limit: 1 }, 429),
+            (Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: 1 }, 429),
             (Failure::TooLarge { pair_bytes: 2, limit_bytes: 1 }, 413),
             (Failure::Conflict { siblings: 64 }, 409),
             (Failure::NotReady(founding), 503),

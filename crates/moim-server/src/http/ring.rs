@@ -181,7 +181,7 @@ fn version(held: &Version, wall_ms: u64) -> ReplicaVersion {
         dot: held.dot.to_string(),
         version: held.written.as_u64().to_string(),
         state: state.to_owned(),
-        created_ms: held.created_ms,
+        created_ms: held.creation_ms(),
         written_ms: held.written.millis(),
         expires_ms: deadline(held),
     }

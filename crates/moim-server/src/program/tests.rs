@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_node::api::Expiry;
-use moim_node::program::{Held, KeyChange, Program, Ran, Running};
+use moim_commands::program::{Code, Need, Unfinished};
+use moim_commands::{Held, Keys, Listings, OwnedArguments, Refusal, Rules, Value};
+use moim_node::Outcome;
+use moim_node::program::outcome_of;
 
-use super::{Code, Limits, Lives, Programs, wanted};
-use crate::resp::{OwnedArguments, Protocol};
+use super::{Limits, ScriptRunner, sha1_hex};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -17,74 +18,91 @@ fn untimed() -> Limits {
     Limits { time_max: Duration::MAX, ..Limits::default() }
 }
 
-fn programs() -> Programs {
-    Programs::new(Limits { steps_max: 1_000_000, ..untimed() })
+fn programs() -> ScriptRunner {
+    ScriptRunner::new(Limits { steps_max: 1_000_000, ..untimed() })
 }
 
-/// Runs commands on keys with the given values. Arguments are separated by `|`.
+/// The result of a transaction.
+#[derive(Debug)]
+struct Ran {
+    reply: Bytes,
+    written: Vec<Bytes>,
+    spent_ns: u64,
+}
+
+/// Runs commands as a transaction on keys with the given values. Arguments are separated by `|`.
 fn run(
-    programs: &Programs,
+    mut scripts: &ScriptRunner,
     held: &[(&'static str, Option<&'static str>)],
     commands: &[&str],
 ) -> Ran {
     let command = |command: &&str| OwnedArguments::gather(command.split('|').map(str::as_bytes));
-    let code = Code {
-        protocol: Protocol::Resp2,
-        list: true,
-        reply_bytes_max: 1 << 20,
-        lives: Lives { ttl_ms: 5_000, ttl_ms_max: 0 },
-        seed: 1,
-        commands: commands.iter().map(command).collect(),
+    let mut code = Code::transaction(commands.iter().map(command).collect());
+    code.listings = Some(Listings::default());
+    let mut keys = Keys::new(Rules::default());
+    for (key, value) in held {
+        let value = value.map(|value| Held::Value(Value { bytes: value.into(), expires_ms: 0 }));
+        keys.load(Bytes::from_static(key.as_bytes()), value.unwrap_or_default());
+    }
+    keys.begin(NOW_MS);
+    let reply = code.run(&mut keys, &mut scripts);
+    let reply = match keys.end() {
+        Ok(()) => reply,
+        Err(Unfinished::Unread(keys)) => format!("unread {keys:?}").into(),
+        Err(Unfinished::Refused(Refusal::Needs(need))) => need.encode(),
+        Err(Unfinished::Refused(refusal)) => match outcome_of(refusal) {
+            Outcome::Ran(Some(error)) => error,
+            other => format!("{other:?}").into(),
+        },
     };
-    let keys = held.iter().map(|(key, _)| Bytes::from_static(key.as_bytes())).collect();
-    let value = |(_, value): &(_, Option<&'static str>)| Held {
-        value: value.map(|value| Bytes::from_static(value.as_bytes())),
-        expires_ms: 0,
-    };
-    let held = held.iter().map(value).collect();
-    let program = Program { keys, code: code.encode(), watched: Vec::new() };
-    programs.run(Running { program, held, wall_ms: NOW_MS })
-}
-
-fn put(value: &'static str, expiry: Expiry, blind: bool) -> KeyChange {
-    KeyChange::Put { value: Bytes::from_static(value.as_bytes()), expiry, blind }
+    Ran {
+        reply,
+        spent_ns: keys.spent_ns(),
+        written: keys.into_edits().map(|edit| edit.key).collect(),
+    }
 }
 
 #[test]
-fn commands_see_what_those_before_them_did() {
-    let held = [("a", Some("1")), ("b", None), ("c", Some("x")), ("d", Some("x"))];
-    let commands = ["INCR|a", "SET|b|2", "INCR|b", "GET|c", "DEL|d", "INCR|c"];
-    let ran = run(&programs(), &held, &commands);
-    let expected = "*6\r\n:2\r\n+OK\r\n:3\r\n$1\r\nx\r\n:1\r\n-ERR value is not an integer or out of range\r\n";
-    assert_eq!(ran.reply, expected);
-    let default = Expiry::At(NOW_MS + 5_000);
-    let changes = [
-        put("2", Expiry::Never, false),
-        put("3", default, true),
-        KeyChange::None,
-        KeyChange::Delete { blind: true },
-    ];
-    assert_eq!(ran.changes, changes);
-}
-
-#[test]
-fn a_script_that_a_limit_stops_changes_nothing_and_the_others_do() {
+fn a_script_that_a_limit_stops_undoes_its_whole_transaction() {
     let stopped = "EVAL|redis.call('set', KEYS[1], 2) while true do end|1|a";
     let ran = run(&programs(), &[("a", None), ("b", None)], &["SET|a|1", stopped, "SET|b|1"]);
-    let reply = String::from_utf8_lossy(&ran.reply).into_owned();
-    assert!(reply.contains("-ERR the script was stopped and has changed nothing"), "{reply}");
-    let default = Expiry::At(NOW_MS + 5_000);
-    assert_eq!(ran.changes, [put("1", default, true), put("1", default, true)]);
+    assert!(
+        ran.reply.starts_with(b"-ERR the script was stopped and has changed nothing"),
+        "{ran:?}"
+    );
+    assert!(ran.written.is_empty());
 }
 
 #[test]
-fn a_script_is_run_again_with_the_key_that_it_did_not_declare() {
-    let script = "EVAL|redis.call('set', KEYS[1], 1) return redis.call('get', '{a}b')|1|a";
+fn a_script_cannot_catch_a_refusal_and_go_on() {
+    for call in [
+        "redis.pcall('info')",
+        "pcall(redis.call, 'setrange', 'a', 2e6, 'x')",
+        "redis.pcall('publish', 1, 1)",
+    ] {
+        let script =
+            format!("EVAL|redis.call('incr', 'a') {call} return redis.call('incr', 'a')|0");
+        let ran = run(&programs(), &[("a", None)], &[&script]);
+        assert!(ran.written.is_empty() && !ran.reply.starts_with(b"*"), "{call}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_script_names_all_keys_that_it_did_not_declare_in_one_run() {
+    let script = "EVAL|redis.call('set', KEYS[1], 1) redis.call('get', '{a}c') return redis.call('get', '{a}b')|1|a";
     let ran = run(&programs(), &[("a", None)], &[script]);
-    assert_eq!(wanted(&ran.reply).unwrap(), "{a}b");
-    assert_eq!(ran.changes, [KeyChange::None]);
-    let ran = run(&programs(), &[("a", None), ("{a}b", Some("x"))], &[script]);
+    assert_eq!((&*ran.reply, ran.written.len()), (&br#"unread [b"{a}c", b"{a}b"]"#[..], 0));
+    let ran = run(&programs(), &[("a", None), ("{a}b", Some("x")), ("{a}c", None)], &[script]);
     assert_eq!(ran.reply, "*1\r\n$1\r\nx\r\n");
+}
+
+#[test]
+fn the_text_of_a_script_is_needed_only_once() {
+    let (programs, call) =
+        (programs(), format!("EVALSHA|{}|0", sha1_hex(b"return 6").to_uppercase()));
+    assert_eq!(Need::decode(&run(&programs, &[], &[&call]).reply), Some(Need::ScriptText));
+    run(&programs, &[], &["EVAL|return 6|0"]);
+    assert_eq!(run(&programs, &[], &[&call]).reply, "*1\r\n:6\r\n");
 }
 
 #[test]
@@ -119,26 +137,17 @@ fn the_same_program_has_the_same_result() {
     let script = "EVAL|local t = {} for i = 1, 100 do t[math.random(1e6)] = i end \
                   local s = redis.call('time')[1] for k in pairs(t) do s = s .. k end return s .. os.clock()|0";
     let first = run(&programs(), &[], &[script]);
-    assert_eq!(run(&programs(), &[], &[script]), first);
-}
-
-#[test]
-fn a_program_of_another_version_is_refused() {
-    let program = Program { keys: Vec::new(), code: Bytes::from_static(&[9]), watched: Vec::new() };
-    let ran = programs().run(Running { program, held: Vec::new(), wall_ms: NOW_MS });
-    assert!(
-        ran.reply.starts_with(b"-ERR the node that serialises these keys runs another version")
-    );
+    assert_eq!(run(&programs(), &[], &[script]).reply, first.reply);
 }
 
 /// Runs a script without keys, and returns its encoded reply.
-fn eval(programs: &Programs, script: &str) -> String {
+fn eval(programs: &ScriptRunner, script: &str) -> String {
     let reply = run(programs, &[], &[&format!("EVAL|{script}|0")]).reply;
     String::from_utf8_lossy(reply.strip_prefix(b"*1\r\n").unwrap_or(&reply)).into_owned()
 }
 
 /// Asserts that each script is stopped for this reason, and that the next script runs.
-fn assert_stopped(programs: &Programs, reason: &str, scripts: &[&str]) {
+fn assert_stopped(programs: &ScriptRunner, reason: &str, scripts: &[&str]) {
     let expected = format!("-ERR the script was stopped and has changed nothing: it {reason}");
     for script in scripts {
         let reply = eval(programs, script);
@@ -189,7 +198,7 @@ fn no_script_escapes_the_step_limit() {
 #[test]
 fn no_script_escapes_the_time_limit() {
     let time_max = Duration::from_millis(50);
-    let programs = Programs::new(Limits { steps_max: u64::MAX, time_max, ..Limits::default() });
+    let programs = ScriptRunner::new(Limits { steps_max: u64::MAX, time_max, ..Limits::default() });
     let long_chain = format!("local a return {} a", "a or ".repeat(200_000));
     let scripts = [
         "local s = ('a'):rep(1e6) while s <= s do end",
@@ -209,8 +218,8 @@ fn no_script_escapes_the_time_limit() {
 }
 
 /// The default limits with 4 MiB of memory, which tests reach quickly.
-fn small_memory() -> Programs {
-    Programs::new(Limits { memory_bytes_max: 4 << 20, ..untimed() })
+fn small_memory() -> ScriptRunner {
+    ScriptRunner::new(Limits { memory_bytes_max: 4 << 20, ..untimed() })
 }
 
 #[test]
@@ -258,7 +267,7 @@ fn written_values_count_as_memory_until_they_are_replaced() {
     };
     let ran = run(&small_memory(), &held, &[&script("'{a}' .. i")]);
     assert!(String::from_utf8_lossy(&ran.reply).contains("bytes of memory"), "{:?}", ran.reply);
-    assert!(ran.changes.iter().all(|change| *change == KeyChange::None));
+    assert!(ran.written.is_empty());
     assert_eq!(run(&small_memory(), &held, &[&script("'{a}1'")]).reply, "*1\r\n:1\r\n");
 }
 
@@ -276,7 +285,7 @@ fn every_part_of_a_reply_counts_towards_its_limit() {
     let script = |part| {
         format!("local s, t = ('1'):rep(1e4), {{}} for i = 1, 20 do t[i] = {part} end return t")
     };
-    let programs = Programs::new(Limits { reply_bytes_max: 100_000, ..untimed() });
+    let programs = ScriptRunner::new(Limits { reply_bytes_max: 100_000, ..untimed() });
     let reason = "answers with more than 100000 bytes";
     assert_stopped(&programs, reason, &parts.map(script).each_ref().map(String::as_str));
     assert_stopped(
@@ -310,7 +319,7 @@ fn garbage_does_not_count_as_memory() {
 
 #[test]
 fn ordinary_work_fits_the_default_steps() {
-    let programs = Programs::new(untimed());
+    let programs = ScriptRunner::new(untimed());
     for (script, expected) in [
         ("local n = 0 for i = 1, 1e7 do n = n + 1 end return n", 10_000_000),
         ("for i = 1, 3e4 do redis.call('ping') end return 1", 1),
@@ -342,7 +351,7 @@ fn long_argument_lists_work_while_many_scripts_are_cached() {
 
 #[test]
 fn compiled_scripts_take_bounded_memory() {
-    let programs = Programs::new(untimed());
+    let programs = ScriptRunner::new(untimed());
     let text = "x".repeat(500_000);
     for number in 0..60 {
         assert_eq!(eval(&programs, &format!("return #'{number:02}{text}'")), ":500002\r\n");
@@ -351,12 +360,8 @@ fn compiled_scripts_take_bounded_memory() {
 }
 
 #[test]
-fn the_steps_of_the_last_script_are_reported() {
-    let programs = programs();
-    eval(&programs, "for i = 1, 5e5 do end");
-    assert!(programs.scripts.steps_spent() >= 499_000);
-    eval(&programs, "while true do end");
-    assert!(programs.scripts.steps_spent() > 1_000_000);
+fn the_time_of_a_script_counts_for_the_budget_of_its_turn() {
+    assert!(run(&programs(), &[], &["EVAL|for i = 1, 5e5 do end|0"]).spent_ns >= 1_000_000);
 }
 
 #[test]

@@ -11,11 +11,10 @@ use moim_node::Request;
 use moim_node::api::Action;
 use moim_node::namespace::{Namespace, Namespaces};
 
-use super::answer::Shape;
-use super::command::{Together, reply_too_large};
+use super::dispatch::Queued;
 use super::encode::Reply;
 use super::flow::{CommandNumber, Flow, Load};
-use super::order::{Access, KeyTag, KeysInProgress};
+use super::order::Order;
 use super::redirect::Redirects;
 use super::redis_server::{RedisServer, SHARE_BYTES};
 use super::session::Session;
@@ -50,7 +49,7 @@ pub(crate) struct Connection {
     pub(crate) session: RefCell<Session>,
     pub(crate) redirects: RefCell<Redirects>,
     pub(crate) flow: RefCell<Flow>,
-    pub(crate) keys: RefCell<KeysInProgress>,
+    pub(crate) order: RefCell<Order<Queued>>,
     pub(crate) seen: Seen,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
@@ -100,7 +99,7 @@ impl Connection {
             session: RefCell::new(session),
             redirects: RefCell::new(Redirects::new(server.table_version())),
             flow: RefCell::default(),
-            keys: RefCell::default(),
+            order: RefCell::default(),
             seen: Seen {
                 active: Cell::new(now),
                 command: Cell::new("NULL"),
@@ -294,97 +293,5 @@ impl Connection {
         let timeout_ms =
             self.has_long_timeout.get().then_some(self.server.settings.long_timeout_ms);
         Request { namespace, key, action, r: read, w: write, timeout_ms }
-    }
-
-    /// Hands a request in; its reply fills the command's slot.
-    pub(crate) fn submit(self: &Rc<Self>, number: CommandNumber, request: Request, shape: Shape) {
-        let (key, access) = self.enter(&request);
-        let connection = Rc::clone(self);
-        let namespace = request.namespace;
-        self.server.store.submit(
-            request,
-            Box::new(move |outcome| {
-                let reply = shape.reply(outcome, namespace, &connection.server.store);
-                connection.leave(key, access, &shape, &reply);
-                connection.fill(number, reply);
-            }),
-        );
-    }
-
-    /// Hands requests in; their replies together fill the command's slot.
-    pub(crate) fn submit_all(
-        self: &Rc<Self>,
-        number: CommandNumber,
-        requests: Vec<Request>,
-        shape: &Shape,
-        together: Together,
-    ) {
-        let replies = vec![Reply::Null; requests.len()];
-        let (missing, replies) = (Cell::new(requests.len()), RefCell::new(replies));
-        let part = Rc::new(Part { number, together, missing, bytes: Cell::new(0), replies });
-        for (at, request) in requests.into_iter().enumerate() {
-            let (key, access) = self.enter(&request);
-            let (connection, part) = (Rc::clone(self), Rc::clone(&part));
-            let (namespace, shape) = (request.namespace, shape.clone());
-            self.server.store.submit(
-                request,
-                Box::new(move |outcome| {
-                    let reply = shape.reply(outcome, namespace, &connection.server.store);
-                    connection.leave(key, access, &shape, &reply);
-                    part.fill(&connection, at, reply);
-                }),
-            );
-        }
-    }
-
-    fn enter(&self, request: &Request) -> (KeyTag, Access) {
-        let (key, access) = (KeyTag::of(request), Access::of(request));
-        self.keys.borrow_mut().enter(key, access);
-        (key, access)
-    }
-
-    /// A request has ended. Whoever waits for its key, or for all, may go on.
-    fn leave(&self, key: KeyTag, access: Access, shape: &Shape, reply: &Reply) {
-        self.keys.borrow_mut().leave(key, access);
-        if matches!(shape, Shape::Value) {
-            self.server.count(|stats| match reply {
-                Reply::Null => stats.misses += 1,
-                Reply::Bulk(_) => stats.hits += 1,
-                _ => {}
-            });
-        }
-        self.wake();
-    }
-}
-
-/// A command in progress that made several requests.
-struct Part {
-    number: CommandNumber,
-    together: Together,
-    missing: Cell<usize>,
-    bytes: Cell<usize>,
-    replies: RefCell<Vec<Reply>>,
-}
-
-impl Part {
-    fn fill(&self, connection: &Connection, at: usize, reply: Reply) {
-        let bytes_max = connection.server.settings.output_bytes_max;
-        if self.together == Together::List {
-            self.bytes.set(self.bytes.get() + reply.weight());
-        }
-        let fits = self.bytes.get() <= bytes_max;
-        if fits {
-            self.replies.borrow_mut()[at] = reply;
-        } else {
-            // Nobody will see those that are there already.
-            self.replies.take();
-        }
-        self.missing.set(self.missing.get() - 1);
-        if self.missing.get() == 0 {
-            let replies = self.replies.take();
-            let reply =
-                if fits { self.together.combine(replies) } else { reply_too_large(bytes_max) };
-            connection.fill(self.number, reply);
-        }
     }
 }

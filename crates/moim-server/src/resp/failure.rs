@@ -7,7 +7,7 @@ use moim_node::api::{Failure, Intent, NotReady};
 use super::encode::Reply;
 use super::settings::Port;
 use super::store::Store;
-use crate::config::{beyond_copies, how_to_take, where_missed};
+use crate::config::{beyond_copies, how_to_take, one_slot_remedy, where_missed};
 
 /// The error reply of a request in `namespace`.
 pub(crate) fn reply(failure: &Failure, namespace: NamespaceId, store: &Store) -> Reply {
@@ -134,6 +134,21 @@ fn disk_full(node: NodeId, limit_percent: u8, store: &Store) -> String {
 fn too_large(pair_bytes: u64, limit_bytes: u64, namespace: &str) -> String {
     let remedy = how_to_take(pair_bytes, namespace);
     format!("TOOLARGE key and value take {pair_bytes} bytes, the limit is {limit_bytes}; {remedy}")
+}
+
+/// An error about keys of several slots, with the two ways to avoid it.
+pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, store: &Store) -> Reply {
+    Reply::error([error, b". ", slot_remedy(namespace, store).as_bytes()].concat())
+}
+
+/// How to get keys of a namespace into one slot.
+pub(crate) fn slot_remedy(namespace: NamespaceId, store: &Store) -> String {
+    let level = store.feature_level();
+    let setting = store.namespaces(|all| all.get(namespace).map(|it| one_slot_remedy(it, level)));
+    format!(
+        "Give all keys one part in braces, as in {{user1}}:a and {{user1}}:b; or, {}",
+        setting.unwrap_or_default()
+    )
 }
 
 /// A node by the address that people know, if the record has it.

@@ -27,6 +27,7 @@
 mod answer;
 mod command;
 mod connection;
+mod dispatch;
 mod encode;
 mod failure;
 mod flow;
@@ -49,17 +50,12 @@ mod topology;
 mod window;
 mod worker;
 
-use moim_commands::{arguments, glob, number, payload as dump};
+use moim_commands::{arguments, glob, number};
 
-pub(crate) use arguments::{Arguments, OwnedArguments};
-pub(crate) use command::{
-    REDIS_VERSION, ScriptCall, check_for_script, keys_of, knows, no_script, reply_too_large,
-    run_at_once,
-};
-pub(crate) use connection::Connection;
+pub(crate) use arguments::OwnedArguments;
+pub(crate) use command::{REDIS_VERSION, call_from_script, knows, no_script};
 pub(crate) use encode::{Protocol, Reply};
 pub use login::PasswordDigest;
 pub use redis_server::RedisServer;
-pub use settings::{Port, RespSettings};
+pub use settings::{PipelineOrder, Port, RespSettings};
 pub use stats::{CommandStats, LATENCY_BOUNDS_MICROS, RespStats};
-pub(crate) use store::Store;

@@ -1,119 +1,166 @@
-//! Keys that commands of one connection have in progress, so that a pipeline keeps its order.
+//! The order in which the commands of one connection take effect.
 //!
-//! Reads of one key run at once, and so do writes: the node stamps them in the order in which it gets them. A read waits
-//! for a write before it, because a write may be held back until the clock's bound is durable while a read is not. A
-//! command that reads and writes in one runs at the key's owner, which knows nothing of this connection: it waits for
-//! all that the connection has in progress on that key, and whatever follows on the key waits for it. Other keys go on.
+//! **Within a slot** commands keep their order. Each slot has a *lane*: one request runs, and later ones wait and then
+//! travel together. Only plain reads of one key, or plain writes of one key, run side by side.
+//!
+//! **Across slots** commands run in parallel, except where a lock depends on their order. No other kind of command
+//! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
+//! may do both. The connection stops taking commands until such a command can start.
 
-use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::FixedState;
 use moim_core::NamespaceId;
-use moim_node::Request;
-use moim_node::api::Action;
+use moim_core::ring::Slot;
 
-/// A key, by 64 bits of its hash. Two keys that share them wait for each other without need; nothing worse.
+/// A slot of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct KeyTag(u64);
+pub(crate) struct LaneId(pub(crate) NamespaceId, pub(crate) Slot);
 
-impl KeyTag {
-    /// Of a request's key.
-    pub(crate) fn of(request: &Request) -> Self {
-        Self::new(request.namespace, &request.key)
-    }
-
-    fn new(namespace: NamespaceId, key: &[u8]) -> Self {
-        Self(moim_core::fingerprint(key).wrapping_add(u64::from(namespace.0).rotate_left(32)))
-    }
-}
-
-/// How a request uses its key.
+/// How a request uses its lane. Keys are given by their hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// Looks at it.
-    Read,
-    /// Replaces it, whatever it was.
-    Write,
-    /// Reads and writes in one.
-    Update,
+pub(crate) enum Usage {
+    /// A plain read. Reads of one key share a quorum read.
+    Read(u64),
+    /// A plain write. The node stamps writes of one key in the order in which it gets them.
+    Write(u64),
+    /// Anything else, which runs alone in its lane.
+    Alone,
 }
 
-impl Access {
-    /// Of a request.
-    pub(crate) fn of(request: &Request) -> Self {
-        match request.action {
-            Action::Get
-            | Action::Inspect
-            | Action::Keys { .. }
-            | Action::Count { .. }
-            | Action::Heat => Self::Read,
-            Action::Put { .. } => Self::Write,
-            // A delete without a context reads first in a `siblings` namespace.
-            Action::Delete { .. } | Action::Update(_) | Action::Run(_) => Self::Update,
+/// What a command may have to do with locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Nothing.
+    Plain,
+    /// It may take a lock: `SET NX` and its relatives.
+    Acquire,
+    /// It may release a lock: `DEL` and its relatives.
+    Release,
+    /// It may do both. Calls of the same script, given by its hash, run in parallel.
+    Script(u64),
+}
+
+impl Role {
+    /// The role of a transaction that contains commands with these two roles.
+    pub(crate) fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Plain, role) | (role, Self::Plain) => role,
+            _ if self == other => self,
+            (Self::Script(one), Self::Script(other)) => Self::Script(one.rotate_left(1) ^ other),
+            (Self::Script(hash), _) | (_, Self::Script(hash)) => Self::Script(hash),
+            _ => Self::Script(0),
         }
     }
+
+    fn waits_for(self, earlier: Self) -> bool {
+        let acquires = matches!(earlier, Self::Acquire | Self::Script(_));
+        let releases = matches!(self, Self::Release | Self::Script(_));
+        self != earlier && (acquires || releases)
+    }
 }
 
-/// Requests in progress on one key.
-#[derive(Clone, Copy, Debug, Default)]
-struct Uses {
-    reads: u32,
-    writes: u32,
-    updates: u32,
+#[derive(Debug)]
+struct Lane<T> {
+    usage: Usage,
+    running: u32,
+    waiting: VecDeque<T>,
 }
 
-impl Uses {
-    fn of(&mut self, access: Access) -> &mut u32 {
-        match access {
-            Access::Read => &mut self.reads,
-            Access::Write => &mut self.writes,
-            Access::Update => &mut self.updates,
+/// The requests of one connection that run or wait. `T` is a waiting request.
+#[derive(Debug)]
+pub(crate) struct Order<T> {
+    lanes: HashMap<LaneId, Lane<T>, FixedState>,
+    /// The roles of those requests, and how many have each.
+    roles: Vec<(Role, u32)>,
+}
+
+impl<T> Default for Order<T> {
+    fn default() -> Self {
+        Self { lanes: HashMap::default(), roles: Vec::new() }
+    }
+}
+
+impl<T> Order<T> {
+    /// Whether no request runs or waits.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Whether all requests are in this lane, which keeps them in order by itself.
+    pub(crate) fn is_only(&self, lane: LaneId) -> bool {
+        self.lanes.len() == 1 && self.lanes.contains_key(&lane)
+    }
+
+    /// Whether a command with this role may start beside the requests of other lanes.
+    ///
+    /// A run of deletions goes in parallel, so that bulk deletes are fast. Only the last one waits for the others, because
+    /// that is where a lock is released. `is_in_run` says whether the next command is a deletion too.
+    pub(crate) fn admits(&self, role: Role, is_in_run: impl FnOnce() -> bool) -> bool {
+        !self.roles.iter().any(|&(earlier, _)| role.waits_for(earlier))
+            && (role != Role::Release || is_in_run())
+    }
+
+    /// Counts a request until [`Self::leave`].
+    pub(crate) fn enter(&mut self, role: Role) {
+        match self.roles.iter_mut().find(|(known, _)| *known == role) {
+            Some((_, count)) => *count += 1,
+            None => self.roles.push((role, 1)),
         }
     }
-}
 
-/// The keys in progress.
-#[derive(Debug, Default)]
-pub(crate) struct KeysInProgress {
-    uses: HashMap<KeyTag, Uses, FixedState>,
-    requests: usize,
-}
-
-impl KeysInProgress {
-    /// Requests that the node has not answered.
-    pub(crate) fn requests(&self) -> usize {
-        self.requests
+    /// A request has its reply.
+    pub(crate) fn leave(&mut self, role: Role) {
+        let at = self.roles.iter().position(|(known, _)| *known == role);
+        let at = at.expect("a request leaves after it has entered");
+        self.roles[at].1 -= 1;
+        if self.roles[at].1 == 0 {
+            self.roles.swap_remove(at);
+        }
     }
 
-    /// Whether requests for these keys may run now.
-    pub(crate) fn admit(&self, mut keys: impl Iterator<Item = (KeyTag, Access)>) -> bool {
-        let is_free = |(key, access)| {
-            let Some(uses) = self.uses.get(&key) else { return true };
-            match access {
-                Access::Read => uses.writes == 0 && uses.updates == 0,
-                Access::Write => uses.updates == 0,
-                Access::Update => false,
+    /// Lets a request run if its lane allows that. Otherwise returns the queue in which it has to wait.
+    pub(crate) fn start(&mut self, lane: LaneId, usage: Usage) -> Result<(), &mut VecDeque<T>> {
+        let lane = match self.lanes.entry(lane) {
+            Entry::Occupied(lane) => lane.into_mut(),
+            Entry::Vacant(place) => {
+                place.insert(Lane { usage, running: 1, waiting: VecDeque::new() });
+                return Ok(());
             }
         };
-        self.requests == 0 || keys.all(is_free)
-    }
-
-    /// A request runs.
-    pub(crate) fn enter(&mut self, key: KeyTag, access: Access) {
-        self.requests += 1;
-        *self.uses.entry(key).or_default().of(access) += 1;
-    }
-
-    /// A request has ended.
-    pub(crate) fn leave(&mut self, key: KeyTag, access: Access) {
-        let Some(uses) = self.uses.get_mut(&key) else { return };
-        let count = uses.of(access);
-        assert!(*count > 0, "a request ended that had not begun");
-        *count -= 1;
-        self.requests -= 1;
-        if uses.reads == 0 && uses.writes == 0 && uses.updates == 0 {
-            self.uses.remove(&key);
+        if usage == Usage::Alone || lane.usage != usage || !lane.waiting.is_empty() {
+            return Err(&mut lane.waiting);
         }
+        lane.running += 1;
+        Ok(())
+    }
+
+    /// A request of this lane has ended. If it was the last one and others wait, `take` takes the next ones from the
+    /// queue, and they run alone.
+    pub(crate) fn end<R>(
+        &mut self,
+        lane: LaneId,
+        take: impl FnOnce(&mut VecDeque<T>) -> R,
+    ) -> Option<R> {
+        let Entry::Occupied(mut entry) = self.lanes.entry(lane) else { return None };
+        let lane = entry.get_mut();
+        lane.running -= 1;
+        if lane.running > 0 {
+            return None;
+        }
+        if lane.waiting.is_empty() {
+            entry.remove();
+            return None;
+        }
+        (lane.usage, lane.running) = (Usage::Alone, 1);
+        Some(take(&mut lane.waiting))
+    }
+
+    /// Puts requests back at the front of a lane's queue, in this order.
+    pub(crate) fn put_back(&mut self, lane: LaneId, requests: impl DoubleEndedIterator<Item = T>) {
+        let lane = self.lanes.get_mut(&lane).expect("the lane of a running request exists");
+        requests.rev().for_each(|request| lane.waiting.push_front(request));
     }
 }
 
@@ -121,30 +168,60 @@ impl KeysInProgress {
 mod tests {
     use super::*;
 
+    fn lane(key: &str) -> LaneId {
+        LaneId(NamespaceId(0), Slot::of_key(key.as_bytes()))
+    }
+
     #[test]
-    fn what_waits_for_what() {
-        let (a, b) = (KeyTag::new(NamespaceId(0), b"a"), KeyTag::new(NamespaceId(0), b"b"));
-        for (first, admitted) in [
-            (Access::Read, [true, true, false]),
-            (Access::Write, [false, true, false]),
-            (Access::Update, [false, false, false]),
+    fn only_plain_requests_of_one_key_share_a_lane() {
+        for (first, second, shares) in [
+            (Usage::Read(1), Usage::Read(1), true),
+            (Usage::Write(1), Usage::Write(1), true),
+            (Usage::Read(1), Usage::Read(2), false),
+            (Usage::Write(1), Usage::Write(2), false),
+            (Usage::Read(1), Usage::Write(1), false),
+            (Usage::Write(1), Usage::Read(1), false),
+            (Usage::Alone, Usage::Alone, false),
         ] {
-            let mut keys = KeysInProgress::default();
-            keys.enter(a, first);
-            let then = [Access::Read, Access::Write, Access::Update];
-            let admits =
-                |keys: &KeysInProgress, key, access| keys.admit([(key, access)].into_iter());
-            assert_eq!(then.map(|second| admits(&keys, a, second)), admitted, "{first:?}");
-            assert!(admits(&keys, b, Access::Update), "another key");
-            assert!(!keys.admit([(b, Access::Read), (a, Access::Update)].into_iter()));
-            keys.leave(a, first);
-            assert!(admits(&keys, a, Access::Update));
-            assert!(keys.uses.is_empty() && keys.requests() == 0, "ended requests leave nothing");
+            let mut order = Order::<()>::default();
+            assert!(order.start(lane("a"), first).is_ok());
+            assert!(order.start(lane("b"), second).is_ok());
+            assert_eq!(order.start(lane("a"), second).is_ok(), shares, "{first:?}, {second:?}");
         }
     }
 
     #[test]
-    fn one_key_in_two_namespaces_is_two_keys() {
-        assert_ne!(KeyTag::new(NamespaceId(0), b"a"), KeyTag::new(NamespaceId(1), b"a"));
+    fn a_request_does_not_overtake_those_that_wait() {
+        let mut order = Order::default();
+        order.start(lane("a"), Usage::Read(1)).unwrap();
+        order.start(lane("a"), Usage::Alone).unwrap_err().push_back("update");
+        order.start(lane("a"), Usage::Read(1)).unwrap_err().push_back("read");
+        assert_eq!(order.end(lane("a"), VecDeque::pop_front), Some(Some("update")));
+        assert_eq!(order.end(lane("a"), VecDeque::pop_front), Some(Some("read")));
+        assert_eq!(order.end(lane("a"), VecDeque::pop_front), None);
+        assert!(order.is_idle());
+    }
+
+    #[test]
+    fn across_slots_only_locks_keep_commands_waiting() {
+        use Role::{Acquire, Plain, Release, Script};
+        for (earlier, later, is_in_run, admitted) in [
+            (Plain, Plain, false, true),
+            (Plain, Acquire, false, true),
+            (Acquire, Acquire, false, true),
+            (Acquire, Plain, false, false),
+            (Plain, Release, true, false),
+            (Release, Plain, false, true),
+            (Release, Release, true, true),
+            (Release, Release, false, false),
+            (Script(1), Script(1), false, true),
+            (Script(1), Script(2), false, false),
+            (Script(1), Plain, false, false),
+            (Plain, Script(1), false, false),
+        ] {
+            let mut order = Order::<()>::default();
+            order.enter(earlier);
+            assert_eq!(order.admits(later, || is_in_run), admitted, "{earlier:?}, {later:?}");
+        }
     }
 }

@@ -17,10 +17,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use moim_commands::program::ScriptCall;
 use moim_core::ring::Slot;
 
 use super::arguments::Arguments;
-use super::command::{Command, Flag, keys_of};
+use super::command::{Command, Flag};
 use super::connection::Connection;
 use super::encode::Reply;
 use super::redis_server::RedisServer;
@@ -216,7 +217,9 @@ impl Redirects {
 
 /// The slot of each key of a command. Clients compute it from the key alone, so the namespace plays no part.
 fn slots_of(command: &Command, arguments: Arguments<'_>) -> impl Iterator<Item = Slot> {
-    let movable = if command.has(Flag::MOVABLEKEYS) { keys_of(arguments) } else { Vec::new() };
+    let script =
+        command.has(Flag::MOVABLEKEYS).then(|| ScriptCall::parse(arguments).ok()).flatten();
+    let movable = script.map_or(0..0, |script| script.key_places());
     let places = command.key_places(arguments.len()).chain(movable);
     places.map(move |place| Slot::of_key(arguments.get(place)))
 }

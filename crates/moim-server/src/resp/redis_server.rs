@@ -70,6 +70,9 @@ pub struct RedisServer {
     pub(crate) store: Store,
     pub(crate) settings: RespSettings,
     pub(crate) throttle: Throttle,
+    /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
+    pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
+    has_logged_watch: Cell<bool>,
     /// What `CONFIG SET` has changed.
     pub(crate) configuration: RefCell<Configuration>,
     /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
@@ -109,6 +112,8 @@ impl RedisServer {
             store,
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
+            local_work_ns: tokio::sync::Mutex::default(),
+            has_logged_watch: Cell::default(),
             settings,
             scripts: RefCell::default(),
             memory: OnceCell::new(),
@@ -269,6 +274,18 @@ impl RedisServer {
     /// How full the queue of the node's disk is, in percent.
     pub(crate) fn disk_backlog_percent(&self) -> u64 {
         self.store.disk_backlog_percent(self.settings.long_timeout_ms)
+    }
+
+    /// Counts a transaction whose watched keys are not compared in the step that writes them, and logs the first one.
+    pub(crate) fn note_unprotected_watch(&self, namespace: moim_core::NamespaceId) {
+        self.count(|stats| stats.watches_across_slots += 1);
+        if !self.has_logged_watch.replace(true) {
+            tracing::warn!(
+                "a transaction watches keys of several slots, so two competing transactions can both succeed; \
+                 moim_redis_watches_across_slots_total counts such transactions. {}",
+                failure::slot_remedy(namespace, &self.store)
+            );
+        }
     }
 
     /// An empty buffer.

@@ -106,13 +106,6 @@ pub(crate) struct Watched {
     pub(crate) seen: program::Watched,
 }
 
-impl Watched {
-    /// Whether a later read of the key has found the same.
-    pub(crate) fn is_unchanged(&self, now: &Self) -> bool {
-        self.seen.context == now.seen.context && self.seen.live == now.seen.live
-    }
-}
-
 impl Session {
     /// At the start of a connection, and after `RESET`.
     pub(crate) fn new(admitted: bool) -> Self {

@@ -21,6 +21,15 @@ pub enum Port {
     Cluster,
 }
 
+/// Which commands of one connection keep their order (`docs/consistency.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PipelineOrder {
+    /// Those within a slot, and those that locks depend on.
+    Slot,
+    /// All of them.
+    Full,
+}
+
 /// Limits and policies of the Redis ports. Lengths are in bytes, times in milliseconds.
 #[derive(Clone, Debug)]
 pub struct RespSettings {
@@ -51,6 +60,8 @@ pub struct RespSettings {
     pub in_progress_bytes_max: usize,
     /// The timeout of commands in a pipeline or on a busy node, in milliseconds. Default 10,000.
     pub long_timeout_ms: u32,
+    /// Which commands of one connection keep their order. Default: those within a slot.
+    pub pipeline_order: PipelineOrder,
     /// Bytes of commands queued by one `MULTI`. Default 16 MiB.
     pub transaction_bytes_max: usize,
     /// After how many milliseconds without a command a connection is closed; 0 (the default) for never, as in Redis.
@@ -84,6 +95,7 @@ impl Default for RespSettings {
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
             pipeline_max: 1_000,
+            pipeline_order: PipelineOrder::Slot,
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,
@@ -106,6 +118,7 @@ impl From<&Config> for RespSettings {
         Self {
             password: (!node.password.is_empty())
                 .then(|| PasswordDigest::of(node.password.as_bytes())),
+            pipeline_order: node.pipeline_order,
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),

@@ -44,6 +44,8 @@ pub struct RespStats {
     pub buffers_bytes: u64,
     /// Redirections after the slot table changed (`-MOVED`).
     pub moved: u64,
+    /// Transactions whose watched keys were not compared in the step that wrote them.
+    pub watches_across_slots: u64,
     /// Replies that were errors.
     pub errors: u64,
     /// The same by the word that each began with; scripts make words of their own, so there is a limit.
@@ -120,6 +122,11 @@ impl RespStats {
                 self.buffers_bytes,
             ),
             counter("moim_redis_moved_total", "Hints at a changed ring.", self.moved),
+            counter(
+                "moim_redis_watches_across_slots_total",
+                "Transactions whose watched keys were in several slots, so that competing ones could both succeed.",
+                self.watches_across_slots,
+            ),
             counter("moim_redis_errors_total", "Replies that were errors.", self.errors),
             counter("moim_redis_hits_total", "Reads that found a value.", self.hits),
             counter("moim_redis_misses_total", "Reads that found none.", self.misses),

@@ -7,12 +7,10 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use moim_core::NodeId;
 use moim_node::api::{Action, DiskRoom, Failure};
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::Namespaces;
-use moim_node::program::{Program, Running};
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
 use moim_node::{Now, Outcome, Request};
 
@@ -20,7 +18,7 @@ use moim_node::{Now, Outcome, Request};
 use super::tests::fake::FakeNode;
 use crate::NodeHandle;
 use crate::latency::Reads;
-use crate::program::{Programs, Values};
+use crate::program::ScriptRunner;
 
 /// Requests of one command that run at once; the rest of them wait for these.
 pub(crate) const WINDOW: usize = 1_024;
@@ -48,8 +46,6 @@ pub(crate) const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) enum Store {
     /// The node of this thread.
     Node(NodeHandle),
-    /// What the keys of a program hold: everything else is out of its reach.
-    Values(Rc<Values>),
     /// A map that answers as a node would, for scripts; it also fails on demand, which a healthy node does not.
     #[cfg(test)]
     Fake(Rc<FakeNode>),
@@ -60,7 +56,6 @@ impl Store {
     pub(crate) fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
         match self {
             Self::Node(handle) => handle.submit(request, reply),
-            Self::Values(values) => reply(values.answer(&request)),
             #[cfg(test)]
             Self::Fake(fake) => fake.submit(request, reply),
         }
@@ -70,7 +65,6 @@ impl Store {
     pub(crate) fn hear(&self) {
         match self {
             Self::Node(handle) => handle.shared().inbox.hear(),
-            Self::Values(_) => {}
             #[cfg(test)]
             Self::Fake(_) => {}
         }
@@ -101,7 +95,7 @@ impl Store {
             if window.len() + requests.len() + outcomes.len() > 1
                 && matches!(
                     window[0].action,
-                    Action::Put { .. } | Action::Delete { .. } | Action::Update(_)
+                    Action::Put { .. } | Action::Delete { .. } | Action::Update(_) | Action::Run(_)
                 )
                 && let Some(timeout_ms) = window[0].timeout_ms
             {
@@ -126,7 +120,6 @@ impl Store {
     pub(crate) fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
         match self {
             Self::Node(handle) => handle.view(|node| node.disk_backlog_percent(timeout_ms)),
-            Self::Values(_) => 0,
             #[cfg(test)]
             Self::Fake(_) => 0,
         }
@@ -157,20 +150,21 @@ impl Store {
         poll_fn(|context| gathering.borrow_mut().poll(context.waker())).await
     }
 
-    /// Runs a program that has no keys, and gives its reply.
-    pub(crate) fn run_program(&self, program: Program) -> Bytes {
-        let wall_ms = self.now().wall_ms;
-        let running = Running { program, held: Vec::new(), wall_ms };
-        self.programs(|programs| programs.run(running).reply).unwrap_or_default()
+    /// Uses the engine for scripts of this thread.
+    pub(crate) fn scripts<T>(&self, work: impl FnOnce(&ScriptRunner) -> T) -> T {
+        match self {
+            Self::Node(handle) => work(handle.scripts()),
+            #[cfg(test)]
+            Self::Fake(fake) => work(fake.scripts()),
+        }
     }
 
-    /// Where programs are worked out on this thread; those cannot run others.
-    pub(crate) fn programs<T>(&self, look: impl FnOnce(&Programs) -> T) -> Option<T> {
+    /// Whether no member is known to run release 1, which runs no programs.
+    pub(crate) fn do_all_run_programs(&self) -> bool {
         match self {
-            Self::Node(handle) => Some(look(handle.programs())),
-            Self::Values(_) => None,
+            Self::Node(handle) => handle.view(moim_node::Node::do_all_run_programs),
             #[cfg(test)]
-            Self::Fake(fake) => Some(look(fake.programs())),
+            Self::Fake(fake) => !fake.has_first_release.get(),
         }
     }
 
@@ -178,7 +172,6 @@ impl Store {
     pub(crate) fn now(&self) -> Now {
         match self {
             Self::Node(handle) => handle.now(),
-            Self::Values(values) => values.now(),
             #[cfg(test)]
             Self::Fake(fake) => fake.now(),
         }
@@ -188,7 +181,8 @@ impl Store {
     pub(crate) fn wall_micros(&self) -> u64 {
         match self {
             Self::Node(_) => crate::clock::wall_micros(),
-            _ => self.now().wall_ms * 1_000,
+            #[cfg(test)]
+            Self::Fake(_) => self.now().wall_ms * 1_000,
         }
     }
 
@@ -196,7 +190,6 @@ impl Store {
     pub(crate) fn own(&self) -> MemberInfo {
         match self {
             Self::Node(handle) => handle.view(|node| node.info().clone()),
-            Self::Values(_) => Values::own(),
             #[cfg(test)]
             Self::Fake(_) => FakeNode::own(),
         }
@@ -206,18 +199,17 @@ impl Store {
     pub(crate) fn record<T>(&self, look: impl FnOnce(Option<&Record>) -> T) -> T {
         match self {
             Self::Node(handle) => handle.view(|node| look(node.record())),
-            Self::Values(_) => look(None),
             #[cfg(test)]
             Self::Fake(fake) => fake.record(look),
         }
     }
 
     /// The cluster's feature level.
-    #[allow(dead_code, reason = "commands that need a level are on their way")]
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::feature_level),
-            Self::Values(_) => FeatureLevel::BASE,
+            #[cfg(test)]
+            Self::Fake(fake) if fake.has_first_release.get() => FeatureLevel::BASE,
             #[cfg(test)]
             Self::Fake(_) => FeatureLevel::STEPS,
         }
@@ -227,7 +219,6 @@ impl Store {
     pub(crate) fn namespaces<T>(&self, look: impl FnOnce(&Namespaces) -> T) -> T {
         match self {
             Self::Node(handle) => handle.view(|node| look(node.namespaces())),
-            Self::Values(values) => look(values.namespaces()),
             #[cfg(test)]
             Self::Fake(fake) => look(fake.namespaces()),
         }
@@ -237,7 +228,6 @@ impl Store {
     pub(crate) fn peers(&self) -> Vec<PeerView> {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::peers),
-            Self::Values(_) => Vec::new(),
             #[cfg(test)]
             Self::Fake(fake) => fake.peers(),
         }
@@ -247,7 +237,6 @@ impl Store {
     pub(crate) fn stats(&self) -> NodeStats {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::stats),
-            Self::Values(_) => NodeStats::default(),
             #[cfg(test)]
             Self::Fake(_) => NodeStats::default(),
         }
@@ -257,7 +246,6 @@ impl Store {
     pub(crate) fn reads<T>(&self, look: impl FnOnce(&Reads) -> T) -> T {
         match self {
             Self::Node(handle) => look(&handle.shared().stats.reads),
-            Self::Values(_) => look(&Reads::default()),
             #[cfg(test)]
             Self::Fake(_) => look(&Reads::default()),
         }
@@ -267,7 +255,6 @@ impl Store {
     pub(crate) fn disk_room(&self) -> DiskRoom {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::disk_room),
-            Self::Values(_) => DiskRoom::Enough,
             #[cfg(test)]
             Self::Fake(_) => DiskRoom::Enough,
         }
@@ -277,7 +264,6 @@ impl Store {
     pub(crate) fn readiness(&self) -> Result<(), Failure> {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::readiness),
-            Self::Values(_) => Ok(()),
             #[cfg(test)]
             Self::Fake(fake) => fake.readiness(),
         }
@@ -287,7 +273,6 @@ impl Store {
     pub(crate) fn admission(&self) -> Result<(), Failure> {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::admission),
-            Self::Values(_) => Ok(()),
             #[cfg(test)]
             Self::Fake(fake) => fake.admission(),
         }
@@ -302,7 +287,6 @@ impl Store {
     pub(crate) fn is_record_everywhere(&self) -> bool {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::is_record_everywhere),
-            Self::Values(_) => true,
             #[cfg(test)]
             Self::Fake(_) => true,
         }
@@ -312,7 +296,6 @@ impl Store {
     pub(crate) fn present(&self) -> Vec<NodeId> {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::present),
-            Self::Values(_) => Vec::new(),
             #[cfg(test)]
             Self::Fake(fake) => fake.present(),
         }
@@ -322,7 +305,6 @@ impl Store {
     pub(crate) fn agreed(&self, node: NodeId) -> MemberState {
         match self {
             Self::Node(handle) => handle.view(|own| own.member_state(node)),
-            Self::Values(_) => MemberState::Alive,
             #[cfg(test)]
             Self::Fake(fake) => fake.agreed(node),
         }

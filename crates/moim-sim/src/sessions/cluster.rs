@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_commands::program::NoScripts;
 use moim_core::object::{Object, expiry_of, hlc_of};
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
@@ -224,7 +225,7 @@ impl Cluster {
                 continue;
             }
             let mut effects = Vec::new();
-            node.turn(now, &mut inputs, &mut effects);
+            node.turn(now, &mut inputs, &mut effects, &mut NoScripts);
             for effect in effects {
                 self.carry_out(index, effect);
             }
@@ -259,8 +260,7 @@ impl Cluster {
             }
             Effect::Send(to, message) => self.send(index, to, message),
             Effect::Reply(id, outcome) => drop(self.answers.insert(id, outcome)),
-            Effect::Run(..)
-            | Effect::Disconnect(..)
+            Effect::Disconnect(..)
             | Effect::Introduced(_)
             | Effect::Adopted(_)
             | Effect::Halted(_) => {}

@@ -1,12 +1,14 @@
 //! Requests on their way to a coordinator, and what comes back.
 
 use bytes::Bytes;
+use moim_commands::OwnedArguments;
+use moim_commands::program::Code;
 use moim_core::NamespaceId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
 use moim_node::namespace::Namespace;
-use moim_node::program::{KeyChange, Program, Ran, Running};
+use moim_node::program::Program;
 use moim_node::update::{Condition, Reply, Update};
 use moim_node::{Input, Outcome, Request, RequestId};
 
@@ -341,13 +343,6 @@ impl World {
     }
 }
 
-/// What the programs of clients do, which say no more than what is to be written.
-pub(super) fn work_out(running: Running) -> Ran {
-    let change =
-        KeyChange::Put { value: running.program.code, expiry: Expiry::Default, blind: true };
-    Ran { changes: vec![change], reply: Bytes::new() }
-}
-
 /// The name of a key's namespace.
 pub(super) fn namespace_name(key: &Key) -> &'static str {
     match (key.usage, key.sloppy) {
@@ -384,11 +379,12 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
         }),
         Call::Add(delta) => Action::Update(Update::Add(*delta)),
         Call::Edit(update) => Action::Update(update.clone()),
-        Call::Exec { value, watched, .. } => Action::Run(Box::new(Program {
-            keys: vec![Bytes::from(key.name.clone())],
-            code: value.digits(),
-            watched: vec![watched.clone()],
-        })),
+        Call::Exec { value, watched, .. } => {
+            let name = Bytes::from(key.name.clone());
+            let code =
+                Code::transaction(vec![OwnedArguments::of(&[b"set", &*name, &value.digits()])]);
+            Action::Run(Box::new(Program::of(code, [(name, watched.clone())])))
+        }
     }
 }
 
@@ -419,6 +415,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         Outcome::Failed(failure) => Answer::Unknown(format!("{failure:?}")),
         Outcome::Ran(reply) => Answer::Set { applied: reply.is_some(), previous: None },
         unasked @ (Outcome::Inspected(_)
+        | Outcome::Pipeline(_)
         | Outcome::Keys(_)
         | Outcome::Counts(_)
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),

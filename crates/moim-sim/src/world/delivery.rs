@@ -1,13 +1,13 @@
 //! From an event to the node's turn, and from the node's effects to events.
 
 use bytes::Bytes;
+use moim_commands::program::NoScripts;
 use moim_node::api::ReadId;
 use moim_node::membership::Hello;
 use moim_node::message::Message;
 use moim_node::{Effect, Input, Node};
 use moim_storage::Family;
 
-use super::clients::work_out;
 use super::network::{Connection, Link};
 use super::{Event, World};
 
@@ -56,7 +56,7 @@ impl World {
         }
         let mut effects = Vec::new();
         if let Some(running) = &mut server.node {
-            running.turn(now, &mut inputs, &mut effects);
+            running.turn(now, &mut inputs, &mut effects, &mut NoScripts);
         }
         self.watch_fallbacks(node);
         let mut batches = 0;
@@ -103,7 +103,6 @@ impl World {
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
-            Effect::Run(id, running) => self.hand(node, Input::Ran(id, work_out(*running))),
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
             // Everybody dials everybody.
             Effect::Introduced(_) => {}

@@ -37,12 +37,13 @@ use moim_core::object::Header;
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};
-use crate::api::{Effect, ListedPage, ReadId, Why};
+use crate::api::{BatchId, Effect, ListedPage, ReadId, Why};
 use crate::keyspace;
 use crate::message::{LONG_HELD, Message, OpId, WriteResult};
 use crate::status::{NodeStats, WriteRetryView};
 use crate::stored::Stored;
 use crate::target::{Asker, Target};
+use crate::turn::NOTHING;
 use crate::turn::Timer;
 use crate::turn::Turn;
 use record::{HintRecord, oldest_stamp};
@@ -235,19 +236,19 @@ impl Replica {
 
     /// A coordinator wants this node to stand in for an owner.
     pub(crate) fn on_hint(&mut self, asker: Asker, request: HintRequest, turn: &mut Turn) {
-        let owner = request.owner;
-        let (target, incoming) = match self.admit_hint(asker.until_mono_ms, request, turn) {
-            Ok(admitted) => admitted,
-            Err(why) => return Self::refuse_write(asker, why, turn),
-        };
-        if turn.placement.version() > 1 && turn.placement.owns(&target) {
-            // Whoever asks this node to stand in knows of a later ring: its copy would go as soon as it hears of that.
-            return Self::refuse_write(asker, Why::NotReady, turn);
-        }
-        if let Some(result) = Self::too_late(&target, &incoming.header, turn) {
-            let reveals = turn.clock_bound_batch(turn.clock.last());
-            return turn.send(asker.node, reveals, Message::WriteReply { op: asker.op, result });
-        }
+        let (owner, bytes) = (request.owner, request.object.len());
+        let (target, incoming) =
+            match self.admit_fallback(asker.until_mono_ms, request, bytes, turn) {
+                Ok(admitted) => admitted,
+                Err(result) => {
+                    let reveals = Self::revealed_by(&result, turn);
+                    return turn.send(
+                        asker.node,
+                        reveals,
+                        Message::WriteReply { op: asker.op, result },
+                    );
+                }
+            };
         self.work(Work::Join { asker, target, incoming, fallback_for: Some(owner) }, turn);
     }
 
@@ -270,19 +271,33 @@ impl Replica {
         }
     }
 
-    fn admit_hint(
+    pub(super) fn admit_fallback(
         &mut self,
         until_mono_ms: u64,
         request: HintRequest,
+        room_bytes: usize,
         turn: &mut Turn,
-    ) -> Result<(Target, Stored), Why> {
+    ) -> Result<(Target, Stored), WriteResult> {
         let HintRequest { namespace, key, object, .. } = request;
-        let target = Self::hinted_target(namespace, &key, turn)?;
+        let target = Self::hinted_target(namespace, &key, turn).map_err(WriteResult::Refused)?;
         if !turn.placement.owns(&target) {
-            self.hint_room(&target, object.len(), turn)?;
+            self.hint_room(&target, room_bytes, turn).map_err(WriteResult::Refused)?;
         }
-        let incoming = Self::admit_object(until_mono_ms, namespace, object, turn)?;
-        Ok((target, incoming))
+        let incoming = Self::admit_object(until_mono_ms, namespace, object, turn)
+            .map_err(WriteResult::Refused)?;
+        if turn.placement.version() > 1 && turn.placement.owns(&target) {
+            // The coordinator knows a later ring. This node would drop the copy as soon as it hears of that ring.
+            return Err(WriteResult::Refused(Why::NotReady));
+        }
+        Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
+    }
+
+    /// The batch that a fallback reveals when it does not take a write. *Superseded* carries a stamp of its clock.
+    pub(super) fn revealed_by(result: &WriteResult, turn: &Turn) -> BatchId {
+        match result {
+            WriteResult::Superseded { by, .. } => turn.clock_bound_batch(*by),
+            WriteResult::Stored | WriteResult::Refused(_) => NOTHING,
+        }
     }
 
     /// Whether this node may keep this many bytes more for a key's owners.

@@ -8,8 +8,9 @@ use super::compiler::{Chunk, Compiler};
 use super::errors::{self, Raised};
 use super::given::number_text;
 use super::host::Host;
+use super::limits::Limit;
 use super::{replies, sha1_hex};
-use crate::resp::{OwnedArguments, Protocol, REDIS_VERSION, Reply, check_for_script, knows};
+use crate::resp::{OwnedArguments, Protocol, REDIS_VERSION, call_from_script, knows};
 
 /// The significant digits with which Redis passes a script's numbers to commands.
 const DIGITS: usize = 17;
@@ -19,9 +20,6 @@ const STEPS_PER_COMMAND: u64 = 50;
 
 /// The length to which a message of `redis.log` is cut.
 const MESSAGE_BYTES_MAX: usize = 1_000;
-
-/// The length to which a key in an error message is cut.
-const KEY_SHOWN_BYTES_MAX: usize = 128;
 
 type Api = fn(&Host, &Lua, &MultiValue) -> mlua::Result<Value>;
 
@@ -150,25 +148,14 @@ fn call(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
     let Some(arguments) = arguments(host, lua, values)? else {
         return error(lua, "Lua redis lib command arguments must be strings or integers");
     };
-    let reply = match check_for_script(arguments.borrow(), host.read_only.get()) {
-        Err(refusal) => refusal,
-        Ok(()) => match host.commands.undeclared(arguments.borrow()) {
-            Some(key) if host.commands.may_have(&key) => return Err(host.want(lua, key)),
-            Some(key) => elsewhere(&key),
-            None => host.commands.run(arguments.borrow()),
-        },
-    };
+    let reply =
+        call_from_script(&mut host.keys.borrow_mut(), arguments.borrow(), host.read_only.get());
+    if host.keys.borrow().is_refused() {
+        return Err(host.meter.stop(lua, Limit::Refused));
+    }
     drop(arguments);
     host.meter.set_written(lua, host.written_bytes())?;
     replies::to_lua(host, lua, reply)
-}
-
-fn elsewhere(key: &[u8]) -> Reply {
-    let key = String::from_utf8_lossy(&key[..key.len().min(KEY_SHOWN_BYTES_MAX)]);
-    Reply::error(format!(
-        "ERR Script attempted to access keys that do not hash to the same slot: '{key}' is elsewhere. Give all keys of a \
-         script one part in braces, as in {{user1}}:a and {{user1}}:b"
-    ))
 }
 
 fn sha1hex(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {

@@ -3,18 +3,17 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use bytes::Bytes;
-use mlua::Lua;
+use moim_commands::Keys;
 
-use super::super::Commands;
 use super::json::JsonSettings;
-use super::limits::{Limit, Limits};
+use super::limits::Limits;
 use super::meter::Meter;
 use crate::resp::Protocol;
 
 /// The state of the running script outside Lua.
 pub(super) struct Host {
-    pub(super) commands: Commands,
+    /// The keys of the script's program, which are moved here while the script runs.
+    pub(super) keys: RefCell<Keys>,
     pub(super) meter: Rc<Meter>,
     /// Whether write commands are rejected.
     pub(super) read_only: Cell<bool>,
@@ -25,46 +24,42 @@ pub(super) struct Host {
     pub(super) json: Cell<JsonSettings>,
     /// The line that raised the error which ended the script.
     pub(super) error_line: Cell<Option<usize>>,
-    /// A key that the script needs and has not declared.
-    pub(super) wanted: RefCell<Option<Bytes>>,
     /// The size of the values that earlier commands of the same transaction wrote.
     written_before_bytes: Cell<usize>,
 }
 
 impl Host {
-    pub(super) fn new(commands: Commands, limits: Limits) -> Self {
+    pub(super) fn new(limits: Limits) -> Self {
         Self {
-            commands,
+            keys: RefCell::default(),
             meter: Rc::new(Meter::new(limits)),
             read_only: Cell::default(),
             protocol: Cell::default(),
             random: Cell::default(),
             json: Cell::default(),
             error_line: Cell::default(),
-            wanted: RefCell::default(),
             written_before_bytes: Cell::default(),
         }
     }
 
-    /// Resets everything that the previous script may have changed.
-    pub(super) fn begin(&self, read_only: bool, seed: u64) {
+    /// Takes the keys, and resets everything that the previous script may have changed.
+    pub(super) fn begin(&self, keys: &mut Keys, read_only: bool, seed: u64) {
         self.read_only.set(read_only);
         self.protocol.set(Protocol::Resp2);
         self.random.set(seed % super::random::STATES);
         self.json.set(JsonSettings::default());
         self.error_line.set(None);
-        self.wanted.replace(None);
-        self.written_before_bytes.set(self.commands.values.written_bytes());
+        self.written_before_bytes.set(keys.bytes_of_run());
+        std::mem::swap(keys, &mut self.keys.borrow_mut());
+    }
+
+    /// Gives the keys back.
+    pub(super) fn end(&self, keys: &mut Keys) {
+        std::mem::swap(keys, &mut self.keys.borrow_mut());
     }
 
     /// The size of the values that this script has written to keys.
     pub(super) fn written_bytes(&self) -> usize {
-        self.commands.values.written_bytes().saturating_sub(self.written_before_bytes.get())
-    }
-
-    /// Stops the script so that it can run again with this key.
-    pub(super) fn want(&self, lua: &Lua, key: Bytes) -> mlua::Error {
-        self.wanted.replace(Some(key));
-        self.meter.stop(lua, Limit::Keys)
+        self.keys.borrow().bytes_of_run().saturating_sub(self.written_before_bytes.get())
     }
 }

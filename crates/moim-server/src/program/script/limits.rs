@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(super) const NESTED_MAX: u32 = 128;
 
 /// Processor time allowed per step. A Lua instruction takes about a third of this.
-const NANOSECONDS_PER_STEP: u64 = 8;
+pub(super) const NANOSECONDS_PER_STEP: u64 = 8;
 
 /// The resources that one script may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +58,8 @@ pub(super) enum Limit {
     Memory(usize),
     Reply(usize),
     Time(Duration),
-    /// The script used a key that it did not declare, and will run again with that key.
-    Keys,
+    /// A command refused the script's program. That refusal is what the client sees.
+    Refused,
 }
 
 impl fmt::Display for Limit {
@@ -84,7 +84,7 @@ impl fmt::Display for Limit {
                 max.as_millis(),
                 max.as_nanos() / u128::from(NANOSECONDS_PER_STEP)
             ),
-            Self::Keys => f.write_str("uses keys that it does not declare"),
+            Self::Refused => f.write_str("called a command that was refused"),
         }
     }
 }

@@ -51,8 +51,8 @@ use host::Host;
 use limits::Limit;
 pub(crate) use limits::Limits;
 
-use super::Commands;
-use crate::resp::{Arguments, Reply, ScriptCall};
+use moim_commands::program::{Need, ScriptCall, ScriptEngine};
+use moim_commands::{Keys, Refusal, Reply};
 
 /// The memory for compiled scripts and their texts. When it is full, the cache is emptied.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
@@ -62,67 +62,57 @@ const SCRIPT_NAME: &[u8] = b"@user_script";
 
 const PRELUDE: &str = include_str!("prelude.lua");
 
-/// How a script ended.
-pub(super) enum ScriptEnd {
-    /// The script returned or raised this reply. Its writes count even after an error, as in Redis.
-    Ended(Reply),
-    /// A limit stopped the script. The caller must undo its writes.
-    Stopped(String),
-    /// The script needs this undeclared key. The caller must run it again with the key.
-    Wants(Bytes),
-}
-
 /// Runs scripts, one at a time.
-pub(super) struct ScriptRunner {
-    commands: Commands,
+pub(crate) struct ScriptRunner {
     limits: Limits,
     /// Created for the first script, and again after an unexpected error of Lua.
     engine: RefCell<Option<Engine>>,
+    /// The steps that the last script spent. A script whose steps were slow is counted by its duration instead.
     steps_spent: Cell<u64>,
 }
 
+impl std::fmt::Debug for ScriptRunner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ScriptRunner")
+    }
+}
+
+impl ScriptEngine for &ScriptRunner {
+    fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, seed: u64) -> Reply {
+        keys.set_micros(crate::clock::wall_micros().saturating_sub(keys.now_ms() * 1_000));
+        self.steps_spent.set(0);
+        let result = self.metered(|engine| match engine.find(call)? {
+            Some(Ok(script)) => {
+                let host = &engine.host;
+                host.begin(keys, call.read_only || script.read_only, seed);
+                let reply = engine.run(&script, call);
+                host.end(keys);
+                reply
+            }
+            Some(Err(error)) => Ok(error),
+            None if keys.may_ask() => Ok(keys.refuse(Refusal::Needs(Need::ScriptText))),
+            None => Ok(crate::resp::no_script()),
+        });
+        keys.note_script_time(
+            self.steps_spent.get().saturating_mul(limits::NANOSECONDS_PER_STEP.into()),
+        );
+        result.unwrap_or_else(|why| keys.refuse_with(why))
+    }
+}
+
 impl ScriptRunner {
-    pub(super) fn new(commands: Commands, limits: Limits) -> Self {
-        Self { commands, limits, engine: RefCell::default(), steps_spent: Cell::default() }
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self { limits, engine: RefCell::default(), steps_spent: Cell::default() }
     }
 
     /// The size of Lua's heap between two scripts.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.engine.borrow().as_ref().map_or(0, |engine| engine.lua.used_memory())
     }
 
-    /// The steps that the last script spent, including its compilation. A script whose steps were
-    /// slow is counted by its duration instead, at 100 steps per microsecond.
-    #[cfg_attr(not(test), expect(dead_code, reason = "turns have no budget for scripts yet"))]
-    pub(super) fn steps_spent(&self) -> u64 {
-        self.steps_spent.get()
-    }
-
     /// Compiles a script without running it. Returns the error reply if it does not compile.
-    pub(super) fn check(&self, text: &[u8]) -> Result<(), Reply> {
+    pub(crate) fn check(&self, text: &[u8]) -> Result<(), Reply> {
         self.metered(|engine| engine.compile(text)).map_err(Reply::error)?.map(drop)
-    }
-
-    /// Runs the script of an `EVAL`.
-    pub(super) fn run(&self, arguments: Arguments<'_>, read_only: bool, seed: u64) -> ScriptEnd {
-        self.steps_spent.set(0);
-        let call = match ScriptCall::parse(arguments) {
-            Ok(call) => call,
-            Err(refusal) => return ScriptEnd::Ended(refusal),
-        };
-        let result = self.metered(|engine| match engine.compile(call.text)? {
-            Ok(script) => {
-                engine.host.begin(read_only || script.read_only, seed);
-                engine.run(&script, &call)
-            }
-            Err(refusal) => Ok(refusal),
-        });
-        let wanted = self.engine.borrow().as_ref().and_then(|engine| engine.host.wanted.take());
-        match (wanted, result) {
-            (Some(key), _) => ScriptEnd::Wants(key),
-            (None, Ok(reply)) => ScriptEnd::Ended(reply),
-            (None, Err(why)) => ScriptEnd::Stopped(why),
-        }
     }
 
     /// Uses the engine with the limits on. Returns the error text if the work was stopped.
@@ -130,7 +120,7 @@ impl ScriptRunner {
         let failed = |error: mlua::Error| format!("ERR Lua failed: {error}");
         let mut engine = match self.engine.take() {
             Some(engine) => engine,
-            None => Engine::new(self.commands.clone(), self.limits).map_err(failed)?,
+            None => Engine::new(self.limits).map_err(failed)?,
         };
         let result = engine.metered(work);
         self.steps_spent.set(engine.host.meter.steps_spent());
@@ -151,7 +141,9 @@ struct Engine {
     writable_globals: Table,
     /// Calls a script, and returns whether it succeeded and its result or error.
     start: Function,
+    /// Compiled scripts by their texts, and the same by their SHA-1.
     compiled: HashMap<Bytes, Rc<Compiled>, FixedState>,
+    by_sha: HashMap<Vec<u8>, Rc<Compiled>, FixedState>,
     compiled_bytes: usize,
 }
 
@@ -163,10 +155,10 @@ struct Compiled {
 }
 
 impl Engine {
-    fn new(commands: Commands, limits: Limits) -> mlua::Result<Self> {
+    fn new(limits: Limits) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let host = Rc::new(Host::new(commands, limits));
+        let host = Rc::new(Host::new(limits));
         let libraries = lua.create_table()?;
         for (name, functions) in [
             ("string", text::LIBRARY),
@@ -197,6 +189,7 @@ impl Engine {
             writable_globals,
             start,
             compiled,
+            by_sha: HashMap::default(),
             compiled_bytes: 0,
         })
     }
@@ -246,6 +239,14 @@ impl Engine {
         Ok(list)
     }
 
+    /// The script of a call; `None` if the call names it by a SHA-1 that is not in the cache.
+    fn find(&mut self, call: &ScriptCall<'_>) -> mlua::Result<Option<Result<Rc<Compiled>, Reply>>> {
+        if call.by_sha {
+            return Ok(self.by_sha.get(&call.script.to_ascii_lowercase()).cloned().map(Ok));
+        }
+        self.compile(call.script).map(Some)
+    }
+
     /// Returns the compiled script, from the cache if possible, or the reply that rejects it.
     fn compile(&mut self, text: &[u8]) -> mlua::Result<Result<Rc<Compiled>, Reply>> {
         if let Some(script) = self.compiled.get(text) {
@@ -257,6 +258,7 @@ impl Engine {
         };
         if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.compiled.clear();
+            self.by_sha.clear();
             self.compiled_bytes = 0;
             self.lua.expire_registry_values();
             self.host.meter.measure_idle(&self.lua)?;
@@ -273,6 +275,7 @@ impl Engine {
         self.compiled_bytes += text.len() + self.lua.used_memory().saturating_sub(heap_before);
         let script = Compiled { function, sha: sha1_hex(text), read_only: shebang.read_only };
         let script = Rc::new(script);
+        self.by_sha.insert(script.sha.clone().into_bytes(), Rc::clone(&script));
         self.compiled.insert(Bytes::copy_from_slice(text), Rc::clone(&script));
         Ok(Ok(script))
     }

@@ -47,7 +47,7 @@ pub(super) fn cat(call: &Call<'_>) -> Decided {
                 table::listed().filter(|command| command.categories().contains(&wanted.as_str()));
             Ok(Step::Done(words(within.map(|command| command.name).collect())))
         }
-        _ => Err(wrong_arity(call.command)),
+        _ => Err(wrong_arity(call.command.name)),
     }
 }
 

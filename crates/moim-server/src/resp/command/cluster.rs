@@ -11,7 +11,6 @@ use super::super::failure;
 use super::super::redis_server::RedisServer;
 use super::super::store::Store;
 use super::super::topology::{SlotTable, host_and_port, is_name};
-use super::keyspace::count;
 use super::walk::{Walk, keys_of_slot};
 use super::{Call, Decided, Step};
 
@@ -195,7 +194,7 @@ pub(super) fn countkeysinslot(call: &Call<'_>) -> Decided {
 
 pub(super) fn getkeysinslot(call: &Call<'_>) -> Decided {
     let slot = slot(call)?;
-    let limit = count(call, 3)?;
+    let limit = call.count(3)?;
     let walk = walk_of(call, slot)?;
     Ok(Step::Task(Box::pin(async move {
         let keys = keys_of_slot(walk, slot.get(), limit).await;

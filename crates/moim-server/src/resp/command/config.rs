@@ -262,7 +262,7 @@ pub(super) fn resetstat(call: &Call<'_>) -> Decided {
 
 pub(super) fn rewrite(call: &Call<'_>) -> Decided {
     if call.len() > 2 {
-        return Err(wrong_arity(call.command));
+        return Err(wrong_arity(call.command.name));
     }
     Err(Reply::error("ERR The server is running without a config file"))
 }

@@ -23,7 +23,7 @@ pub(super) fn ping(call: &Call<'_>) -> Decided {
     match call.len() {
         1 => Ok(Step::Done(Reply::Simple("PONG".into()))),
         2 => echo(call),
-        _ => Err(wrong_arity(call.command)),
+        _ => Err(wrong_arity(call.command.name)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::super::encode::Reply;
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
-use super::flag::Flag;
+use super::Flag;
 use super::table::Command;
 use super::{Call, Decided, Step, syntax_error, table};
 
@@ -72,15 +72,17 @@ fn key_specifications(command: &Command) -> Vec<Reply> {
         return vec![key_specification(script_key_uses(command), 2, "keynum", Reply::map(keys))];
     }
     // One specification for all keys; or one for each, if the command does not do the same with them.
-    let one = command.key_uses.len() == 1;
-    // The last key counts from the first, or from the end if it is negative.
-    let last = if last < 0 { last } else { last - first };
+    // The last one covers all remaining keys. Its end counts from its beginning, or from the end if it is negative.
+    let final_at = first + i8::try_from(command.key_uses.len()).unwrap_or(1) - 1;
+    let last = if last < 0 { last } else { last - final_at };
     let range = |last| {
         Reply::map([("lastkey", number(last)), ("keystep", number(step)), ("limit", number(0))])
     };
     let uses = (first..).zip(command.key_uses);
-    uses.map(|(at, uses)| key_specification(uses, at, "range", range(if one { last } else { 0 })))
-        .collect()
+    uses.map(|(at, uses)| {
+        key_specification(uses, at, "range", range(if at == final_at { last } else { 0 }))
+    })
+    .collect()
 }
 
 /// Nobody knows what a script does with its keys, but for one that only reads.

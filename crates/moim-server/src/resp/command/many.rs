@@ -3,15 +3,46 @@
 
 use std::rc::Rc;
 
-use moim_node::Request;
-
-use super::super::answer::Shape;
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
+use super::super::dispatch::Job;
 use super::super::encode::Reply;
-use super::super::redis_server::RedisServer;
+use super::super::number;
 use super::super::store::WINDOW;
-use super::{Call, Step, Task, Together};
+use super::{Call, Step, Task, reply_too_large};
+
+/// How the replies to several requests become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Together {
+    /// As a list.
+    List,
+    /// `OK` if all are.
+    Ok,
+    /// As the sum of numbers.
+    Sum,
+}
+
+impl Together {
+    /// The reply of a command from the replies to its requests. The first error stands for all.
+    pub(crate) fn combine(self, replies: Vec<Reply>) -> Reply {
+        if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
+            return error.clone();
+        }
+        match self {
+            Self::List => Reply::Array(replies),
+            Self::Ok => Reply::OK,
+            Self::Sum => Reply::Integer(replies.iter().filter_map(integer_of).sum()),
+        }
+    }
+}
+
+fn integer_of(reply: &Reply) -> Option<i64> {
+    match reply {
+        Reply::Integer(number) => Some(*number),
+        Reply::Encoded(line) => number::integer(line.strip_prefix(b":")?.trim_ascii_end()),
+        _ => None,
+    }
+}
 
 /// The arguments of a command that is being executed, counted with the buffers of its connection.
 struct Executing {
@@ -38,40 +69,44 @@ impl Drop for Executing {
     }
 }
 
-/// A request for each `stride` arguments from `from` on, which `make` makes of the arguments and the place of the first.
+/// A job for each key of a command, which `make` makes of the arguments and the key's position.
 pub(super) fn step(
     call: &Call<'_>,
-    (from, stride): (usize, usize),
-    make: impl Fn(Arguments<'_>, usize) -> Request + 'static,
-    (shape, together): (Shape, Together),
+    make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
+    together: Together,
 ) -> Step {
-    let places = (from..call.len()).step_by(stride);
+    let mut places = call.command.key_places(call.len());
+    if places.len() == 1
+        && together != Together::List
+        && let Some(at) = places.next()
+    {
+        return Step::One(make(call.arguments, at));
+    }
     if places.len() <= WINDOW {
-        let requests = places.map(|at| make(call.arguments, at)).collect();
-        return Step::Many(requests, shape, together);
+        return Step::Many(places.map(|at| make(call.arguments, at)).collect(), together);
     }
     let executing = Executing::new(call);
-    let requests = places.map(move |at| make(executing.arguments.borrow(), at));
-    Step::Task(in_windows(call.server(), requests, shape, together))
+    let jobs = places.map(move |at| make(executing.arguments.borrow(), at));
+    Step::Task(in_windows(call.connection, jobs, together))
 }
 
-/// Makes many requests, a window at a time, and stops when the reply gets too large to be sent.
+/// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.
 pub(crate) fn in_windows(
-    server: &Rc<RedisServer>,
-    mut requests: impl ExactSizeIterator<Item = Request> + 'static,
-    shape: Shape,
+    connection: &Rc<Connection>,
+    mut jobs: impl ExactSizeIterator<Item = Job> + 'static,
     together: Together,
 ) -> Task {
-    let server = Rc::clone(server);
+    let connection = Rc::clone(connection);
     Box::pin(async move {
-        let mut replies = Vec::new();
-        let mut bytes = 0;
-        while requests.len() > 0 {
-            let window: Vec<Request> = requests.by_ref().take(WINDOW).collect();
-            let namespaces: Vec<_> = window.iter().map(|request| request.namespace).collect();
-            let outcomes = server.store.all(window).await;
-            for (outcome, namespace) in outcomes.into_iter().zip(namespaces) {
-                let reply = shape.reply(outcome, namespace, &server.store);
+        let (server, mut replies, mut bytes) = (&connection.server, Vec::new(), 0);
+        while jobs.len() > 0 {
+            let divide = |job: Job| ((job.shape, job.request.namespace), job.request);
+            let (shapes, requests): (Vec<_>, Vec<_>) =
+                jobs.by_ref().take(WINDOW).map(divide).unzip();
+            for (outcome, (shape, namespace)) in
+                server.store.all(requests).await.into_iter().zip(shapes)
+            {
+                let reply = connection.answer(&shape, outcome, namespace);
                 bytes += if together == Together::List { reply.weight() } else { 0 };
                 replies.push(reply);
             }
@@ -84,9 +119,4 @@ pub(crate) fn in_windows(
         }
         together.combine(replies)
     })
-}
-
-/// The reply instead of one that would close the connection.
-pub(crate) fn reply_too_large(limit_bytes: usize) -> Reply {
-    Reply::error(format!("ERR the reply would exceed the output limit of {limit_bytes} bytes"))
 }

@@ -6,7 +6,7 @@ use super::super::settings::Port;
 use super::info::Lines;
 use super::{Call, Decided, Step};
 use crate::memory::Used;
-use crate::program::Programs;
+use crate::program::ScriptRunner;
 
 /// Memory of the node, and of its process where the system tells.
 struct MemoryNow {
@@ -58,7 +58,7 @@ pub(super) fn info(server: &RedisServer, _port: Port, lines: &mut Lines) {
     if let Some(total) = proc_kibibytes("/proc/meminfo", "MemTotal:") {
         lines.bytes("total_system_memory", total << 10);
     }
-    let lua = server.store.programs(Programs::memory_bytes).unwrap_or_default();
+    let lua = server.store.scripts(ScriptRunner::memory_bytes);
     lines.bytes("used_memory_lua", lua as u64);
     let (scripts, bytes) = server.scripts.borrow().held();
     lines.put("used_memory_scripts_eval", bytes);

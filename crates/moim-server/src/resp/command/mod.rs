@@ -1,34 +1,31 @@
 //! Commands: how one is found, checked, run and answered.
 //!
-//! There is one table of commands (`table`); dispatch, arity errors and every `COMMAND …` answer come from it. A handler
-//! looks at the arguments and says in a [`Step`] what is to be done; it never waits. Most steps are one request and the
-//! [`Shape`] of its reply. What takes several requests in turn is a [`Task`], which runs while nothing else of its
-//! connection does.
+//! There is one table of commands (`table`). Dispatch, arity errors and every `COMMAND …` answer come from it. A handler
+//! looks at the arguments and returns a [`Step`]; it never waits. Most steps are one request and the [`Shape`] of its
+//! reply. A command that takes several requests in turn is a [`Task`], which runs while nothing else of its connection does.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
 
 mod acl;
+mod across;
 mod client;
 mod cluster;
 mod config;
 mod conversation;
 mod counts;
-mod dump;
-mod expiry;
-mod flag;
+mod data;
+mod first_release;
 mod info;
 mod introspect;
-mod keyspace;
 mod many;
 mod memory;
 mod moim;
+mod moves;
 mod program;
 mod refused;
 mod script;
 mod server;
-mod strings;
 mod table;
-mod tip;
 mod transaction;
 mod walk;
 mod well_known;
@@ -36,26 +33,28 @@ mod well_known;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use moim_node::Request;
-use moim_node::api::Action;
+pub(crate) use moim_commands::Flag;
+pub(crate) use moim_commands::program::reply_too_large;
+use moim_commands::{not_an_integer, syntax_error, wrong_arity};
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Namespace;
 
 use super::answer::Shape;
 use super::arguments::Arguments;
 use super::connection::Connection;
+use super::dispatch::Job;
 use super::encode::Reply;
 use super::flow::CommandNumber;
-use super::number;
 use super::redirect;
 use super::redis_server::RedisServer;
 use super::settings::Port;
-use crate::buffer_pool;
 
 pub(crate) use config::Configuration;
 pub(crate) use conversation::REDIS_VERSION;
-pub(crate) use flag::Flag;
-pub(crate) use many::{in_windows, reply_too_large};
-pub(crate) use program::{check_for_script, keys_of, knows};
-pub(crate) use script::{ScriptCall, Scripts, no_script};
+pub(crate) use data::is_deletion;
+pub(crate) use many::{Together, in_windows};
+pub(crate) use program::{Plan, code_of};
+pub(crate) use script::{Scripts, call_from_script, knows, no_script};
 pub(crate) use table::{Command, UNKNOWN, all, at};
 
 /// What a handler has decided.
@@ -69,22 +68,11 @@ pub(crate) enum Step {
     /// Nothing: this is the reply.
     Done(Reply),
     /// A request.
-    One(Request, Shape),
+    One(Job),
     /// Requests that may run at once.
-    Many(Vec<Request>, Shape, Together),
+    Many(Vec<Job>, Together),
     /// More than that.
     Task(Task),
-}
-
-/// How the replies to several requests become one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Together {
-    /// As a list.
-    List,
-    /// `OK` if all are.
-    Ok,
-    /// As the sum of numbers.
-    Sum,
 }
 
 /// A command that was found, and whether it is let through.
@@ -123,11 +111,22 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
         Err(reply) => return refuse(UNKNOWN, reply),
     };
     if !command.takes(arguments.len()) {
-        return refuse(index, wrong_arity(command));
+        return refuse(index, wrong_arity(command.name));
     }
     let session = connection.session.borrow();
     if !session.admitted && !command.has(Flag::NO_AUTH) {
         return refuse(index, Reply::error("NOAUTH Authentication required."));
+    }
+    if command.has(Flag::SINCE_STEPS)
+        && connection.server.store.feature_level() < FeatureLevel::STEPS
+    {
+        return refuse(
+            index,
+            Reply::error(format!(
+                "ERR {} needs a higher feature level of the cluster; run `moim upgrade finish` once every node runs this version",
+                command.name.to_ascii_uppercase()
+            )),
+        );
     }
     if session.transaction.is_some() && !command.has(Flag::IN_MULTI) {
         if command.has(Flag::NO_MULTI) {
@@ -140,10 +139,6 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
 
 fn refuse(index: usize, reply: Reply) -> Found {
     Found { command: at(index), index, verdict: Verdict::Refuse(reply) }
-}
-
-fn wrong_arity(command: &Command) -> Reply {
-    Reply::error(format!("ERR wrong number of arguments for '{}' command", command.name))
 }
 
 /// Does with a command what [`find`] has decided.
@@ -189,36 +184,20 @@ pub(crate) fn refuse_unseen(
     execute(connection, number, refuse(UNKNOWN, reply), Arguments::new(&[], &[]))
 }
 
-/// Runs a command that was checked when it was queued, or that a script has made, and waits for its end.
-pub(crate) async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Reply {
+/// Runs a command that was checked when it was queued, and waits for its end.
+async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Reply {
     let step = match table::find(arguments) {
         Ok((_, command)) => {
             (command.run)(&Call { command, arguments, connection }).unwrap_or_else(Step::Done)
         }
         Err(reply) => Step::Done(reply),
     };
-    let server = &connection.server;
     match step {
         Step::Done(reply) => reply,
-        Step::One(request, shape) => {
-            let namespace = request.namespace;
-            shape.reply(server.store.request(request).await, namespace, &server.store)
-        }
-        Step::Many(requests, shape, together) => {
-            in_windows(server, requests.into_iter(), shape, together).await
-        }
+        Step::One(job) => job.run(connection).await,
+        Step::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
         Step::Task(task) => task.await,
     }
-}
-
-/// A syntax error, in Redis's words.
-fn syntax_error() -> Reply {
-    Reply::error("ERR syntax error")
-}
-
-/// What is no 64-bit integer, in Redis's words.
-fn not_an_integer() -> Reply {
-    Reply::error("ERR value is not an integer or out of range")
 }
 
 impl<'a> Call<'a> {
@@ -234,12 +213,17 @@ impl<'a> Call<'a> {
 
     /// Whether an argument is this word, in any case.
     fn is(&self, index: usize, word: &str) -> bool {
-        self.get(index).eq_ignore_ascii_case(word.as_bytes())
+        self.arguments.is(index, word)
     }
 
     /// An argument as an integer.
     fn integer(&self, index: usize) -> Result<i64, Reply> {
-        number::integer(self.get(index)).ok_or_else(not_an_integer)
+        self.arguments.integer(index)
+    }
+
+    /// An argument as a count that is not negative.
+    fn count(&self, index: usize) -> Result<usize, Reply> {
+        usize::try_from(self.integer(index)?).or(Err(not_an_integer()))
     }
 
     /// An argument as a text; what is no UTF-8 is replaced.
@@ -256,21 +240,9 @@ impl<'a> Call<'a> {
         self.connection.port == Port::Cluster
     }
 
-    /// A request for the key at this place among the arguments.
-    fn one(&self, index: usize, action: Action, shape: Shape) -> Step {
-        Step::One(self.connection.request(self.get(index), action), shape)
-    }
-
-    /// The same request for all keys from this place on.
-    fn each(&self, from: usize, action: &Action, shape: Shape, together: Together) -> Step {
-        if self.len() == from + 1 && together == Together::Sum {
-            return self.one(from, action.clone(), shape);
-        }
-        let pattern = self.connection.request(&[], action.clone());
-        let make = move |arguments: Arguments<'_>, at| Request {
-            key: buffer_pool::key(arguments.get(at)),
-            ..pattern.clone()
-        };
-        many::step(self, (from, 1), make, (shape, together))
+    /// Looks at the policy of the connection's namespace, if it still exists.
+    fn policy<T>(&self, look: impl FnOnce(&Namespace) -> T) -> Option<T> {
+        let namespace = self.connection.session.borrow().namespace;
+        self.server().store.namespaces(|all| all.get(namespace).map(look))
     }
 }

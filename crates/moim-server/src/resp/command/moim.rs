@@ -10,8 +10,7 @@ use super::super::answer::{Shape, hybrid_time, mismatch};
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::store::Store;
-use super::strings::invalid_expiry;
-use super::{Call, Decided, Step, cluster, syntax_error, wrong_arity};
+use super::{Call, Decided, Job, Step, cluster, syntax_error, wrong_arity};
 use crate::buffer_pool;
 use crate::context_text;
 
@@ -54,7 +53,9 @@ fn expiry(call: &Call<'_>, index: usize) -> Result<Expiry, Reply> {
     let now_ms = call.server().store.now().wall_ms;
     let at_ms =
         ms.and_then(|ms| now_ms.checked_add(ms)).filter(|at_ms| i64::try_from(*at_ms).is_ok());
-    at_ms.map(Expiry::At).ok_or_else(|| invalid_expiry(call))
+    at_ms.map(Expiry::At).ok_or_else(|| {
+        Reply::error(format!("ERR invalid expire time in '{}' command", call.command.name))
+    })
 }
 
 fn level(text: &str) -> Result<Level, Reply> {
@@ -66,7 +67,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
     let mut request = call.connection.request(call.get(1), Action::Get);
     request.r = options.level.or(request.r);
     let key = request.key.clone();
-    Ok(Step::One(request, Shape::Siblings(key)))
+    Ok(Step::One(Job::plain(request, Shape::Siblings(key))))
 }
 
 pub(super) fn put(call: &Call<'_>) -> Decided {
@@ -88,7 +89,7 @@ fn write(call: &Call<'_>, action: Action, level: Option<Level>) -> Step {
     let mut request = call.connection.request(call.get(1), action);
     request.w = level.or(request.w);
     let key = request.key.clone();
-    Step::One(request, Shape::Context(key))
+    Step::One(Job::plain(request, Shape::Context(key)))
 }
 
 /// `MOIM.LEVEL [READ level] [WRITE level]`, where `DEFAULT` goes back to the namespace's. Without arguments, shows both.
@@ -136,7 +137,7 @@ pub(super) fn ring(call: &Call<'_>) -> Decided {
     match call.len() {
         1 => ring_summary(call),
         2 => ring_of_key(call),
-        _ => Err(wrong_arity(call.command)),
+        _ => Err(wrong_arity(call.command.name)),
     }
 }
 
@@ -221,7 +222,7 @@ fn version(version: &moim_core::object::Version) -> Reply {
     Reply::map([
         ("version", hybrid_time(version.written)),
         ("dot", Reply::text(version.dot.to_string())),
-        ("created_ms", millis(version.created_ms)),
+        ("created_ms", millis(version.creation_ms())),
         (
             "expires_ms",
             if version.expires_ms == 0 { Reply::Integer(-1) } else { millis(version.expires_ms) },

@@ -1,173 +1,304 @@
-//! Commands that are done in one step, with others or by a script: which can be, and the request that has them done.
-//!
-//! The node that serialises the keys runs them ([`crate::program`]). What a command there can look at are the keys of the
-//! program and the time, so commands about the cluster, this node or the connection are none of them.
+//! [`Plan`]: a program as this node sends it to the owner of its slot, and sends it again with what the owner asks for.
 
-use std::collections::HashSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use moim_core::ring::Slot;
+use moim_commands::program::{Code, Need, ScriptCall, Unfinished, is_cross_slot};
+use moim_commands::{KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Rules};
+use moim_core::NamespaceId;
 use moim_node::api::Action;
-use moim_node::program::{PROGRAM_KEYS_MAX, Program, Watched};
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Namespace;
+use moim_node::program::{BASE_KEYS_MAX, Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
 
-use super::super::answer::mismatch;
-use super::super::arguments::{Arguments, OwnedArguments};
+use super::super::answer::Shape;
 use super::super::connection::Connection;
+use super::super::dispatch::Job;
 use super::super::encode::Reply;
-use super::super::{failure, session};
-use super::flag::Flag;
-use super::script::ScriptCall;
-use super::table::{self, Command, Group};
-use crate::program::{Code, Lives, wanted};
+use super::super::order::Role;
+use super::super::redis_server::RedisServer;
+use super::super::store::Store;
+use super::walk::Walk;
+use super::{across, script};
 
-/// Keys that scripts of one program may use without declaring them: for each, the program is run once more.
-const UNDECLARED_KEYS_MAX: usize = 100;
+/// How often a program is sent again because it needs something more.
+const ROUNDS_MAX: usize = 100;
 
-/// Whether a command can be part of a program.
-fn is_part(command: &Command, arguments: Arguments<'_>) -> bool {
-    match command.name {
-        "ping" | "echo" | "time" | "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => true,
-        // How long ago a value was written is not told to programs, and there are no counters of reads; dumps are made and
-        // read here, and what moves goes to another namespace.
-        "object|idletime" | "object|freq" | "dump" | "restore" | "move" => false,
-        // To another namespace.
-        "copy" if arguments.len() > 4 => false,
-        _ => command.keys.0 != 0 && matches!(command.group, Group::Generic | Group::String),
+/// The most bytes of the keys that are listed for one program.
+const LISTED_BYTES_MAX: usize = 24 << 20;
+
+/// After programs have run on this node's connections for so many nanoseconds, the node's loop gets a turn.
+const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
+
+/// The most keys that one program may name in this cluster.
+pub(super) fn keys_max(store: &Store) -> usize {
+    if store.feature_level() >= FeatureLevel::STEPS { KEYS_MAX } else { BASE_KEYS_MAX }
+}
+
+/// The code for commands of this connection.
+pub(crate) fn code_of(
+    connection: &Connection,
+    namespace: NamespaceId,
+    commands: Vec<OwnedArguments>,
+    is_transaction: bool,
+) -> Code {
+    let server = &connection.server;
+    Code {
+        commands,
+        is_transaction,
+        protocol: connection.session.borrow().protocol,
+        reply_bytes_max: server.settings.output_bytes_max,
+        ttl: server
+            .store
+            .namespaces(|all| all.get(namespace).map(Namespace::ttl))
+            .unwrap_or_default(),
+        seed: server.draw(),
+        listings: Some(Listings::default()),
     }
 }
 
-/// Where the keys of these arguments are; nowhere if there is no such command.
-pub(crate) fn keys_of(arguments: Arguments<'_>) -> Vec<usize> {
-    match table::find(arguments) {
-        Ok((_, command)) if command.has(Flag::MOVABLEKEYS) => {
-            ScriptCall::parse(arguments).map_or(Vec::new(), |call| call.key_places().collect())
-        }
-        Ok((_, command)) => command.key_places(arguments.len()).collect(),
-        Err(_) => Vec::new(),
-    }
-}
-
-/// Whether there is such a command.
-pub(crate) fn knows(arguments: Arguments<'_>) -> bool {
-    table::find(arguments).is_ok()
-}
-
-/// Whether a script may run a command; if not, why, in Redis's words.
-pub(crate) fn check_for_script(arguments: Arguments<'_>, read_only: bool) -> Result<(), Reply> {
-    let refuse = |why: &'static str| Err(Reply::error(why));
-    let Ok((_, command)) = table::find(arguments) else {
-        return refuse(if table::has(arguments.get(0)) {
-            "ERR This Redis command is not allowed from script"
-        } else {
-            "ERR Unknown Redis command called from script"
-        });
-    };
-    if !command.takes(arguments.len()) {
-        return refuse("ERR Wrong number of args calling Redis command from script");
-    }
-    if command.has(Flag::NOSCRIPT) || !is_part(command, arguments) {
-        return refuse("ERR This Redis command is not allowed from script");
-    }
-    if read_only && command.has(Flag::WRITE) {
-        return refuse("ERR Write commands are not allowed from read-only scripts.");
-    }
-    Ok(())
-}
-
-/// Commands that can be done in one step.
-pub(super) struct Plan {
-    /// As the connection would make one.
-    request: Request,
-    keys: Vec<Bytes>,
-    watched: Vec<Watched>,
-    code: Bytes,
+/// A program on its way.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    /// Has the namespace and the levels.
+    template: Request,
+    program: Program,
+    /// The SHA-1 and text of each script that the program calls by its SHA-1.
+    texts: Vec<(String, Bytes)>,
 }
 
 impl Plan {
-    /// Of these commands, if all of them can be part of a program and their keys are of one slot. Those of a transaction
-    /// are answered together, and only done if what was watched is unchanged.
-    pub(super) fn of(
+    /// One command or script.
+    pub(super) fn command(
         connection: &Connection,
+        template: &Request,
+        command: OwnedArguments,
+    ) -> Self {
+        let code = code_of(connection, template.namespace, vec![command], false);
+        Self::new(template, Program::of(code, []))
+    }
+
+    /// A transaction, which is only done if the watched keys are unchanged.
+    pub(super) fn transaction(
+        connection: &Connection,
+        template: &Request,
         commands: Vec<OwnedArguments>,
-        watched: Option<&[session::Watched]>,
-    ) -> Result<Self, Vec<OwnedArguments>> {
-        let session = connection.session.borrow();
-        let list = watched.is_some();
-        let watched = watched.unwrap_or_default();
-        let is_here = watched.iter().all(|watched| watched.namespace == session.namespace);
-        let keys = keys_of_all(&commands, watched).filter(|_| is_here);
-        let Some((keys, watched)) = keys else { return Err(commands) };
-        let lives = connection.server.store.namespaces(|namespaces| {
-            namespaces.get(session.namespace).map_or_else(Lives::default, Lives::of)
-        });
-        let (protocol, seed) = (session.protocol, connection.server.draw());
-        let request = connection.request(&[], Action::Get);
-        let reply_bytes_max = connection.server.settings.output_bytes_max;
-        let code = Code { protocol, list, reply_bytes_max, lives, seed, commands }.encode();
-        Ok(Self { request, keys, watched, code })
+        watched: Vec<(Bytes, Watched)>,
+    ) -> Self {
+        let code = code_of(connection, template.namespace, commands, true);
+        Self::new(template, Program::of(code, watched))
     }
 
-    fn program(&self) -> Program {
-        let (keys, watched) = (self.keys.clone(), self.watched.clone());
-        Program { keys, code: self.code.clone(), watched }
+    fn new(template: &Request, program: Program) -> Self {
+        let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
+        Self { template, program, texts: Vec::new() }
     }
 
-    /// Has it done; again with one more key as long as a script needs one that it did not declare.
-    pub(super) async fn run(mut self, connection: Rc<Connection>) -> Reply {
-        let store = &connection.server.store;
-        for _ in 0..=UNDECLARED_KEYS_MAX {
-            let program = self.program();
-            let outcome = match program.keys.first().cloned() {
-                // Nothing is read or written, so no node need be asked.
-                None => Outcome::Ran(Some(store.run_program(program))),
-                Some(key) => {
-                    let action = Action::Run(Box::new(program));
-                    store.request(Request { key, action, ..self.request.clone() }).await
-                }
-            };
-            let reply = match outcome {
-                Outcome::Ran(Some(reply)) => reply,
-                Outcome::Ran(None) => return Reply::NullArray,
-                Outcome::Failed(why) => return failure::reply(&why, self.request.namespace, store),
-                _ => return mismatch(),
-            };
-            match wanted(&reply) {
-                None => return Reply::Encoded(reply),
-                Some(key) => self.keys.push(key),
+    /// Adds the texts of its scripts. They are sent only if the owner asks for them, which release 2 does not do.
+    pub(super) fn with_texts(
+        mut self,
+        texts: Vec<(String, Bytes)>,
+        server: &RedisServer,
+    ) -> Result<Self, Reply> {
+        self.texts = texts;
+        if server.store.feature_level() < FeatureLevel::STEPS {
+            self.spell_out(true, server)?;
+        }
+        Ok(self)
+    }
+
+    /// The keys that it names.
+    pub(super) fn keys(&self) -> &[Bytes] {
+        &self.program.keys
+    }
+
+    /// The job that runs it. It must name a key.
+    pub(super) fn into_job(self, role: Role) -> Job {
+        if self.program.has_script() {
+            return Job { request: self.request(), shape: Shape::Script(Box::new(self)), role };
+        }
+        let key = self.program.keys[0].clone();
+        let request = Request { key, action: Action::Run(Box::new(self.program)), ..self.template };
+        Job { request, shape: Shape::Program, role }
+    }
+
+    fn request(&self) -> Request {
+        let (key, program) = (self.program.keys[0].clone(), Box::new(self.program.clone()));
+        Request { key, action: Action::Run(program), ..self.template }
+    }
+
+    /// Runs it and returns its reply.
+    pub(super) async fn run(self, connection: &Rc<Connection>) -> Reply {
+        let outcome = self.attempt(&connection.server).await;
+        self.resume(connection, outcome).await
+    }
+
+    /// Runs it on this node, on keys of any slots. See [`across`].
+    pub(super) async fn run_across(
+        mut self,
+        connection: &Rc<Connection>,
+        writes: across::Writes,
+    ) -> Reply {
+        if let Err(error) = self.spell_out(false, &connection.server) {
+            return error;
+        }
+        for _ in 0..ROUNDS_MAX {
+            let outcome = across::run(connection, &self.template, &self.program, writes).await;
+            match self.supply(connection, &outcome).await {
+                Ok(true) => {}
+                Ok(false) => return self.reply(outcome, &connection.server.store),
+                Err(error) => return error,
             }
         }
-        Reply::error(format!(
-            "ERR Script attempted to access more than {UNDECLARED_KEYS_MAX} keys that it does not declare: name them as KEYS"
-        ))
+        too_many_rounds()
+    }
+
+    /// Goes on from the outcome of an attempt until the program needs nothing more.
+    pub(crate) async fn resume(
+        mut self,
+        connection: &Rc<Connection>,
+        mut outcome: Outcome,
+    ) -> Reply {
+        for _ in 0..ROUNDS_MAX {
+            match self.supply(connection, &outcome).await {
+                Ok(true) => outcome = self.attempt(&connection.server).await,
+                Ok(false) if self.clears_keys(&outcome) => {
+                    return self.run_across(connection, across::Writes::Deletions).await;
+                }
+                Ok(false) => return self.reply(outcome, &connection.server.store),
+                Err(error) => return error,
+            }
+        }
+        too_many_rounds()
+    }
+
+    fn reply(&self, outcome: Outcome, store: &Store) -> Reply {
+        Shape::Program.reply(outcome, self.template.namespace, store)
+    }
+
+    /// Whether this is a script that has listed keys and then used keys of several slots, as scripts that clear a cache do.
+    fn clears_keys(&self, outcome: &Outcome) -> bool {
+        let Program { code, watched, .. } = &self.program;
+        let has_listed =
+            code.listings.as_ref().is_some_and(|listings| !listings.patterns.is_empty());
+        let is_refused = matches!(outcome, Outcome::Ran(Some(reply)) if reply.strip_prefix(b"-").is_some_and(is_cross_slot));
+        has_listed && is_refused && watched.is_empty()
+    }
+
+    async fn attempt(&self, server: &RedisServer) -> Outcome {
+        if !self.program.keys.is_empty() {
+            return server.store.request(self.request()).await;
+        }
+        // Without keys no owner is needed. The first key that the program uses tells where it has to run.
+        let rules =
+            Rules { reads_before_writes: true, ..rules_of(&server.store, self.template.namespace) };
+        match run_here(server, &self.program.code, &mut Keys::new(rules)).await {
+            Ok(reply) => Outcome::Ran(Some(reply)),
+            Err(Unfinished::Refused(refusal)) => outcome_of(refusal),
+            Err(Unfinished::Unread(mut keys)) => {
+                outcome_of(Refusal::Needs(Need::Key(keys.swap_remove(0))))
+            }
+        }
+    }
+
+    /// Adds what an outcome asks for. Returns false if it asks for nothing.
+    async fn supply(
+        &mut self,
+        connection: &Rc<Connection>,
+        outcome: &Outcome,
+    ) -> Result<bool, Reply> {
+        let Outcome::Ran(Some(reply)) = outcome else { return Ok(false) };
+        let Some(need) = Need::decode(reply) else { return Ok(false) };
+        let walk = || Walk::of(connection, self.template.clone());
+        match need {
+            Need::Key(key) => self.program.keys.push(key),
+            Need::ScriptText => self.spell_out(false, &connection.server)?,
+            Need::Count => {
+                let count = walk()?.size().await?;
+                self.program.code.listings.get_or_insert_default().count = Some(count);
+            }
+            Need::Listing(pattern) => {
+                let listings =
+                    self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
+                let listed: usize =
+                    listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
+                let keys = walk()?.list(&pattern, LISTED_BYTES_MAX.saturating_sub(listed)).await?;
+                self.program
+                    .code
+                    .listings
+                    .get_or_insert_default()
+                    .patterns
+                    .push((pattern, keys.into()));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Puts the texts of scripts in place of their SHA-1: in every call, or only in the first call of each script.
+    fn spell_out(&mut self, every_call: bool, server: &RedisServer) -> Result<(), Reply> {
+        let (limit, mut bytes) = (server.settings.query_bytes_max, 0);
+        let mut texts = std::mem::take(&mut self.texts);
+        for command in &mut self.program.code.commands {
+            let arguments = command.borrow();
+            let call = ScriptCall::is_script(arguments)
+                .then(|| ScriptCall::parse(arguments).ok())
+                .flatten();
+            let is_called = |(sha, _): &(String, Bytes)| {
+                call.is_some_and(|it| it.by_sha && arguments.is(1, sha))
+            };
+            if let Some(at) = texts.iter().position(is_called) {
+                let text = if every_call { texts[at].1.clone() } else { texts.swap_remove(at).1 };
+                *command = script::with_text(arguments, &text);
+            }
+            bytes += command.weight();
+            if bytes > limit {
+                return Err(Reply::error(format!(
+                    "TOOLARGE a transaction may take {limit} bytes, including the texts of its scripts; nothing was changed"
+                )));
+            }
+        }
+        if !every_call {
+            // The owner may drop a script between two calls. Asked once more, this node sends the text again.
+            self.texts = self
+                .program
+                .code
+                .commands
+                .iter()
+                .filter_map(|it| script::text_of(it.borrow()))
+                .collect();
+        }
+        Ok(())
     }
 }
 
-/// The keys of all commands and those watched, each once, and what was seen of them; nothing if they cannot be done in one
-/// step.
-fn keys_of_all(
-    commands: &[OwnedArguments],
-    watched: &[session::Watched],
-) -> Option<(Vec<Bytes>, Vec<Watched>)> {
-    let mut keys: Vec<Bytes> = watched.iter().map(|watched| watched.key.clone()).collect();
-    let mut seen: HashSet<&[u8]> = watched.iter().map(|watched| &*watched.key).collect();
-    let watched = watched.iter().enumerate();
-    let watched = watched.map(|(key, watched)| Watched { key, ..watched.seen.clone() }).collect();
-    for command in commands {
-        let arguments = command.borrow();
-        let (_, row) = table::find(arguments).ok()?;
-        if !is_part(row, arguments) {
-            return None;
-        }
-        for at in keys_of(arguments) {
-            let key = arguments.get(at);
-            if seen.insert(key) {
-                keys.push(Bytes::copy_from_slice(key));
-            }
-        }
+fn too_many_rounds() -> Reply {
+    Reply::error(format!(
+        "ERR the script needed more than {ROUNDS_MAX} listings or keys that it does not declare; nothing was changed. \
+         Name its keys as KEYS"
+    ))
+}
+
+/// The rules of a namespace for a program that may use keys of any slot.
+pub(super) fn rules_of(store: &Store, namespace: NamespaceId) -> Rules {
+    let rules = |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b"")) };
+    store.namespaces(|all| all.get(namespace).map(rules)).unwrap_or_default()
+}
+
+/// Runs a program on this node. Connections take turns at that, and pause when they have kept the node's loop waiting.
+pub(super) async fn run_here(
+    server: &RedisServer,
+    code: &Code,
+    keys: &mut Keys,
+) -> Result<Bytes, Unfinished> {
+    let mut spent_ns = server.local_work_ns.lock().await;
+    keys.begin(server.store.now().wall_ms);
+    let reply = server.store.scripts(|mut scripts| code.run(keys, &mut scripts));
+    *spent_ns += keys.spent_ns();
+    if *spent_ns > LOCAL_WORK_NS_MAX {
+        *spent_ns = 0;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let slot = |key: &Bytes| Slot::of_key(key);
-    let together = keys.windows(2).all(|pair| slot(&pair[0]) == slot(&pair[1]));
-    (together && keys.len() <= PROGRAM_KEYS_MAX).then_some((keys, watched))
+    keys.end().map(|()| reply)
 }

@@ -123,7 +123,7 @@ const NEVER: &[(&[&str], &str)] = &[
     (&["client|tracking", "client|caching", "client|trackinginfo", "client|getredir"], TRACKING),
 ];
 
-fn never(name: &str) -> Option<Reply> {
+pub(super) fn never(name: &str) -> Option<Reply> {
     let named = |(names, _): &&(&[&str], &str)| names.contains(&name);
     let (_, why) = NEVER.iter().find(named)?;
     Some(Reply::error(format!(

@@ -1,27 +1,30 @@
-//! Scripts: `EVAL` and what belongs to it.
+//! `EVAL` and its relatives.
 //!
-//! A script runs at the node that serialises its keys, in one step with everything else there ([`crate::program`]); one
-//! without keys runs here. Each node remembers the texts that it was sent, so that `EVALSHA` finds them; those that
-//! were loaded all nodes find, because libraries trust that `SCRIPT LOAD` is enough.
+//! A script runs in a step at the owner of its keys' slot; a script without keys runs on this node. Each node caches the
+//! texts that it has seen. It also stores each new text in a hidden namespace, where the other nodes find it, because a
+//! client that has sent a script once expects every node to know it.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use moim_core::ring::Slot;
+use moim_commands::Keys;
+use moim_commands::program::ScriptCall;
+use moim_core::NamespaceId;
 use moim_node::api::{Action, Expiry};
 use moim_node::namespace::SCRIPTS;
-use moim_node::program::PROGRAM_KEYS_MAX;
 use moim_node::{Outcome, Request};
 
 use super::super::arguments::{Arguments, OwnedArguments};
+use super::super::connection::Connection;
 use super::super::encode::Reply;
-use super::super::number;
+use super::super::failure;
+use super::super::order::Role;
 use super::super::redis_server::RedisServer;
-use super::program::Plan;
+use super::program::{Plan, keys_max};
 use super::well_known::WELL_KNOWN;
-use super::{Call, Decided, Step, not_an_integer};
+use super::{Call, Decided, Flag, Step, refused, table};
 use crate::buffer_pool;
 use crate::program::sha1_hex;
 
@@ -88,40 +91,6 @@ impl Scripts {
     }
 }
 
-/// `EVAL script numkeys key… argument…`
-pub(crate) struct ScriptCall<'a> {
-    pub(crate) text: &'a [u8],
-    arguments: Arguments<'a>,
-    keys: usize,
-}
-
-/// Where the first key is.
-const FIRST_KEY: usize = 3;
-
-impl<'a> ScriptCall<'a> {
-    pub(crate) fn parse(arguments: Arguments<'a>) -> Result<Self, Reply> {
-        let given = number::integer(arguments.get(2)).ok_or_else(not_an_integer)?;
-        let keys =
-            usize::try_from(given).or(Err(Reply::error("ERR Number of keys can't be negative")))?;
-        if keys > arguments.len().saturating_sub(FIRST_KEY) {
-            return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
-        }
-        Ok(Self { text: arguments.get(1), arguments, keys })
-    }
-
-    pub(crate) fn key_places(&self) -> std::ops::Range<usize> {
-        FIRST_KEY..FIRST_KEY + self.keys
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.arguments.skip(FIRST_KEY).take(self.keys)
-    }
-
-    pub(crate) fn arguments(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.arguments.skip(FIRST_KEY + self.keys)
-    }
-}
-
 fn check_length(text: &[u8]) -> Result<(), Reply> {
     let bytes = text.len();
     if bytes <= TEXT_BYTES_MAX {
@@ -136,17 +105,72 @@ pub(crate) fn no_script() -> Reply {
     Reply::error("NOSCRIPT No matching script. Please use EVAL.")
 }
 
-/// A command with the text of a script in place of its SHA-1, if it is known: any node understands that.
-pub(super) fn spelled_out(scripts: &Scripts, command: OwnedArguments) -> OwnedArguments {
-    let arguments = command.borrow();
-    let name: &[u8] = match &*arguments.get(0).to_ascii_lowercase() {
-        b"evalsha" => b"eval",
-        b"evalsha_ro" => b"eval_ro",
-        _ => return command,
+/// `EVAL` or `EVAL_RO` with this text, in place of `EVALSHA` or `EVALSHA_RO`.
+pub(super) fn with_text(arguments: Arguments<'_>, text: &[u8]) -> OwnedArguments {
+    let name: &[u8] = if arguments.is(0, "evalsha_ro") { b"eval_ro" } else { b"eval" };
+    OwnedArguments::gather([name, text].into_iter().chain(arguments.skip(2)))
+}
+
+/// The SHA-1 and text of a script, if the command contains the text.
+pub(super) fn text_of(arguments: Arguments<'_>) -> Option<(String, Bytes)> {
+    let has_text = arguments.is(0, "eval") || arguments.is(0, "eval_ro");
+    has_text.then(|| (sha1_hex(arguments.get(1)), arguments.bytes(1)))
+}
+
+/// Adds a script to those of a program, unless it is among them.
+pub(super) fn add_text(texts: &mut Vec<(String, Bytes)>, text: (String, Bytes)) {
+    if texts.iter().all(|(sha, _)| *sha != text.0) {
+        texts.push(text);
+    }
+}
+
+/// The role of the script with this SHA-1.
+pub(super) fn role_of(sha: &str) -> Role {
+    Role::Script(moim_core::fingerprint(sha.as_bytes()))
+}
+
+/// The SHA-1 and text of a call's script, if it is in this node's cache.
+pub(super) fn known(server: &RedisServer, call: &ScriptCall<'_>) -> Option<(String, Bytes)> {
+    let sha = match call.script.len() {
+        SHA_DIGITS if call.by_sha => String::from_utf8_lossy(call.script).to_ascii_lowercase(),
+        ..=TEXT_BYTES_MAX if !call.by_sha => sha1_hex(call.script),
+        _ => return None,
     };
-    let Some(text) = scripts.get(arguments.get(1)) else { return command };
-    let words: Vec<&[u8]> = [name, &text].into_iter().chain(arguments.skip(2)).collect();
-    OwnedArguments::gather(words.into_iter())
+    let text = server.scripts.borrow().get(sha.as_bytes())?;
+    Some((sha, text))
+}
+
+/// The same for any script: a new text is compiled and stored, and an unknown SHA-1 is looked up in the cluster.
+pub(super) async fn learn(
+    server: &RedisServer,
+    arguments: Arguments<'_>,
+) -> Result<(String, Bytes), Reply> {
+    if ScriptCall::is_script(arguments)
+        && text_of(arguments).is_none()
+        && arguments.get(1).len() != SHA_DIGITS
+    {
+        return Err(no_script());
+    }
+    let call = ScriptCall::parse(arguments)?;
+    if let Some(known) = known(server, &call) {
+        return Ok(known);
+    }
+    if call.by_sha {
+        fetch(server, call.script).await;
+        return known(server, &call).ok_or_else(no_script);
+    }
+    Ok((store(server, call.script).await?, Bytes::copy_from_slice(call.script)))
+}
+
+/// Compiles a script and stores it here and for the other nodes. If the latter fails, they have their clients send it.
+async fn store(server: &RedisServer, text: &[u8]) -> Result<String, Reply> {
+    check_length(text)?;
+    server.store.scripts(|scripts| scripts.check(text))?;
+    let sha = server.scripts.borrow_mut().load(text);
+    let put =
+        Action::Put { value: buffer_pool::draft(text), expiry: Expiry::Default, context: None };
+    drop(server.store.request(shared(&sha, put)).await);
+    Ok(sha)
 }
 
 /// A request for the text that a SHA-1 names, where all nodes keep those that were loaded.
@@ -172,68 +196,101 @@ async fn fetch(server: &RedisServer, sha: &[u8]) {
     }
 }
 
-/// Remembers the scripts that these commands name, if any node was given them.
-pub(super) async fn fetch_all(server: &RedisServer, commands: &[OwnedArguments]) {
-    for command in commands {
-        let arguments = command.borrow();
-        if matches!(&*arguments.get(0).to_ascii_lowercase(), b"evalsha" | b"evalsha_ro") {
-            fetch(server, arguments.get(1)).await;
-        }
-    }
-}
-
-/// `EVAL`, `EVALSHA`, and both for reading only.
+/// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
 pub(super) fn eval(call: &Call<'_>) -> Decided {
-    ScriptCall::parse(call.arguments)?;
-    let connection = Rc::clone(call.connection);
-    let by_name = call.command.name.starts_with("evalsha");
-    if !by_name {
-        check_length(call.get(1))?;
-        call.server().scripts.borrow_mut().put(call.get(1));
+    let (connection, command) = (Rc::clone(call.connection), OwnedArguments::copy(call.arguments));
+    let script = ScriptCall::parse(call.arguments).ok().filter(|script| script.keys().len() > 0);
+    if let Some(text) = script.and_then(|script| known(&connection.server, &script)) {
+        let role = role_of(&text.0);
+        return Ok(Step::One(plan(&connection, command, text)?.into_job(role)));
     }
-    let commands = vec![OwnedArguments::copy(call.arguments)];
     Ok(Step::Task(Box::pin(async move {
-        if by_name {
-            fetch_all(&connection.server, &commands).await;
-        }
-        let commands = {
-            let scripts = connection.server.scripts.borrow();
-            commands.into_iter().map(|command| spelled_out(&scripts, command)).collect()
-        };
-        match Plan::of(&connection, commands, None) {
-            Ok(plan) => plan.run(Rc::clone(&connection)).await,
-            Err(commands) => refuse_keys(commands[0].borrow()),
+        match learn(&connection.server, command.borrow()).await {
+            Ok(text) => run(&connection, command, text).await,
+            Err(error) => error,
         }
     })))
 }
 
-/// Why the keys of a script cannot be those of one program.
-fn refuse_keys(arguments: Arguments<'_>) -> Reply {
-    let keys = ScriptCall::parse(arguments).map(|call| call.keys().map(Slot::of_key).collect());
-    let slots: BTreeSet<Slot> = keys.unwrap_or_default();
-    if slots.len() == 1 {
-        return Reply::error(format!(
-            "ERR a script may name {PROGRAM_KEYS_MAX} keys, and this one names more"
-        ));
+/// Runs a script whose text is known, and waits for its reply.
+pub(super) async fn run(
+    connection: &Rc<Connection>,
+    command: OwnedArguments,
+    text: (String, Bytes),
+) -> Reply {
+    match plan(connection, command, text) {
+        Ok(plan) => plan.run(connection).await,
+        Err(error) => error,
     }
-    Reply::error(
-        "CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node. Give all of its keys one part in \
-         braces, as in {user1}:a and {user1}:b",
-    )
 }
 
-/// Remembers a script here, and where all nodes look for it. If that fails, the others have clients send it.
+fn plan(
+    connection: &Connection,
+    command: OwnedArguments,
+    text: (String, Bytes),
+) -> Result<Plan, Reply> {
+    let template = connection.request(&[], Action::Get);
+    let plan = Plan::command(connection, &template, command);
+    let mut lanes = plan.keys().iter().map(|key| connection.lane_of(template.namespace, key));
+    if lanes.next().is_some_and(|first| !lanes.all(|lane| lane == first)) {
+        return Err(cross_slot(connection, template.namespace));
+    }
+    let limit = keys_max(&connection.server.store);
+    if plan.keys().len() > limit {
+        return Err(Reply::error(format!(
+            "ERR a script may name {limit} keys, and this one names more"
+        )));
+    }
+    plan.with_texts(vec![text], &connection.server)
+}
+
+/// The error for a script that names keys of several slots.
+pub(super) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Reply {
+    let error = b"CROSSSLOT Keys in request don't hash to the same slot: a script runs at one node; nothing was changed";
+    failure::with_slot_remedy(error, namespace, &connection.server.store)
+}
+
+/// Whether there is such a command.
+pub(crate) fn knows(arguments: Arguments<'_>) -> bool {
+    table::find(arguments).is_ok()
+}
+
+/// Runs a command of a script. A command that Redis would run here and Moim cannot refuses the whole script.
+pub(crate) fn call_from_script(
+    keys: &mut Keys,
+    arguments: Arguments<'_>,
+    read_only: bool,
+) -> Reply {
+    let Ok((_, command)) = table::find(arguments) else {
+        return match refused::never(&String::from_utf8_lossy(arguments.get(0)).to_ascii_lowercase())
+        {
+            Some(error) => keys.refuse(moim_commands::Refusal::Other(error)),
+            None => Reply::error("ERR Unknown Redis command called from script"),
+        };
+    };
+    if !command.takes(arguments.len()) {
+        return Reply::error("ERR Wrong number of args calling Redis command from script");
+    }
+    if command.has(Flag::NOSCRIPT) {
+        return Reply::error("ERR This Redis command is not allowed from script");
+    }
+    if read_only && command.has(Flag::WRITE) {
+        return Reply::error("ERR Write commands are not allowed from read-only scripts.");
+    }
+    match moim_commands::table::find(arguments) {
+        Some(command) => command.call(keys, arguments),
+        None => keys.refuse_with(format!(
+            "ERR This Redis command is not allowed from script: {} needs more than the keys of one slot; nothing was \
+             changed. Send it as a command of its own, and pass its result to the script in ARGV",
+            command.name.to_ascii_uppercase().replace('|', " ")
+        )),
+    }
+}
+
 pub(super) fn load(call: &Call<'_>) -> Decided {
-    check_length(call.get(2))?;
-    let checked = call.server().store.programs(|programs| programs.check(call.get(2)));
-    checked.unwrap_or(Ok(()))?;
-    let sha = call.server().scripts.borrow_mut().load(call.get(2));
-    let value = buffer_pool::draft(call.get(2));
-    let put = Action::Put { value, expiry: Expiry::Default, context: None };
-    let (request, server) = (shared(&sha, put), Rc::clone(call.server()));
+    let (text, server) = (call.get(2).to_vec(), Rc::clone(call.server()));
     Ok(Step::Task(Box::pin(async move {
-        drop(server.store.request(request).await);
-        Reply::text(sha)
+        store(&server, &text).await.map_or_else(|error| error, Reply::text)
     })))
 }
 
@@ -281,22 +338,4 @@ pub(super) fn flush(call: &Call<'_>) -> Decided {
 pub(super) fn function_flush(call: &Call<'_>) -> Decided {
     check_flush(call)?;
     Ok(Step::Done(Reply::OK))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn too_many_keys_are_not_called_keys_of_several_slots() {
-        let refused = |count: usize, key: fn(usize) -> String| {
-            let words = ["EVAL".to_owned(), "return 1".to_owned(), count.to_string()];
-            let words: Vec<String> = words.into_iter().chain((0..count).map(key)).collect();
-            let command = OwnedArguments::gather(words.iter().map(String::as_bytes));
-            String::from_utf8(refuse_keys(command.borrow()).error_text().unwrap().to_vec()).unwrap()
-        };
-        let many = refused(PROGRAM_KEYS_MAX + 1, |number| format!("{{a}}{number}"));
-        assert_eq!(many, "ERR a script may name 1024 keys, and this one names more");
-        assert!(refused(2, |number| number.to_string()).starts_with("CROSSSLOT "));
-    }
 }

@@ -15,10 +15,12 @@ use moim_node::api::{Action, KeysPage};
 use moim_node::{Outcome, Request};
 
 use super::super::answer::mismatch;
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
 use super::super::redis_server::RedisServer;
+use super::super::settings::Port;
 use super::super::store::Store;
 use super::{Call, Decided, Step, cluster, reply_too_large, syntax_error};
 
@@ -66,18 +68,52 @@ pub(super) struct Walk {
 impl Walk {
     /// Over the partitions that a command on this connection speaks for.
     pub(super) fn new(call: &Call<'_>) -> Result<Self, Reply> {
-        let store = &call.server().store;
-        let partitions = if call.on_cluster_port() {
-            cluster::led_partitions(call.server())
+        Self::of(call.connection, call.connection.request(b"", Action::Get))
+    }
+
+    /// The same with the namespace and levels of a request.
+    pub(super) fn of(connection: &Connection, template: Request) -> Result<Self, Reply> {
+        let store = &connection.server.store;
+        let partitions = if connection.port == Port::Cluster {
+            cluster::led_partitions(&connection.server)
         } else {
             store.record(|record| record.map(|record| record.ring.partitions().all().collect()))
         };
         let partitions = partitions.ok_or_else(|| cluster::not_ready(store))?;
-        Ok(Self {
-            server: Rc::clone(call.server()),
-            partitions,
-            template: call.connection.request(b"", Action::Get),
-        })
+        Ok(Self { server: Rc::clone(&connection.server), partitions, template })
+    }
+
+    /// The number of keys.
+    pub(super) async fn size(mut self) -> Result<u64, Reply> {
+        let mut count = self.take_counted().await;
+        let add = async |keys: Vec<Bytes>| {
+            count += keys.len() as u64;
+            Ok(ControlFlow::Continue(()))
+        };
+        self.each_page(add).await.map(|()| count)
+    }
+
+    /// The keys that match a pattern, unless a reply with them would take more than `bytes_max`.
+    pub(super) async fn list(
+        mut self,
+        pattern: &[u8],
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let mut sieve = Sieve::of(pattern)?;
+        let (mut listed, mut bytes) = (Vec::new(), 0);
+        let collect = async |keys: Vec<Bytes>| {
+            for key in sieve.pick(keys).await {
+                bytes += size_of::<Reply>() + key.len();
+                listed.push(key);
+            }
+            if bytes > bytes_max {
+                Err(reply_too_large(bytes_max))
+            } else {
+                Ok(ControlFlow::Continue(()))
+            }
+        };
+        self.pass_over_empty().await;
+        self.each_page(collect).await.map(|()| listed)
     }
 
     fn store(&self) -> &Store {
@@ -140,7 +176,11 @@ struct Sieve {
 impl Sieve {
     /// For the pattern at this place among the arguments.
     fn new(call: &Call<'_>, index: usize) -> Result<Self, Reply> {
-        let (pattern, limit) = (call.get(index), PATTERN_BYTES_MAX);
+        Self::of(call.get(index))
+    }
+
+    fn of(pattern: &[u8]) -> Result<Self, Reply> {
+        let limit = PATTERN_BYTES_MAX;
         if pattern.len() > limit {
             let text = format!("ERR pattern of {} bytes, the limit is {limit}", pattern.len());
             return Err(Reply::error(text));
@@ -175,44 +215,19 @@ impl Sieve {
 }
 
 pub(super) fn keys(call: &Call<'_>) -> Decided {
-    let mut sieve = Sieve::new(call, 1)?;
-    let mut walk = Walk::new(call)?;
+    let (pattern, walk) = (call.get(1).to_vec(), Walk::new(call)?);
     let bytes_max = call.server().settings.output_bytes_max;
     Ok(Step::Task(Box::pin(async move {
-        let (mut listed, mut bytes) = (Vec::new(), 0);
-        let collect = async |keys: Vec<Bytes>| {
-            for key in sieve.pick(keys).await {
-                let key = Reply::Bulk(key);
-                bytes += key.weight();
-                listed.push(key);
-            }
-            if bytes > bytes_max {
-                Err(reply_too_large(bytes_max))
-            } else {
-                Ok(ControlFlow::Continue(()))
-            }
-        };
-        walk.pass_over_empty().await;
-        match walk.each_page(collect).await {
-            Ok(()) => Reply::Array(listed),
-            Err(error) => error,
-        }
+        let reply = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
+        walk.list(&pattern, bytes_max).await.map_or_else(|error| error, reply)
     })))
 }
 
 pub(super) fn dbsize(call: &Call<'_>) -> Decided {
-    let mut walk = Walk::new(call)?;
-    Ok(Step::Task(Box::pin(async move {
-        let mut count = walk.take_counted().await;
-        let add = async |keys: Vec<Bytes>| {
-            count += keys.len() as u64;
-            Ok(ControlFlow::Continue(()))
-        };
-        match walk.each_page(add).await {
-            Ok(()) => Reply::count(count),
-            Err(error) => error,
-        }
-    })))
+    let walk = Walk::new(call)?;
+    Ok(Step::Task(Box::pin(
+        async move { walk.size().await.map_or_else(|error| error, Reply::count) },
+    )))
 }
 
 /// Some key near a random place. Every key may come up, those behind a large gap more often.

@@ -6,7 +6,9 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use moim_commands::Keys;
+use moim_commands::program::{Need, Unfinished};
 use moim_core::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use moim_core::merkle::Slice;
 use moim_core::object::{Content, Context, Object, Siblings, Version};
@@ -20,14 +22,12 @@ use moim_node::api::{
 use moim_node::keyspace::key_hash;
 use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::{Conflict, Namespace, Namespaces};
-use moim_node::program::{self, Held, Program, Running, Watched};
+use moim_node::program::{Program, Watched, held_of, outcome_of};
 use moim_node::status::{MemberState, PeerState, PeerView};
-use moim_node::update::{Condition, ExpiryCondition, Reply, Update, UpdateError, add_float};
 use moim_node::{Now, Outcome, Request};
 use tokio::sync::Notify;
 
-use crate::program::{Limits, Programs};
-use crate::resp::order::Access;
+use crate::program::{Limits, ScriptRunner};
 
 /// When the fake's clock begins, in Unix milliseconds.
 const BEGIN_MS: u64 = 1_700_000_000_000;
@@ -51,7 +51,12 @@ pub(crate) struct FakeNode {
     namespaces: Namespaces,
     peers: RefCell<Vec<PeerState>>,
     ready: Cell<bool>,
-    programs: OnceCell<Programs>,
+    scripts: OnceCell<ScriptRunner>,
+    /// Whether a member runs release 1.
+    pub(crate) has_first_release: Cell<bool>,
+    /// The keys of the first requests, in the order in which they were answered.
+    pub(crate) answered: RefCell<Vec<Bytes>>,
+    pub(crate) programs_run: Cell<usize>,
     filling: Cell<bool>,
 }
 
@@ -87,7 +92,10 @@ impl FakeNode {
             namespaces: Namespaces::new(&numbered, vec![carts, short]).unwrap(),
             peers: RefCell::new(vec![PeerState::Up; 2]),
             ready: Cell::new(true),
-            programs: OnceCell::new(),
+            scripts: OnceCell::new(),
+            has_first_release: Cell::new(false),
+            answered: RefCell::default(),
+            programs_run: Cell::new(0),
             filling: Cell::new(false),
         })
     }
@@ -99,7 +107,10 @@ impl FakeNode {
             let late = self.late.take();
             let now = self.queue.take();
             for (request, reply) in now {
-                if Access::of(&request) == Access::Read {
+                if matches!(
+                    request.action,
+                    Action::Get | Action::Inspect | Action::Keys { .. } | Action::Count { .. }
+                ) {
                     reply(self.answer(&request));
                 } else {
                     self.late.borrow_mut().push_back((request, reply));
@@ -201,11 +212,16 @@ impl FakeNode {
         *self.record.borrow_mut() = Rc::new(record(version));
     }
 
-    pub(crate) fn programs(&self) -> &Programs {
-        self.programs.get_or_init(|| Programs::new(Limits::default()))
+    pub(crate) fn scripts(&self) -> &ScriptRunner {
+        self.scripts.get_or_init(|| ScriptRunner::new(Limits::default()))
     }
 
     fn answer(&self, request: &Request) -> Outcome {
+        if self.answered.borrow().len() < 10 {
+            self.answered.borrow_mut().push(request.key.clone());
+        }
+        let is_program = matches!(request.action, Action::Run(_) | Action::Pipeline(_));
+        self.programs_run.set(self.programs_run.get() + usize::from(is_program));
         if let Some(failure) = failure_of(request) {
             return Outcome::Failed(failure);
         }
@@ -214,7 +230,7 @@ impl FakeNode {
         };
         let state = &mut *self.state.borrow_mut();
         let mut work = Work { state, namespace, request, wall_ms: self.wall_ms.get() };
-        work.answer(&self.record.borrow(), self.programs())
+        work.answer(&self.record.borrow(), self.scripts())
     }
 }
 
@@ -227,15 +243,19 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    fn answer(&mut self, record: &Record, programs: &Programs) -> Outcome {
+    fn answer(&mut self, record: &Record, scripts: &ScriptRunner) -> Outcome {
         let answered = match &self.request.action {
             Action::Get => Ok(Outcome::Found(self.found())),
             Action::Put { value, expiry, context } => {
                 self.put(value.clone().into_value(), *expiry, context.as_ref())
             }
             Action::Delete { context } => self.delete(context.as_ref()),
-            Action::Update(update) => self.update(update).map(Outcome::Updated),
-            Action::Run(program) => self.run(program, programs),
+            Action::Update(update) => {
+                let key = self.request.key.clone();
+                Ok(self.step(|keys| update.apply(keys, &key)))
+            }
+            Action::Run(program) => Ok(self.run(program, scripts)),
+            Action::Pipeline(programs) => Ok(self.pipeline(programs, scripts)),
             Action::Inspect => Ok(self.inspect(record)),
             Action::Keys { .. } => Ok(Outcome::Keys(self.keys(record))),
             Action::Count { from } => Ok(Outcome::Counts(self.counts(record, *from))),
@@ -331,66 +351,65 @@ impl Work<'_> {
         Ok(siblings)
     }
 
-    fn update(&mut self, update: &Update) -> Result<Reply, Failure> {
-        let found = self.found();
-        let count = found.versions.len();
-        if count > 1 {
-            return Err(Failure::Conflict { siblings: u32::try_from(count).unwrap() });
-        }
-        let old = found.versions.into_iter().next();
-        let value = old.as_ref().and_then(Version::value).cloned();
-        let expires_ms = old.as_ref().map_or(0, |version| version.expires_ms);
-        let kept = if expires_ms == 0 { Expiry::Never } else { Expiry::At(expires_ms) };
-        let (reply, change) = apply(update, value, expires_ms, kept).map_err(Failure::Update)?;
-        let context = found.context;
-        match change {
-            Change::None => {}
-            Change::Put(value, expiry) => drop(self.put(value, expiry, context.as_ref())?),
-            Change::Delete => drop(self.delete(context.as_ref())?),
-        }
-        Ok(reply)
-    }
-
     /// The same work, for another key.
-    fn on(
-        &mut self,
-        key: &Bytes,
-        act: impl FnOnce(&mut Work<'_>) -> Result<Outcome, Failure>,
-    ) -> Result<Outcome, Failure> {
+    fn on<T>(&mut self, key: &Bytes, act: impl FnOnce(&mut Work<'_>) -> T) -> T {
         let request = Request { key: key.clone(), ..self.request.clone() };
         let (namespace, wall_ms) = (self.namespace, self.wall_ms);
         act(&mut Work { state: self.state, namespace, request: &request, wall_ms })
     }
 
-    fn run(&mut self, program: &Program, programs: &Programs) -> Result<Outcome, Failure> {
-        let mut held = Vec::new();
-        for (at, key) in program.keys.iter().enumerate() {
-            let Outcome::Found(found) = self.on(key, |work| Ok(Outcome::Found(work.found())))?
-            else {
-                unreachable!()
-            };
-            let now = Watched::new(at, &found, 0);
-            let same = |then: &&Watched| then.context == now.context && then.live == now.live;
-            if program.watched.iter().filter(|watched| watched.key == at).any(|then| !same(&then)) {
-                return Ok(Outcome::Ran(None));
+    /// Runs no more than three programs, so that the connection has to send the others again.
+    fn pipeline(&mut self, programs: &[Program], scripts: &ScriptRunner) -> Outcome {
+        let mut outcomes = Vec::new();
+        for program in programs.iter().take(3) {
+            outcomes.push(self.run(program, scripts));
+            if matches!(outcomes.last(), Some(Outcome::Ran(Some(reply))) if Need::decode(reply).is_some())
+            {
+                break;
             }
-            let live = found.versions.into_iter().next();
-            let expires_ms = live.as_ref().map_or(0, |version| version.expires_ms);
-            held.push(Held {
-                value: live.and_then(|version| version.value().cloned()),
-                expires_ms,
+        }
+        Outcome::Pipeline(outcomes)
+    }
+
+    fn run(&mut self, program: &Program, mut scripts: &ScriptRunner) -> Outcome {
+        for then in &program.watched {
+            let now = self.on(&program.keys[then.key], |work| Watched::new(0, &work.found(), 0));
+            if then.context != now.context || then.live != now.live {
+                return Outcome::Ran(None);
+            }
+        }
+        self.step(|keys| Outcome::Ran(Some(program.code.run(keys, &mut scripts))))
+    }
+
+    /// Does what the owner of a slot does with a request that is alone in its step.
+    fn step(&mut self, mut run: impl FnMut(&mut Keys) -> Outcome) -> Outcome {
+        let mut keys = Keys::new(self.namespace.rules(self.namespace.slot_of(&self.request.key)));
+        let outcome = loop {
+            keys.begin(self.wall_ms);
+            let outcome = run(&mut keys);
+            match keys.end() {
+                Ok(()) => break outcome,
+                Err(Unfinished::Refused(refusal)) => return outcome_of(refusal),
+                Err(Unfinished::Unread(unread)) => {
+                    for key in unread {
+                        let held = self.on(&key, |work| held_of(&work.found().versions));
+                        keys.load(key, held);
+                    }
+                }
+            }
+        };
+        for edit in keys.into_edits().filter(|edit| edit.changed) {
+            let written = self.on(&edit.key, |work| match edit.value {
+                Some(value) => work.write(
+                    Content::Value(value.bytes),
+                    value.expires_ms,
+                    work.found().context.as_ref(),
+                ),
+                None => work.delete(None),
             });
+            written.unwrap();
         }
-        let running = Running { program: program.clone(), held, wall_ms: self.wall_ms };
-        let ran = programs.run(running);
-        for (key, change) in program.keys.iter().zip(ran.changes) {
-            self.on(key, |work| match change {
-                program::KeyChange::None => Ok(Outcome::Ran(None)),
-                program::KeyChange::Put { value, expiry, .. } => work.put(value, expiry, None),
-                program::KeyChange::Delete { .. } => work.delete(None),
-            })?;
-        }
-        Ok(Outcome::Ran(Some(ran.reply)))
+        outcome
     }
 
     fn inspect(&self, record: &Record) -> Outcome {
@@ -456,91 +475,6 @@ impl Work<'_> {
         let next_hash = keys.get(usize::from(limit)).map(|(hash, _)| *hash);
         keys.truncate(limit.into());
         KeysPage { keys: keys.into_iter().map(|(_, key)| key).collect(), next_hash }
-    }
-}
-
-enum Change {
-    None,
-    Put(Bytes, Expiry),
-    Delete,
-}
-
-fn apply(
-    update: &Update,
-    old: Option<Bytes>,
-    expires_ms: u64,
-    kept: Expiry,
-) -> Result<(Reply, Change), UpdateError> {
-    let number = |value: i64| Reply::Integer(value);
-    let length = |bytes: &[u8]| Reply::Integer(i64::try_from(bytes.len()).unwrap());
-    Ok(match update {
-        Update::Set { value, expiry, condition } => {
-            let applied = match condition {
-                Condition::Always => true,
-                Condition::IfMissing => old.is_none(),
-                Condition::IfPresent => old.is_some(),
-            };
-            let put = Change::Put(value.clone(), expiry.unwrap_or(kept));
-            let change = if applied { put } else { Change::None };
-            (Reply::Set { applied, previous: old }, change)
-        }
-        Update::Delete | Update::Take if old.is_some() => (Reply::Value(old), Change::Delete),
-        Update::Delete | Update::Take => (Reply::Value(None), Change::None),
-        Update::DeleteIfEqual(expected) if old.as_ref() == Some(expected) => {
-            (number(1), Change::Delete)
-        }
-        Update::DeleteIfEqual(_) => (number(0), Change::None),
-        Update::Append(more) => {
-            let sum = Bytes::from([old.unwrap_or_default(), more.clone()].concat());
-            (length(&sum), Change::Put(sum, kept))
-        }
-        Update::SetRange { offset, patch } => {
-            let mut bytes = BytesMut::from(&*old.unwrap_or_default());
-            let offset = *offset as usize;
-            bytes.resize(bytes.len().max(offset + patch.len()), 0);
-            bytes[offset..offset + patch.len()].copy_from_slice(patch);
-            (length(&bytes), Change::Put(bytes.freeze(), kept))
-        }
-        Update::Add(more) => {
-            let old = old.map_or(Some(0), |old| crate::resp::number::integer(&old));
-            let sum = old.ok_or(UpdateError::NotAnInteger)?.checked_add(*more);
-            let sum = sum.ok_or(UpdateError::Overflow)?;
-            (number(sum), Change::Put(sum.to_string().into(), kept))
-        }
-        Update::AddFloat(bits) => {
-            let sum = Bytes::from(add_float(old.as_deref(), f64::from_bits(*bits))?);
-            (Reply::Value(Some(sum.clone())), Change::Put(sum, kept))
-        }
-        Update::Expire { expiry, condition } => match old {
-            Some(value) if due(*expiry, *condition, expires_ms) => {
-                (number(1), Change::Put(value, *expiry))
-            }
-            _ => (number(0), Change::None),
-        },
-        Update::GetAndExpire(expiry) => match old {
-            Some(value) => (Reply::Value(Some(value.clone())), Change::Put(value, *expiry)),
-            None => (Reply::Value(None), Change::None),
-        },
-        Update::ExpireIfEqual { expected, expiry } => match old {
-            Some(value) if value == expected => (number(1), Change::Put(value, *expiry)),
-            _ => (number(0), Change::None),
-        },
-    })
-}
-
-fn due(expiry: Expiry, condition: ExpiryCondition, old_ms: u64) -> bool {
-    let (old, new) = match (old_ms, expiry) {
-        (0, Expiry::Never) => return false,
-        (0, Expiry::At(new)) => (u64::MAX, new),
-        (old, Expiry::At(new)) => (old, new),
-        (old, _) => (old, u64::MAX),
-    };
-    match condition {
-        ExpiryCondition::Always => true,
-        ExpiryCondition::IfNone => old_ms == 0,
-        ExpiryCondition::IfSome => old_ms != 0,
-        ExpiryCondition::IfLater => new > old,
-        ExpiryCondition::IfEarlier => new < old,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Whole conversations over real sockets.
 
 mod abuse;
+mod atomicity;
 pub(super) mod fake;
 mod harness;
 mod order;

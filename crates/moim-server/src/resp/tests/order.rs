@@ -8,7 +8,7 @@ use crate::resp::RespSettings;
 
 /// Commands over few keys, so that they meet.
 fn command() -> impl Strategy<Value = String> {
-    let key = || prop::sample::select(vec!["a", "b", "c"]);
+    let key = || prop::sample::select(vec!["a", "b", "{a}c", "{a}d"]);
     prop_oneof![
         (key(), 0..9_u8).prop_map(|(key, value)| format!("SET {key} {value}")),
         key().prop_map(|key| format!("GET {key}")),
@@ -24,6 +24,7 @@ fn command() -> impl Strategy<Value = String> {
         (key(), key()).prop_map(|(a, b)| format!("EXISTS {a} {b}")),
         (key(), key()).prop_map(|(a, b)| format!("DEL {a} {b}")),
         key().prop_map(|key| format!("SET {key} 7 NX GET")),
+        key().prop_map(|key| format!("EVAL 'return redis.call(\"incr\", KEYS[1])' 1 {key}")),
         Just("MULTI".to_owned()),
         Just("EXEC".to_owned()),
         Just("SELECT 1".to_owned()),

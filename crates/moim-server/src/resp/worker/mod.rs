@@ -29,15 +29,13 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use crate::out::Out;
-use crate::resp::command::{self, Step, Task, Together};
+use crate::resp::command::{self, Step, Task};
 use crate::resp::connection::{Closing, Connection};
 use crate::resp::encode::{self, Reply};
 use crate::resp::failure;
 use crate::resp::flow::CommandNumber;
-use crate::resp::order::{Access, KeyTag};
 use crate::resp::parse::{ParseLimits, Parser, Progress, ProtocolError};
 use crate::resp::redis_server::SHARE_BYTES;
-use crate::resp::store::WINDOW;
 use crate::resp::window::Window;
 
 use backlog::Backlog;
@@ -344,26 +342,14 @@ impl Worker {
     /// Begins a step, or keeps it until it may begin. Says whether to go on.
     fn start(&mut self, number: CommandNumber, step: Step) -> bool {
         let connection = &self.connection;
-        let step = match step {
-            Step::Many(requests, shape, together) if requests.len() > WINDOW => {
-                let requests = requests.into_iter();
-                Step::Task(command::in_windows(&connection.server, requests, shape, together))
-            }
-            step => step,
-        };
-        if !may_start(connection, &step) {
+        if !connection.may_start(&step, || begins_with_deletion(&self.input[self.begin..])) {
             self.stalled = Some((number, step));
             return false;
         }
         match step {
             Step::Done(reply) => connection.fill(number, reply),
-            Step::One(request, shape) => connection.submit(number, request, shape),
-            Step::Many(requests, _, together) if requests.is_empty() => {
-                connection.fill(number, together.combine(Vec::new()));
-            }
-            Step::Many(requests, shape, together) => {
-                connection.submit_all(number, requests, &shape, together);
-            }
+            Step::One(job) => connection.submit(number, job),
+            Step::Many(jobs, together) => connection.submit_all(number, jobs, together),
             Step::Task(task) => self.running = Some((number, task)),
         }
         true
@@ -462,33 +448,13 @@ impl Worker {
     }
 }
 
-fn may_start(connection: &Connection, step: &Step) -> bool {
-    let key = |request| (KeyTag::of(request), Access::of(request));
-    let keys = connection.keys.borrow();
-    match step {
-        Step::Done(_) => true,
-        Step::One(request, _) => keys.admit(std::iter::once(key(request))),
-        Step::Many(requests, ..) => keys.admit(requests.iter().map(key)),
-        // Everything before it has ended when the node has answered all; its own slot is the last.
-        Step::Task(_) => keys.requests() == 0,
-    }
-}
-
-impl Together {
-    /// The reply of a command from the replies to its requests. The first error stands for all.
-    pub(crate) fn combine(self, replies: Vec<Reply>) -> Reply {
-        if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
-            return error.clone();
-        }
-        match self {
-            Self::List => Reply::Array(replies),
-            Self::Ok => Reply::OK,
-            Self::Sum => Reply::Integer(
-                replies
-                    .iter()
-                    .map(|reply| if let Reply::Integer(one) = reply { *one } else { 0 })
-                    .sum(),
-            ),
-        }
-    }
+/// Whether these bytes begin with a command that deletes keys.
+fn begins_with_deletion(input: &[u8]) -> bool {
+    let beginning = &input[..input.len().min(32)];
+    let mut lines = beginning.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    let name = match lines.next() {
+        Some([b'*', ..]) => lines.nth(1),
+        inline => inline.and_then(|line| line.split(|byte| *byte == b' ').next()),
+    };
+    name.is_some_and(command::is_deletion)
 }

@@ -117,12 +117,15 @@ impl Worker {
     pub(super) fn count_in(&mut self, number: CommandNumber, mut load: Load, step: Step) -> Step {
         let step = match step {
             Step::Done(_) => return step,
-            Step::Many(requests, shape, together) if self.parser.command_bytes() > BATCH_BYTES => {
-                let server = &self.connection.server;
-                Step::Task(command::in_windows(server, requests.into_iter(), shape, together))
+            Step::Many(jobs, together) if self.parser.command_bytes() > BATCH_BYTES => {
+                Step::Task(command::in_windows(&self.connection, jobs.into_iter(), together))
             }
             step => step,
         };
+        // `EXEC` is a few bytes long, but it carries all queued commands.
+        if let Step::One(job) = &step {
+            load.cost += job.transaction_bytes();
+        }
         if matches!(step, Step::Task(_)) && load.keys > 1 {
             load.cost /= TASK_DIVISOR;
         }

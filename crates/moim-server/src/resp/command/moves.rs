@@ -1,63 +1,23 @@
-//! Keys one by one: deleting, asking, renaming, copying.
+//! `RENAME`, `COPY` and `MSETNX` across slots, and `MOVE`. Each takes several requests, and only each request is atomic.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_commands::{Arguments, OwnedArguments};
+use moim_core::NamespaceId;
 use moim_core::clock::Dot;
 use moim_core::object::{Context, Version};
 use moim_node::api::{Action, Expiry};
 use moim_node::update::{self, Condition, Update};
 use moim_node::{Outcome, Request};
 
-use super::super::answer::{About, Shape, mismatch};
+use super::super::answer::{mismatch, single};
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::store::Store;
-use super::strings::one_value;
-use super::{Call, Decided, Step, Together, conversation, not_an_integer, syntax_error};
-
-pub(super) fn del(call: &Call<'_>) -> Decided {
-    Ok(call.each(1, &Action::Update(Update::Delete), Shape::Deleted, Together::Sum))
-}
-
-pub(super) fn exists(call: &Call<'_>) -> Decided {
-    Ok(call.each(1, &Action::Get, Shape::Presence, Together::Sum))
-}
-
-pub(super) fn kind(call: &Call<'_>) -> Decided {
-    Ok(call.one(1, Action::Get, Shape::Type))
-}
-
-fn about(call: &Call<'_>, about: About) -> Decided {
-    Ok(call.one(2, Action::Get, Shape::About(about)))
-}
-
-pub(super) fn encoding(call: &Call<'_>) -> Decided {
-    about(call, About::Encoding)
-}
-
-pub(super) fn idletime(call: &Call<'_>) -> Decided {
-    about(call, About::IdleSeconds)
-}
-
-pub(super) fn refcount(call: &Call<'_>) -> Decided {
-    about(call, About::References)
-}
-
-pub(super) fn freq(call: &Call<'_>) -> Decided {
-    about(call, About::Frequency)
-}
-
-pub(super) fn memory(call: &Call<'_>) -> Decided {
-    match call.len() {
-        3 => {}
-        5 if call.is(3, "SAMPLES") => {
-            let samples = call.integer(4)?;
-            if samples < 0 {
-                return Err(syntax_error());
-            }
-        }
-        _ => return Err(syntax_error()),
-    }
-    about(call, About::Bytes(call.get(2).len()))
-}
+use super::{Call, Decided, Step, conversation, data, syntax_error};
+use crate::buffer_pool;
 
 /// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
 const COPIES_PER_RENAME_MAX: usize = 16;
@@ -95,8 +55,42 @@ pub(super) fn rename(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn copy(call: &Call<'_>) -> Decided {
+    match without_own_database(call.connection, call.arguments) {
+        Some(command) => data::run(&Call { arguments: command.borrow(), ..*call }),
+        None => copy_across(call),
+    }
+}
+
+/// The arguments of `COPY` in their shortest form, if they are valid and name no other database than the connection's.
+pub(super) fn without_own_database(
+    connection: &Connection,
+    arguments: Arguments<'_>,
+) -> Option<OwnedArguments> {
+    let own = connection.session.borrow().namespace;
+    let is_own = |name: &[u8]| {
+        let name = String::from_utf8_lossy(name);
+        connection
+            .server
+            .store
+            .namespaces(|all| all.by_name(&name).is_some_and(|it| it.id() == own))
+    };
+    let (mut words, mut at) = (vec![arguments.get(0), arguments.get(1), arguments.get(2)], 3);
+    while at < arguments.len() {
+        if arguments.is(at, "REPLACE") {
+            words.resize(4, arguments.get(at));
+        } else if arguments.is(at, "DB") && is_own(arguments.get(at + 1)) {
+            at += 1;
+        } else {
+            return None;
+        }
+        at += 1;
+    }
+    Some(OwnedArguments::of(&words))
+}
+
+pub(super) fn copy_across(call: &Call<'_>) -> Decided {
     let from = call.connection.request(call.get(1), Action::Get);
-    let to = bytes::Bytes::copy_from_slice(call.get(2));
+    let to = Bytes::copy_from_slice(call.get(2));
     let (mut to_namespace, mut if_missing) = (from.namespace, true);
     let mut at = 3;
     while at < call.len() {
@@ -203,10 +197,7 @@ impl Move {
         store: &Store,
     ) -> Result<bool, Reply> {
         let value = version.value().cloned().ok_or_else(mismatch)?;
-        let expiry = match version.expires_ms {
-            0 => Expiry::Never,
-            at_ms => Expiry::At(at_ms),
-        };
+        let expiry = Expiry::of_deadline(version.expires_ms);
         let action = if self.if_missing {
             let condition = Condition::IfMissing;
             Action::Update(Update::Set { value, expiry: Some(expiry), condition })
@@ -247,7 +238,12 @@ impl Move {
 
 /// The value that a request reads, if there is one.
 async fn read(request: &Request, store: &Store) -> Result<Option<Version>, Reply> {
-    one_value(store.request(request.clone()).await, request.namespace, store)
+    let failed = |failure| failure::reply(&failure, request.namespace, store);
+    match store.request(request.clone()).await {
+        Outcome::Found(found) => single(found).map_err(failed),
+        Outcome::Failed(failure) => Err(failed(failure)),
+        _ => Err(mismatch()),
+    }
 }
 
 /// Deletes the key that a request names, if it has the value of this version; says whether it had.
@@ -265,7 +261,45 @@ async fn delete_if_equal(
     }
 }
 
-/// An argument as a count that is not negative.
-pub(super) fn count(call: &Call<'_>, index: usize) -> Result<usize, Reply> {
-    usize::try_from(call.integer(index)?).or(Err(not_an_integer()))
+/// Reads all keys, writes the first by its bytes if it is still missing, and then writes the others. Of several commands
+/// with the same first key one succeeds. A write to another key in between is overwritten, and a failure may leave a part.
+pub(super) fn msetnx(call: &Call<'_>) -> Decided {
+    data::check_pairs(call)?;
+    // If a key is named twice, its last value counts.
+    let mut pairs: BTreeMap<_, _> =
+        (1..call.len()).step_by(2).map(|at| (call.get(at), call.get(at + 1))).collect();
+    let request = |key, action| call.connection.request(key, action);
+    let reads: Vec<_> = pairs.keys().map(|key| request(key, Action::Get)).collect();
+    let (key, value) = pairs.pop_first().expect("the table asks for a key and its value");
+    let (value, expiry) = (Bytes::copy_from_slice(value), Expiry::Default);
+    let claim = Update::Set { value, expiry: Some(expiry), condition: Condition::IfMissing };
+    let claim = request(key, Action::Update(claim));
+    let put = |(key, value)| {
+        request(key, Action::Put { value: buffer_pool::draft(value), expiry, context: None })
+    };
+    let others: Vec<_> = pairs.into_iter().map(put).collect();
+    let (namespace, server) = (claim.namespace, call.server().clone());
+    Ok(Step::Task(Box::pin(async move {
+        let store = &server.store;
+        let check = |outcome| goes_on(outcome, namespace, store);
+        let written = async {
+            store.for_each(reads, check).await?;
+            check(store.request(claim).await)?;
+            store.all(others).await.into_iter().try_for_each(check)
+        };
+        written.await.map_or_else(|reply| reply, |()| Reply::Integer(1))
+    })))
+}
+
+/// Whether `MSETNX` goes on after this outcome; if not, its reply.
+fn goes_on(outcome: Outcome, namespace: NamespaceId, store: &Store) -> Result<(), Reply> {
+    match outcome {
+        Outcome::Found(found) if found.versions.is_empty() => Ok(()),
+        Outcome::Written { .. } | Outcome::Updated(update::Reply::Set { applied: true, .. }) => {
+            Ok(())
+        }
+        Outcome::Found(_) | Outcome::Updated(_) => Err(Reply::Integer(0)),
+        Outcome::Failed(failure) => Err(failure::reply(&failure, namespace, store)),
+        _ => Err(mismatch()),
+    }
 }

@@ -2,22 +2,22 @@
 
 use moim_core::NodeId;
 
-use super::{Coordinator, Job, Origin};
 use crate::admitted::Admitted;
 use crate::api::{Action, Failure, NotReady};
+use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::REVISIONS_SINCE;
 use crate::namespace::Conflict;
 use crate::turn::Turn;
 
 impl Coordinator {
     /// Why a forwarded change is not coordinated here, if it is not: nothing of it has been done then.
-    pub(super) fn refusal(
+    pub(in crate::coordinator) fn refusal(
         &self,
         admitted: &Admitted,
         action: &Action,
         turn: &Turn,
     ) -> Option<Failure> {
-        let is_queued = action.is_serialised() && self.serial.has(&admitted.target.data_key);
+        let is_queued = action.is_serialised() && self.updates.has(&admitted.target, turn);
         if turn.is_ahead() || (turn.is_stopping() && !is_queued) {
             return Some(Failure::NotReady(NotReady::Stopping));
         }
@@ -31,7 +31,7 @@ impl Coordinator {
     /// What was forwarded to this node stays here, but for what an owner has to take. That goes on only to owners before this
     /// one, so that it comes to rest; not back to who sent it, and not to who refuses at present. In `siblings` it goes on only
     /// if this node is no owner, as when it was one by the ring of who sent it.
-    pub(super) fn next_coordinator(
+    pub(in crate::coordinator) fn next_coordinator(
         &self,
         job: &Job,
         action: &Action,
@@ -95,8 +95,7 @@ impl Coordinator {
     /// other, the first owner that does takes them. A level that counts the owners of this data centre would count those of its own
     /// in another.
     fn can_take(node: NodeId, admitted: &Admitted, action: &Action, turn: &Turn) -> bool {
-        let is_known =
-            !matches!(action, Action::Run(_)) || turn.peers.speaks(node, REVISIONS_SINCE);
+        let is_known = action.programs().is_empty() || turn.peers.speaks(node, REVISIONS_SINCE);
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
         let is_near = || turn.placement.may_be_fallback(node, turn.own(), &admitted.target);
         turn.can_ask(node) && is_known && (!(is_local && admitted.has_near_owners()) || is_near())
@@ -108,10 +107,14 @@ impl Coordinator {
     /// be as good as any, but it does not count among W, so that the client waits for others while there are owners that
     /// count. It serialises nothing before all members have spoken after its start: its own copies do not count yet, so
     /// what it decided on would depend on having met the others, and those that have not met it serialise elsewhere.
-    pub(super) fn may_serve(admitted: &Admitted, action: &Action, turn: &Turn) -> bool {
+    pub(in crate::coordinator) fn may_serve(
+        admitted: &Admitted,
+        action: &Action,
+        turn: &Turn,
+    ) -> bool {
         let is_owner = admitted.owners.contains(&turn.own());
         match admitted.conflict {
-            _ if !is_owner || action.is_read() => true,
+            _ if !is_owner || (action.is_read() && !action.is_serialised()) => true,
             Conflict::Siblings => turn.copies.is_filled(admitted.target.partition),
             Conflict::Lww => !action.is_serialised() || !turn.copies.is_rejoining(),
         }

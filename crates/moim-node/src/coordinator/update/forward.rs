@@ -4,7 +4,7 @@
 //! disk is not yet filled, and where the node is stopping or has just started.
 //!
 //! Updates of one key never run at two nodes at once because one of them stops: it refuses those that come late only
-//! when those that it had taken are done ([`super::serial`]), and whoever is refused goes to the next owner. Only then
+//! when those that it had taken are done (see [`super`]), and whoever is refused goes to the next owner. Only then
 //! does it say so to its peers ([`crate::drain`]). Nor do they because one of them starts ([`super::handover`]): an owner
 //! passes on what is for one before it that it can reach.
 
@@ -12,9 +12,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
 
-use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{Admitted, unavailable};
-use crate::api::{Action, Failure, Intent, Outcome, Request, Why};
+use crate::api::{Action, Failure, Intent, NotReady, Outcome, Request, Why};
+use crate::coordinator::{Coordinator, Job, Operation, Origin};
 use crate::membership::REVISIONS_SINCE;
 use crate::message::{Message, OpId};
 use crate::turn::Turn;
@@ -33,7 +33,12 @@ pub(crate) struct ForwardOp {
 }
 
 impl ForwardOp {
-    pub(super) fn new(job: Job, node: NodeId, request: Request, turn: &Turn) -> Self {
+    pub(in crate::coordinator) fn new(
+        job: Job,
+        node: NodeId,
+        request: Request,
+        turn: &Turn,
+    ) -> Self {
         Self { job, node, request, refused: Vec::new(), started_mono_ms: turn.now.mono_ms }
     }
 }
@@ -70,7 +75,7 @@ const RETURN_MS: u32 = 20;
 
 impl Coordinator {
     /// Sends a request to the node that it names.
-    pub(super) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
+    pub(in crate::coordinator) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
         let Admitted { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;
         // Asked where there are no owners, it means the same where there are some.
         if !op.job.admitted.centres.is_empty() && !op.job.admitted.has_near_owners() {
@@ -124,14 +129,30 @@ impl Coordinator {
         if !is_refusal(&outcome) {
             return self.finish(op.job.origin, outcome, turn);
         }
-        op.refused.push(from);
+        self.forward_to_next(op, outcome, turn);
+    }
+
+    /// The node that has a request will not answer. A request that only reads goes to the next owner.
+    pub(in crate::coordinator) fn forward_lost(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Forward(mut op)) = self.operations.remove(id) else { return };
+        if !op.request.action.is_read() {
+            return self.forward_deadline(*op, turn);
+        }
+        Self::follow_ring(&mut op.job.admitted, turn);
+        self.forward_to_next(*op, Outcome::Failed(Failure::NotReady(NotReady::Stopping)), turn);
+    }
+
+    fn forward_to_next(&mut self, mut op: ForwardOp, outcome: Outcome, turn: &mut Turn) {
+        op.refused.push(op.node);
         match self.next_coordinator(&op.job, &op.request.action, &op.refused, turn) {
             Some(node) if node == turn.own() => {
                 self.serve(op.job, op.request.action, turn);
             }
             Some(node) => self.forward(ForwardOp { node, ..op }, turn),
-            // The others are as far ahead, and take its stamps.
-            None if turn.is_ahead() => self.serve(op.job, op.request.action, turn),
+            // The other clocks are as far ahead and accept this node's stamps, or the request needs no stamp.
+            None if turn.is_ahead() || op.request.action.is_read() => {
+                self.serve(op.job, op.request.action, turn)
+            }
             None => {
                 let outcome = nobody(&op, outcome);
                 self.finish(op.job.origin, outcome, turn);
@@ -140,7 +161,7 @@ impl Coordinator {
     }
 
     /// A node has begun to take updates: what it refused before may go to it after all.
-    pub(super) fn ask_again(&mut self, node: NodeId) {
+    pub(in crate::coordinator) fn ask_again(&mut self, node: NodeId) {
         for id in self.operations.ids() {
             if let Some(Operation::Forward(op)) = self.operations.get_mut(id) {
                 op.refused.retain(|&refused| refused != node);

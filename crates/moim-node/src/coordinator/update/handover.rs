@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NodeId;
 
-use super::Coordinator;
+use crate::coordinator::Coordinator;
 use crate::message::{Message, OpId};
 use crate::options::Mutation;
 use crate::turn::Turn;
@@ -29,12 +29,12 @@ pub(crate) struct Handover {
 
 impl Handover {
     /// Whether a peer serialises no updates at present, for all that is known here.
-    pub(super) fn is_refused_by(&self, peer: NodeId) -> bool {
+    pub(in crate::coordinator) fn is_refused_by(&self, peer: NodeId) -> bool {
         self.refusing.contains(&peer)
     }
 
     /// A peer has taken what was forwarded to it, or refused.
-    pub(super) fn note_answer(&mut self, peer: NodeId, refused: bool) {
+    pub(in crate::coordinator) fn note_answer(&mut self, peer: NodeId, refused: bool) {
         if refused {
             self.refusing.insert(peer);
         } else {
@@ -69,14 +69,14 @@ impl Coordinator {
         peers.retain(|&peer| turn.peers.is_reachable(peer));
         if peers.is_empty() || *until_mono_ms <= turn.now.mono_ms {
             self.handover.stage = Stage::Done;
-            self.release_updates(turn);
+            self.updates.release();
         }
     }
 
     /// Other owners come first for some keys from now on. Who goes by an older ring answers when it does no more.
     pub(crate) fn claim_keys_again(&mut self, turn: &mut Turn) {
         if !matches!(self.handover.stage, Stage::Starting) {
-            self.serial.hold();
+            self.updates.hold();
             self.claim_keys(turn);
             self.advance_handover(turn);
         }
@@ -119,9 +119,9 @@ impl Coordinator {
     /// Tells peers that take keys back when nothing of theirs is under way here. Called when a turn ends.
     pub(crate) fn hand_over_keys(&mut self, turn: &mut Turn) {
         let own = turn.own();
-        debug_assert!(self.serial.gets_on(), "a change waits that nobody will go on with");
-        let Self { handover, serial, .. } = self;
-        let is_done = |peer: NodeId| !serial.has_any(|owners| comes_before(peer, own, owners));
+        debug_assert!(self.updates.gets_on(), "a change waits that nobody will go on with");
+        let Self { handover, updates, .. } = self;
+        let is_done = |peer: NodeId| !updates.has_any(|owners| comes_before(peer, own, owners));
         let claims = handover.claims.iter().filter(|&(&peer, _)| is_done(peer));
         let done: Vec<(NodeId, OpId)> = claims.map(|(&peer, &op)| (peer, op)).collect();
         for (peer, op) in done {

@@ -1,0 +1,191 @@
+//! The writes that follow from a step.
+//!
+//! While two nodes serve one slot, the other node's revision may come first. A step that writes one key then runs again
+//! on what is stored now. If a reader may have seen the step's write, the stored value may be built on it, and the step
+//! ends with an unknown outcome. A step that writes several keys never runs again, because it would apply its other
+//! writes twice; its outranked write gets a later stamp.
+
+use bytes::Bytes;
+use moim_commands::Edit;
+use moim_core::clock::{Dot, Hlc};
+use moim_core::object::{Header, Object, Stamp, Version};
+
+use super::StepPart;
+use super::step::Step;
+use crate::admitted::{Admitted, NewVersion, unavailable};
+use crate::api::{Failure, Intent, Outcome, Why};
+use crate::coordinator::{Coordinator, Job, Origin};
+use crate::membership::{FeatureLevel, REVISIONS_SINCE};
+use crate::namespace::Conflict;
+use crate::options::Mutation;
+use crate::stored::Stored;
+use crate::turn::Turn;
+
+/// How often a step runs before it gives up. Each repetition means that another node's write came first.
+const ATTEMPTS_MAX: u32 = 16;
+
+/// The one write of a step that may run again.
+#[derive(Debug)]
+pub(super) struct Written {
+    pub(super) key: Bytes,
+    dot: Dot,
+    /// Whether a reader may have seen it before it was outranked.
+    pub(super) may_be_read: bool,
+    /// The version itself, if the next attempt has found it again.
+    own: Option<Version>,
+}
+
+impl Written {
+    /// The next attempt has read the key.
+    pub(super) fn note_read(&mut self, stored: Option<&Stored>) {
+        self.own = match stored.map(Stored::whole) {
+            Some(Object::Lww(version)) if version.dot == self.dot => Some(version),
+            Some(Object::Lww(_) | Object::Siblings(_)) | None => None,
+        };
+    }
+
+    pub(super) fn take_own(&mut self) -> Option<Version> {
+        self.own.take()
+    }
+}
+
+impl Step {
+    /// The outcome for all requests of the step, if it cannot go on.
+    pub(super) fn failure(&mut self, turn: &Turn) -> Option<Outcome> {
+        let halted = turn.halted.as_ref().filter(|_| !self.is_writing);
+        let stopped = || Some(Outcome::Failed(Failure::Stopped(halted?.clone())));
+        match self.failed.take().or_else(stopped) {
+            // These say that nothing was done, but a replica may hold the write of an earlier attempt.
+            Some(Outcome::Failed(Failure::Overloaded { .. } | Failure::Stopped(_)))
+                if self.attempts > 1 =>
+            {
+                Some(self.outranked(turn))
+            }
+            None if self.attempts > ATTEMPTS_MAX => Some(self.outranked(turn)),
+            failed => failed,
+        }
+    }
+
+    /// The outcome of a step that was outranked and does not run again.
+    pub(super) fn outranked(&self, turn: &Turn) -> Outcome {
+        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
+        Outcome::Failed(Failure::Outranked { node: turn.own(), waited_ms })
+    }
+
+    fn held(&self, key: &[u8]) -> Option<&Header> {
+        self.part(key)?.held.as_ref()
+    }
+
+    /// The failure for a revision of a version that is stamped too far ahead. The revision would need a later stamp, and
+    /// this node's clock must not follow that far.
+    fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
+        let admitted = &self.admitted;
+        let revised =
+            edits.iter().filter(|edit| admitted.conflict == Conflict::Lww && !edit.independent);
+        let mut stamps = revised.filter_map(|edit| Some(self.held(&edit.key)?.written()));
+        let ahead = stamps.find(|&written| !turn.is_plausible(written))?;
+        let why = Why::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
+        let needed = admitted.w.resolve(admitted.sets.in_force);
+        Some(unavailable(
+            Intent::Write,
+            admitted.w,
+            (needed, 0),
+            std::iter::once((turn.own(), why)),
+        ))
+    }
+
+    fn job(&self, key: &[u8], runs_again: bool) -> Job {
+        let origin = Origin::Step(StepPart { queue: self.queue, at: 0, runs_again });
+        Job { origin, admitted: Admitted { target: self.target_of(key), ..self.admitted.clone() } }
+    }
+}
+
+impl Coordinator {
+    /// Starts the writes of everything that the step's requests have changed.
+    pub(super) fn commit(&mut self, step: &mut Step, turn: &mut Turn) {
+        let conflict = step.admitted.conflict;
+        // In `siblings` a deletion covers the versions that were read, so deleting nothing writes nothing.
+        let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
+        let edits: Vec<Edit> =
+            std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
+        step.is_writing = true;
+        step.failed = step.ahead_of_clock(&edits, turn);
+        if step.failed.is_some() {
+            return;
+        }
+        let is_grouped = edits.len() > 1
+            && turn.feature_level() >= FeatureLevel::STEPS
+            && turn.options.mutation != Some(Mutation::StepsKeyByKey);
+        let group = is_grouped.then(|| self.outbox.next_group());
+        step.awaited = edits.len();
+        let is_alone = edits.len() == 1;
+        for edit in edits {
+            let mut job = step.job(&edit.key, is_alone && !edit.independent);
+            job.admitted.group = group;
+            let held = step.held(&edit.key);
+            // A deletion below an implausible stamp is refused by the replicas, and this node's clock stays where it is.
+            if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
+                turn.clock.observe(held.written());
+            }
+            let mut new = match edit.value {
+                Some(value) => NewVersion::value(value.bytes, value.expires_ms),
+                None => NewVersion::deletion(),
+            };
+            match conflict {
+                Conflict::Siblings => {
+                    self.begin_sibling_write(job, new, held.map(Header::context), turn)
+                }
+                Conflict::Lww => {
+                    new.base = if edit.independent { None } else { base_of(&job, held, turn) };
+                    if !edit.changed && turn.feature_level() >= FeatureLevel::STEPS {
+                        new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
+                    }
+                    let dot = self.next_lww_dot(turn);
+                    step.written = (is_alone && !edit.independent).then_some(Written {
+                        key: edit.key,
+                        dot,
+                        may_be_read: false,
+                        own: None,
+                    });
+                    self.begin_lww(job, new, turn);
+                }
+            }
+        }
+    }
+
+    /// The last attempt's version is what is stored, but too few replicas took it. It is written again with a new stamp.
+    pub(super) fn write_again(&mut self, step: &mut Step, own: Version, turn: &mut Turn) {
+        let Some(written) = &mut step.written else { return };
+        written.dot = self.next_lww_dot(turn);
+        let key = written.key.clone();
+        let mut new = NewVersion::deletion();
+        if own.is_live(turn.now.wall_ms) {
+            (new.content, new.expires_ms) = (own.content, own.expires_ms);
+        }
+        new.base = own.base.map(|base| *base);
+        (step.is_writing, step.awaited) = (true, 1);
+        self.begin_lww(step.job(&key, true), new, turn);
+    }
+}
+
+/// The independent write that a revision of `held` goes back to. If the key held nothing, the base is above every
+/// forgotten deletion and below every write that is under way. Release 1 cannot read revisions, so none is written until
+/// all members are upgraded.
+fn base_of(job: &Job, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
+    if !turn.peers.speak_since(REVISIONS_SINCE)
+        || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
+    {
+        return None;
+    }
+    match held {
+        Some(Header::Lww(version)) => Some(version.base()),
+        Some(Header::Siblings(_)) => None,
+        None => {
+            let written = match turn.options.mutation {
+                Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
+                _ => turn.copies.complete_until(job.admitted.target.partition),
+            };
+            Some(Stamp { written, dot: Dot::LAST })
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Ordering of requests that read and write: each slot has one queue, at its first reachable owner.
+//!
+//! The owner works through a queue in *steps*. A step takes the requests that wait, reads their keys once at R, runs them
+//! in order, and writes what changed at W. A replica stores all keys of a step in one batch or none of them.
+//!
+//! A write that depends on what was read is a *revision* of it. Any later independent write outranks a revision, so an
+//! acknowledged `SET` never gives way to a command that did not see it.
+//!
+//! Results of reads and writes only leave an [`Event`] here. [`Coordinator::advance_updates`] handles the events when the
+//! turn has taken all of its inputs. So one step takes all requests of a turn, and no step starts inside another.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `selection`, `forward` | which node serves a slot, and sending it a request |
+//! | `handover` | a node that has started takes its slots back |
+//! | `step` | the requests and keys of one step, and running them |
+//! | `watch` | whether a watched key has changed |
+//! | `commit` | the writes that follow from a step |
+//! | `group` | one message for each replica with all writes of a step |
+
+mod commit;
+mod forward;
+mod group;
+mod handover;
+mod selection;
+mod step;
+mod watch;
+
+pub(super) use forward::{ForwardOp, Forwarded};
+pub(super) use group::Outbox;
+pub(super) use handover::Handover;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use moim_commands::program::ScriptEngine;
+use moim_core::ring::Slot;
+use moim_core::{NamespaceId, NodeId};
+
+use super::{Coordinator, Job, Origin};
+use crate::admitted::Admitted;
+use crate::api::{Failure, NotReady, Outcome, Queue};
+use crate::stored::Stored;
+use crate::target::Target;
+use crate::turn::{Timer, Turn};
+pub(super) use step::Task;
+use step::{Progress, Step, Waiter};
+
+/// The work that steps may do in one millisecond of the node's clock, in nanoseconds. Steps beyond it wait for the next
+/// turn, so that the node keeps answering its peers and other clients.
+const TURN_WORK_NS_MAX: u64 = 5_000_000;
+
+/// Names the queue of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueueId(NamespaceId, Slot);
+
+impl QueueId {
+    fn of(target: &Target, turn: &Turn) -> Self {
+        let policy = turn.placement.policy(target.namespace);
+        let slot = policy.map_or_else(|| Slot::of_key(target.key()), |it| it.slot_of(target.key()));
+        Self(target.namespace, slot)
+    }
+}
+
+/// The read or write of one key of a step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepPart {
+    queue: QueueId,
+    /// The key's position among those that the step reads.
+    at: usize,
+    /// Whether the step runs again if this write is outranked. Otherwise the write gets a new stamp.
+    pub(super) runs_again: bool,
+}
+
+/// What has happened to a queue or to its step.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// The queue may be able to go on.
+    Wake,
+    /// A key has been read.
+    Read(Option<Stored>),
+    /// A write has ended, or a read has failed.
+    Ended(Outcome),
+    /// Another node's revision came first. Says whether a reader may have seen this step's write before that.
+    Outranked { may_be_read: bool },
+}
+
+#[derive(Debug, Default)]
+struct SlotQueue {
+    waiting: VecDeque<Waiter>,
+    step: Option<Box<Step>>,
+}
+
+/// The work that steps have done in one millisecond. Scripts count separately, so that they cannot starve commands.
+#[derive(Debug, Default)]
+struct Budget {
+    mono_ms: u64,
+    command_ns: u64,
+    script_ns: u64,
+}
+
+impl Budget {
+    fn spent_ns(&mut self, is_script: bool) -> &mut u64 {
+        if is_script { &mut self.script_ns } else { &mut self.command_ns }
+    }
+
+    fn is_spent(&mut self, is_script: bool) -> bool {
+        *self.spent_ns(is_script) >= TURN_WORK_NS_MAX
+    }
+}
+
+/// The queues of all slots that have work.
+#[derive(Debug, Default)]
+pub(crate) struct Updates {
+    queues: BTreeMap<QueueId, SlotQueue>,
+    events: VecDeque<(QueueId, usize, Event)>,
+    /// Queues whose steps wait for a new budget.
+    paused: Vec<QueueId>,
+    budget: Budget,
+    /// Requests that are not answered yet, in all queues and steps.
+    requests: usize,
+    /// Whether steps of the slots that this node owns may start (see `handover`).
+    released: bool,
+}
+
+impl Updates {
+    /// Requests that wait or run.
+    pub(super) fn len(&self) -> usize {
+        self.requests
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    /// Records the result of a step's read or write.
+    pub(super) fn note(&mut self, part: StepPart, event: Event) {
+        self.events.push_back((part.queue, part.at, event));
+    }
+
+    /// Lets `place` update the owners of every request and step.
+    pub(super) fn place_anew(&mut self, mut place: impl FnMut(&mut Admitted)) {
+        for (&id, queue) in &mut self.queues {
+            queue.waiting.iter_mut().for_each(|waiter| place(&mut waiter.admitted));
+            queue.step.iter_mut().flat_map(|step| step.places()).for_each(&mut place);
+            self.events.push_back((id, 0, Event::Wake));
+        }
+    }
+
+    /// Whether a request for this key's slot waits or runs.
+    fn has(&self, target: &Target, turn: &Turn) -> bool {
+        self.queues.contains_key(&QueueId::of(target, turn))
+    }
+
+    /// Whether a request waits or runs for a slot with such owners.
+    fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
+        self.queues.values().any(|queue| {
+            let running = queue.step.as_ref().map(|step| &step.admitted);
+            let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
+            first.is_some_and(|admitted| is_such(&admitted.owners))
+        })
+    }
+
+    /// Steps of the slots that this node owns do not start until [`Self::release`].
+    fn hold(&mut self) {
+        self.released = false;
+    }
+
+    fn release(&mut self) {
+        self.released = true;
+        self.events.extend(self.queues.keys().map(|&id| (id, 0, Event::Wake)));
+    }
+
+    /// Whether every queue waits for something that will happen: a read, a write, a new budget or the handover.
+    fn gets_on(&self) -> bool {
+        self.queues.iter().all(|(id, queue)| match &queue.step {
+            Some(step) => step.is_waiting() || self.paused.contains(id),
+            None => !self.released,
+        })
+    }
+}
+
+impl Coordinator {
+    /// Appends a request to the queue of its slot.
+    pub(super) fn queue_update(&mut self, job: Job, task: Task, turn: &mut Turn) {
+        let Job { origin, admitted } = job;
+        let id = QueueId::of(&admitted.target, turn);
+        let limit = turn.options.updates_per_slot_max;
+        if self.updates.queues.get(&id).map_or(0, |queue| queue.waiting.len()) >= limit {
+            let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
+            return self.finish(origin, Outcome::Failed(failure), turn);
+        }
+        let queue = self.updates.queues.entry(id).or_default();
+        if queue.step.is_none() && queue.waiting.is_empty() {
+            self.updates.events.push_back((id, 0, Event::Wake));
+        }
+        queue.waiting.push_back(Waiter::new(origin, admitted, task, turn.is_stopping()));
+        self.updates.requests += 1;
+    }
+
+    /// Starts, runs and ends steps as far as their events allow. Returns whether anything happened, in which case there
+    /// may be messages for this node's own replica.
+    pub(crate) fn advance_updates(
+        &mut self,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) -> bool {
+        let Updates { budget, paused, events, .. } = &mut self.updates;
+        if budget.mono_ms != turn.now.mono_ms {
+            *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
+            paused.drain(..).rev().for_each(|id| events.push_front((id, 0, Event::Wake)));
+        }
+        let has_work = !self.updates.events.is_empty() || !self.outbox.is_empty();
+        while let Some((id, at, event)) = self.updates.events.pop_front() {
+            let Some(queue) = self.updates.queues.get_mut(&id) else { continue };
+            let mut step = queue.step.take();
+            if let Some(step) = &mut step {
+                step.take_event(at, event, turn);
+            }
+            self.advance_queue(id, step, scripts, turn);
+        }
+        self.outbox.flush(turn);
+        has_work
+    }
+
+    /// Goes on with a queue until it has to wait.
+    fn advance_queue(
+        &mut self,
+        id: QueueId,
+        mut running: Option<Box<Step>>,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) {
+        while let Some(mut step) = running.take().or_else(|| self.next_step(id, turn)) {
+            let progress = self.advance_step(&mut step, scripts, turn);
+            let queue = self.updates.queues.get_mut(&id).expect("a step has a queue");
+            step.take_postponed().rev().for_each(|waiter| queue.waiting.push_front(waiter));
+            match progress {
+                Progress::Ended => continue,
+                Progress::Waits => {}
+                Progress::Paused => {
+                    if self.updates.paused.is_empty() {
+                        turn.timers.set(turn.now.mono_ms + 1, Timer::Updates);
+                    }
+                    self.updates.paused.push(id);
+                }
+            }
+            queue.step = Some(step);
+            return;
+        }
+    }
+
+    /// Takes the requests of the next step from a queue. Removes the queue if it is empty.
+    fn next_step(&mut self, id: QueueId, turn: &mut Turn) -> Option<Box<Step>> {
+        loop {
+            let queue = self.updates.queues.get_mut(&id)?;
+            let Some(first) = queue.waiting.front() else {
+                self.updates.queues.remove(&id);
+                return None;
+            };
+            if !self.updates.released && first.admitted.owners.contains(&turn.own()) {
+                return None;
+            }
+            // A stopping node refuses late requests only now, when the earlier ones are done. Otherwise the next owner
+            // would serve the slot while this node still does.
+            let refusal = match &turn.halted {
+                _ if first.is_late => Some(Failure::NotReady(NotReady::Stopping)),
+                Some(reason) => Some(Failure::Stopped(reason.clone())),
+                None => first.timeout(turn),
+            };
+            let Some(refusal) = refusal else {
+                return Some(Box::new(Step::take(id, &mut queue.waiting, turn)));
+            };
+            let waiter = queue.waiting.pop_front()?;
+            self.answer_waiter(waiter, Outcome::Failed(refusal), turn);
+        }
+    }
+
+    fn answer_waiter(&mut self, waiter: Waiter, outcome: Outcome, turn: &mut Turn) {
+        debug_assert!(!matches!(waiter.origin, Origin::Step(_)), "steps are not nested");
+        self.updates.requests -= 1;
+        self.finish(waiter.origin, outcome, turn);
+    }
+}

@@ -1,0 +1,464 @@
+//! One step: the requests that it took from a slot's queue, the keys that it reads, and running the requests on them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
+use moim_commands::{Held, Keys, Refusal, Reply, Rules};
+use moim_core::object::Header;
+
+use super::commit::Written;
+use super::{Budget, Event, QueueId, StepPart, watch};
+use crate::admitted::Admitted;
+use crate::api::{Failure, Outcome};
+use crate::coordinator::{Coordinator, Job, Origin};
+use crate::namespace::Conflict;
+use crate::options::Mutation;
+use crate::program::{KEPT_BYTES_MAX, Program, held_of, outcome_of};
+use crate::stored::Stored;
+use crate::target::Target;
+use crate::turn::Turn;
+use crate::update::Update;
+
+/// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
+const STEP_KEYS: usize = 1_024;
+
+/// A step runs no further program once it has written, or has to return, this many bytes.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// How often one program may run again because it met keys that it did not declare.
+const ROUNDS_MAX: u32 = 100;
+
+/// What a request asks the slot's owner to do.
+#[derive(Debug)]
+pub(crate) enum Task {
+    Update(Update),
+    Program(Box<Program>),
+    /// A step may run only the first of these. The client's node then sends the rest again.
+    Pipeline(Vec<Program>),
+}
+
+impl Task {
+    fn programs(&self) -> &[Program] {
+        match self {
+            Self::Update(_) => &[],
+            Self::Program(program) => std::slice::from_ref(program),
+            Self::Pipeline(programs) => programs,
+        }
+    }
+}
+
+/// A request in a slot's queue or step.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) origin: Origin,
+    pub(super) admitted: Admitted,
+    /// Whether it arrived when this node was already stopping.
+    pub(super) is_late: bool,
+    task: Task,
+    /// The results of its programs that have run.
+    results: Vec<Outcome>,
+}
+
+impl Waiter {
+    pub(super) fn new(origin: Origin, admitted: Admitted, task: Task, is_late: bool) -> Self {
+        Self { origin, admitted, is_late, task, results: Vec::new() }
+    }
+
+    /// The failure for a request whose time ran out while it waited.
+    pub(super) fn timeout(&self, turn: &mut Turn) -> Option<Failure> {
+        if self.admitted.deadline_mono_ms > turn.now.mono_ms {
+            return None;
+        }
+        turn.stats.expired += 1;
+        let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
+        Some(Failure::Timeout { node: turn.own(), waited_ms })
+    }
+
+    /// Its outcome, once it has run.
+    pub(super) fn take_outcome(&mut self) -> Outcome {
+        match self.task {
+            Task::Pipeline(_) => Outcome::Pipeline(std::mem::take(&mut self.results)),
+            _ => self.results.pop().expect("a request that has run has a result"),
+        }
+    }
+
+    /// The program to run next; `None` for an update.
+    fn next_program(&self) -> Option<&Program> {
+        self.task.programs().get(self.results.len())
+    }
+
+    fn has_more(&self) -> bool {
+        // A program that needs something is sent again, and the programs behind it must not overtake it.
+        let needs =
+            |last: &Outcome| matches!(last, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
+        self.next_program().is_some() && !self.results.last().is_some_and(needs)
+    }
+}
+
+/// A key that a step reads.
+#[derive(Debug)]
+pub(super) struct Part {
+    target: Target,
+    pub(super) held: Option<Header>,
+}
+
+/// Why [`Coordinator::advance_step`] returned.
+pub(super) enum Progress {
+    /// The step waits for reads or writes.
+    Waits,
+    /// The step waits for the next turn's budget.
+    Paused,
+    /// All of its requests are answered or postponed.
+    Ended,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) queue: QueueId,
+    /// The owners and levels of its requests, and the latest of their deadlines.
+    pub(super) admitted: Admitted,
+    /// Requests that have not run yet.
+    pending: VecDeque<Waiter>,
+    /// Requests that have run and wait for the step's writes.
+    pub(super) ran: Vec<Waiter>,
+    /// Requests that go back to the front of the queue.
+    postponed: VecDeque<Waiter>,
+    pub(super) keys: Keys,
+    parts: Vec<Part>,
+    positions: BTreeMap<Bytes, usize>,
+    /// How many of the parts have been asked for.
+    asked: usize,
+    /// Reads or writes that have not ended.
+    pub(super) awaited: usize,
+    kept_bytes: u64,
+    reply_bytes: u64,
+    /// Whether any program has finished.
+    has_results: bool,
+    /// How often the current program has been undone for unread keys.
+    rounds: u32,
+    pub(super) is_writing: bool,
+    /// The write of the last attempt, if the step writes one key and runs again when that write is outranked.
+    pub(super) written: Option<Written>,
+    pub(super) attempts: u32,
+    /// How the first read or write ended that failed.
+    pub(super) failed: Option<Outcome>,
+}
+
+impl Step {
+    /// Takes requests from the front of a queue, which must not be empty.
+    pub(super) fn take(queue: QueueId, waiting: &mut VecDeque<Waiter>, turn: &Turn) -> Self {
+        let first = waiting.front().expect("a step starts with a request");
+        let mut step = Self::new(queue, first.admitted.clone(), turn);
+        let levels = (step.admitted.r, step.admitted.w);
+        while step.pending.len().max(step.parts.len()) < STEP_KEYS
+            && let Some(waiter) =
+                waiting.pop_front_if(|it| !it.is_late && (it.admitted.r, it.admitted.w) == levels)
+        {
+            let deadline = &mut step.admitted.deadline_mono_ms;
+            *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
+            step.add(waiter);
+        }
+        step
+    }
+
+    fn new(queue: QueueId, admitted: Admitted, turn: &Turn) -> Self {
+        let policy = turn.placement.policy(admitted.target.namespace);
+        let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
+        Self {
+            queue,
+            admitted,
+            pending: VecDeque::new(),
+            ran: Vec::new(),
+            postponed: VecDeque::new(),
+            keys: Keys::new(rules),
+            parts: Vec::new(),
+            positions: BTreeMap::new(),
+            asked: 0,
+            awaited: 0,
+            kept_bytes: 0,
+            reply_bytes: 0,
+            has_results: false,
+            rounds: 0,
+            is_writing: false,
+            written: None,
+            attempts: 1,
+            failed: None,
+        }
+    }
+
+    /// Starts the step again with the same requests. They keep their results until they run again.
+    fn restart(&mut self, turn: &Turn) {
+        let fresh = Self::new(self.queue, self.admitted.clone(), turn);
+        let old = std::mem::replace(self, fresh);
+        (self.written, self.attempts) = (old.written, old.attempts + 1);
+        old.ran.into_iter().for_each(|waiter| self.add(waiter));
+        if let Some(key) = self.written.as_ref().map(|written| written.key.clone()) {
+            self.want(&key);
+        }
+    }
+
+    fn add(&mut self, waiter: Waiter) {
+        if let Task::Update(_) = waiter.task {
+            self.want(&waiter.admitted.target.shared_key());
+        }
+        let is_lww = self.admitted.conflict == Conflict::Lww;
+        for program in waiter.task.programs() {
+            if !(is_lww && program.access() == Access::Overwrite) {
+                program.keys.iter().for_each(|key| self.want(key));
+            }
+        }
+        self.pending.push_back(waiter);
+    }
+
+    /// Notes that a key is to be read. A key of another slot is left out, and the program that uses it is refused.
+    fn want(&mut self, key: &Bytes) {
+        if !self.positions.contains_key(key) && self.keys.allows(key) {
+            self.positions.insert(key.clone(), self.parts.len());
+            self.parts.push(Part { target: self.target_of(key), held: None });
+        }
+    }
+
+    pub(super) fn target_of(&self, key: &[u8]) -> Target {
+        let first = &self.admitted.target;
+        if first.key() == key {
+            first.clone()
+        } else {
+            Target::new(first.namespace, key, first.partition)
+        }
+    }
+
+    /// The part of a key, if the step has read it.
+    pub(super) fn part(&self, key: &[u8]) -> Option<&Part> {
+        self.parts.get(*self.positions.get(key)?)
+    }
+
+    /// The step's own placement, and those of its requests.
+    pub(super) fn places(&mut self) -> impl Iterator<Item = &mut Admitted> {
+        let waiters = self.pending.iter_mut().chain(&mut self.ran);
+        waiters.map(|waiter| &mut waiter.admitted).chain([&mut self.admitted])
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.awaited > 0
+    }
+
+    pub(super) fn take_postponed(&mut self) -> impl DoubleEndedIterator<Item = Waiter> + use<> {
+        std::mem::take(&mut self.postponed).into_iter()
+    }
+
+    /// Records the end of one read or write.
+    pub(super) fn take_event(&mut self, at: usize, event: Event, turn: &Turn) {
+        match event {
+            Event::Wake => return,
+            Event::Read(stored) => self.load(at, stored, turn),
+            Event::Ended(Outcome::Written { .. }) => {}
+            Event::Ended(failed) => drop(self.failed.get_or_insert(failed)),
+            Event::Outranked { may_be_read } => {
+                self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
+                return self.restart(turn);
+            }
+        }
+        self.awaited -= 1;
+    }
+
+    fn load(&mut self, at: usize, stored: Option<Stored>, turn: &Turn) {
+        let part = &mut self.parts[at];
+        let key = part.target.shared_key();
+        let mut held =
+            stored.as_ref().map_or(Held::Missing, |it| held_of(&it.live(turn.now.wall_ms)));
+        if let Held::Value(value) = &held {
+            self.kept_bytes += value.bytes.len() as u64;
+            if self.kept_bytes > KEPT_BYTES_MAX {
+                held = Held::Omitted { expires_ms: value.expires_ms };
+            }
+        }
+        if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
+            written.note_read(stored.as_ref());
+        }
+        part.held = stored.map(|stored| stored.header);
+        self.keys.load(key, held);
+    }
+
+    /// Runs the next program of a request, or its update. An error means that it was undone and cannot be answered yet.
+    fn run_one(
+        &mut self,
+        waiter: &Waiter,
+        scripts: &mut dyn ScriptEngine,
+        turn: &Turn,
+    ) -> Result<Outcome, Unfinished> {
+        self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
+        self.keys.begin(turn.now.wall_ms);
+        let outcome = match (&waiter.task, waiter.next_program()) {
+            (Task::Update(update), _) => update.apply(&mut self.keys, waiter.admitted.target.key()),
+            (_, Some(program)) if self.is_as_watched(program, turn) => {
+                program.watched_keys().for_each(|key| self.keys.depend_on(key));
+                Outcome::Ran(Some(program.code.run(&mut self.keys, scripts)))
+            }
+            _ => Outcome::Ran(None),
+        };
+        match self.keys.end() {
+            Ok(()) => Ok(outcome),
+            Err(Unfinished::Unread(_)) if self.rounds == ROUNDS_MAX => {
+                Ok(outcome_of(Refusal::Other(Reply::error(format!(
+                    "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
+                     nothing was changed. Name them as KEYS"
+                )))))
+            }
+            // In a step of its own, the program has all of the step's memory.
+            Err(Unfinished::Refused(refusal))
+                if refusal != Refusal::Omitted || !self.has_results =>
+            {
+                Ok(outcome_of(refusal))
+            }
+            Err(unfinished) => Err(unfinished),
+        }
+    }
+
+    fn is_as_watched(&self, program: &Program, turn: &Turn) -> bool {
+        turn.options.mutation == Some(Mutation::WatchedIgnored)
+            || program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
+                let is_unchanged = |part: &Part| {
+                    watch::is_unchanged(watched, part.held.as_ref(), part.target.partition, turn)
+                };
+                !self.keys.is_changed(key) && self.part(key).is_some_and(is_unchanged)
+            })
+    }
+
+    fn is_full(&self) -> bool {
+        self.keys.written_bytes().max(self.reply_bytes) >= STEP_BYTES
+    }
+
+    /// Runs a request as far as the step allows. Returns why the step stops here, if it does.
+    fn run_waiter(
+        &mut self,
+        waiter: &mut Waiter,
+        (scripts, budget): (&mut dyn ScriptEngine, &mut Budget),
+        turn: &Turn,
+    ) -> Option<Stop> {
+        while waiter.results.is_empty() || waiter.has_more() {
+            let is_script = waiter.next_program().is_some_and(Program::has_script);
+            if budget.is_spent(is_script) || self.is_full() {
+                return Some(if self.has_results { Stop::Full } else { Stop::Pause });
+            }
+            let ran = self.run_one(waiter, scripts, turn);
+            *budget.spent_ns(is_script) += self.keys.spent_ns();
+            match ran {
+                Ok(outcome) => {
+                    if let Outcome::Ran(Some(reply)) = &outcome {
+                        self.reply_bytes += reply.len() as u64;
+                    }
+                    waiter.results.push(outcome);
+                    (self.has_results, self.rounds) = (true, 0);
+                }
+                Err(Unfinished::Unread(keys)) => {
+                    keys.iter().for_each(|key| self.want(key));
+                    self.rounds += 1;
+                    return Some(Stop::Read);
+                }
+                Err(Unfinished::Refused(_)) => return Some(Stop::Full),
+            }
+        }
+        None
+    }
+}
+
+/// Why a step stops running requests.
+enum Stop {
+    /// It must read more keys first.
+    Read,
+    /// The turn's budget is spent, and the step has run nothing yet.
+    Pause,
+    /// It writes what it has, and leaves the other requests to the next step.
+    Full,
+}
+
+impl Coordinator {
+    /// Reads, runs and writes until the step has to wait or has ended.
+    pub(super) fn advance_step(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) -> Progress {
+        loop {
+            if step.is_waiting() {
+                return Progress::Waits;
+            }
+            if let Some(failed) = step.failure(turn) {
+                let unanswered = step.ran.drain(..).chain(step.pending.drain(..));
+                unanswered.for_each(|waiter| self.answer_waiter(waiter, failed.clone(), turn));
+                return Progress::Ended;
+            }
+            if step.is_writing {
+                for mut waiter in step.ran.drain(..) {
+                    let outcome = waiter.take_outcome();
+                    self.answer_waiter(waiter, outcome, turn);
+                }
+                return Progress::Ended;
+            }
+            if step.asked < step.parts.len() {
+                self.read_parts(step, turn);
+            } else if let Some(version) = step.written.as_mut().and_then(Written::take_own) {
+                step.ran.extend(step.pending.drain(..));
+                self.write_again(step, version, turn);
+            } else if let Some(written) = step.written.take() {
+                step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
+                step.failed = written.may_be_read.then(|| step.outranked(turn));
+            } else {
+                match self.run_pending(step, scripts, turn) {
+                    Some(Stop::Read) => {}
+                    Some(Stop::Pause) => return Progress::Paused,
+                    Some(Stop::Full) | None => self.commit(step, turn),
+                }
+            }
+        }
+    }
+
+    fn read_parts(&mut self, step: &mut Step, turn: &mut Turn) {
+        let end = step.parts.len().min(step.asked + STEP_KEYS);
+        for at in std::mem::replace(&mut step.asked, end)..end {
+            let origin = Origin::Step(StepPart { queue: step.queue, at, runs_again: false });
+            let target = step.parts[at].target.clone();
+            step.awaited += 1;
+            self.begin_read(
+                Job { origin, admitted: Admitted { target, ..step.admitted.clone() } },
+                turn,
+            );
+        }
+    }
+
+    fn run_pending(
+        &mut self,
+        step: &mut Step,
+        scripts: &mut dyn ScriptEngine,
+        turn: &mut Turn,
+    ) -> Option<Stop> {
+        while let Some(mut waiter) = step.pending.pop_front() {
+            if waiter.results.is_empty()
+                && let Some(timeout) = waiter.timeout(turn)
+            {
+                self.answer_waiter(waiter, Outcome::Failed(timeout), turn);
+                continue;
+            }
+            let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);
+            if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
+                step.pending.push_front(waiter);
+            } else if step.keys.has_edits() {
+                step.ran.push(waiter);
+            } else {
+                // It has seen only what is stored, so it need not wait for the writes of the requests behind it.
+                let outcome = waiter.take_outcome();
+                self.answer_waiter(waiter, outcome, turn);
+            }
+            if let Some(Stop::Full) = stop {
+                step.postponed = std::mem::take(&mut step.pending);
+            }
+            if stop.is_some() {
+                return stop;
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,46 @@
+//! Bytes of a group of writes, and of the answer to it.
+
+use bytes::BufMut;
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::{NamespaceId, NodeId};
+
+use super::message::{put_write_result, write_result};
+use crate::message::{GroupedWrite, OpId, WriteGroup, WriteResult};
+
+pub(super) fn put(out: &mut Vec<u8>, group: &WriteGroup) {
+    out.put_u32(group.namespace.0);
+    out.put_u32(group.budget_ms);
+    out.put_u8(u8::from(group.fallback_for.is_some()));
+    out.put_u64(group.fallback_for.map_or(0, |owner| owner.0));
+    out.put_varint(group.writes.len() as u64);
+    for write in &group.writes {
+        out.put_u64(write.op.0);
+        out.put_length_prefixed(&write.key);
+        out.put_length_prefixed(&write.object);
+    }
+}
+
+pub(super) fn take(reader: &mut Reader) -> Result<WriteGroup, DecodeError> {
+    let (namespace, budget_ms) = (NamespaceId(reader.u32("namespace")?), reader.u32("budget")?);
+    let is_fallback = reader.u8("fallback")? != 0;
+    let fallback_for = is_fallback.then_some(NodeId(reader.u64("owner")?));
+    let mut writes = Vec::new();
+    for _ in 0..reader.count("number of writes", reader.remaining())? {
+        let (op, key) = (OpId(reader.u64("operation")?), reader.slice("key")?);
+        writes.push(GroupedWrite { op, key, object: reader.slice("object")? });
+    }
+    Ok(WriteGroup { namespace, fallback_for, writes, budget_ms })
+}
+
+pub(super) fn put_results(out: &mut Vec<u8>, results: &[(OpId, WriteResult)]) {
+    out.put_varint(results.len() as u64);
+    for (op, result) in results {
+        out.put_u64(op.0);
+        put_write_result(out, result);
+    }
+}
+
+pub(super) fn results(reader: &mut Reader) -> Result<Vec<(OpId, WriteResult)>, DecodeError> {
+    let count = reader.count("number of results", reader.remaining())?;
+    (0..count).map(|_| Ok((OpId(reader.u64("operation")?), write_result(reader)?))).collect()
+}

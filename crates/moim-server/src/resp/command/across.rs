@@ -1,0 +1,181 @@
+//! Programs on keys of several slots, which no single owner can run.
+//!
+//! This node reads the keys and runs the program itself. It writes the changes of one slot, the *home* slot, in one step
+//! that checks that the keys read from that slot are unchanged; if they are not, it starts again. Changes of other slots
+//! follow as plain writes. So the program is atomic for its home slot only.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use moim_commands::program::{Unfinished, cross_slot};
+use moim_commands::{Edit, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
+use moim_node::api::{Action, Expiry};
+use moim_node::program::{KEPT_BYTES_MAX, Program, Watched, held_of, outcome_of};
+use moim_node::{Outcome, Request};
+
+use super::super::connection::Connection;
+use super::super::order::LaneId;
+use super::program::{Plan, code_of, rules_of, run_here};
+use super::{Call, Step};
+
+/// How often a program starts again because other clients wrote its home slot's keys.
+const ATTEMPTS_MAX: usize = 64;
+
+/// How often one attempt reads further keys.
+const READS_MAX: usize = 100;
+
+/// What a program across slots may write.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Writes {
+    /// Anything, with this home slot.
+    Home(LaneId),
+    /// It may only delete keys, each by itself.
+    Deletions,
+}
+
+/// One command whose first key is the one that it writes, if it writes any.
+pub(super) fn command(call: &Call<'_>) -> Step {
+    let connection = Rc::clone(call.connection);
+    let first = call.command.key_places(call.len()).next().map_or(&[][..], |at| call.get(at));
+    let template = connection.request(first, Action::Get);
+    let writes = if call.command.has(Flag::WRITE) {
+        Writes::Home(connection.lane_of(template.namespace, first))
+    } else {
+        Writes::Deletions
+    };
+    let plan = Plan::command(&connection, &template, OwnedArguments::copy(call.arguments));
+    Step::Task(Box::pin(async move { plan.run_across(&connection, writes).await }))
+}
+
+/// What one run has read, answered and changed.
+struct Run {
+    seen: BTreeMap<Bytes, Watched>,
+    reply: Bytes,
+    edits: Vec<Edit>,
+}
+
+pub(super) async fn run(
+    connection: &Rc<Connection>,
+    template: &Request,
+    program: &Program,
+    writes: Writes,
+) -> Outcome {
+    let store = &connection.server.store;
+    let watched = || program.watched.iter().map(|it| (program.keys[it.key].clone(), it.clone()));
+    for _ in 0..ATTEMPTS_MAX {
+        let Run { mut seen, reply, edits } = match run_once(connection, template, program).await {
+            Ok(run) => run,
+            Err(outcome) => return outcome,
+        };
+        let is_home = |key: &[u8]| matches!(writes, Writes::Home(home) if connection.lane_of(template.namespace, key) == home);
+        let (home, others): (Vec<Edit>, Vec<Edit>) =
+            edits.into_iter().partition(|edit| is_home(&edit.key));
+        if let (Writes::Deletions, Some(edit)) =
+            (writes, others.iter().find(|edit| edit.value.is_some()))
+        {
+            return outcome_of(Refusal::Other(cross_slot(&edit.key)));
+        }
+        seen.retain(|key, _| is_home(key));
+        seen.extend(watched());
+        match write_step(connection, template, &home, seen).await {
+            Outcome::Ran(Some(written)) if written.starts_with(b"*") => {}
+            Outcome::Ran(None) => {
+                match write_step(connection, template, &[], watched().collect()).await {
+                    Outcome::Ran(Some(_)) => continue,
+                    changed => return changed,
+                }
+            }
+            failed => return failed,
+        }
+        let requests = others.into_iter().map(|edit| plain_write(template, edit)).collect();
+        let failed = store
+            .all(requests)
+            .await
+            .into_iter()
+            .find(|outcome| matches!(outcome, Outcome::Failed(_)));
+        return failed.unwrap_or(Outcome::Ran(Some(reply)));
+    }
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \
+         one part in braces, as in {{day}}:a and {{day}}:b, so that the command runs in one step"
+    ))))
+}
+
+async fn run_once(
+    connection: &Connection,
+    template: &Request,
+    program: &Program,
+) -> Result<Run, Outcome> {
+    let store = &connection.server.store;
+    let mut keys = Keys::new(rules_of(store, template.namespace));
+    let (mut seen, mut kept_bytes) = (BTreeMap::new(), 0);
+    let mut unread = program.keys.clone();
+    for _ in 0..READS_MAX {
+        let since_ms = store.now().wall_ms;
+        let read = |key: &Bytes| Request { key: key.clone(), action: Action::Get, ..*template };
+        let (reads, mut names) = (unread.iter().map(read).collect(), unread.into_iter());
+        let load = |outcome| {
+            let (Outcome::Found(found), Some(key)) = (&outcome, names.next()) else {
+                return Err(outcome);
+            };
+            let mut held = held_of(&found.versions);
+            if let Held::Value(value) = &held {
+                kept_bytes += value.bytes.len() as u64;
+                if kept_bytes > KEPT_BYTES_MAX {
+                    held = Held::Omitted { expires_ms: value.expires_ms };
+                }
+            }
+            seen.insert(key.clone(), Watched::new(0, found, since_ms));
+            keys.load(key, held);
+            Ok(())
+        };
+        store.for_each(reads, load).await?;
+        match run_here(&connection.server, &program.code, &mut keys).await {
+            Ok(reply) => return Ok(Run { seen, reply, edits: keys.into_edits().collect() }),
+            Err(Unfinished::Unread(more)) => unread = more,
+            Err(Unfinished::Refused(refusal)) => return Err(outcome_of(refusal)),
+        }
+    }
+    Err(outcome_of(Refusal::Other(Reply::error(format!(
+        "ERR the script found further keys in more than {READS_MAX} rounds of reading; nothing was changed"
+    )))))
+}
+
+/// Writes edits of one slot in one step, if the watched keys are unchanged.
+async fn write_step(
+    connection: &Connection,
+    template: &Request,
+    edits: &[Edit],
+    watched: BTreeMap<Bytes, Watched>,
+) -> Outcome {
+    let mut commands = Vec::new();
+    for Edit { key, value, .. } in edits {
+        let Some(value) = value else {
+            commands.push(OwnedArguments::of(&[b"del", &**key]));
+            continue;
+        };
+        commands.push(OwnedArguments::of(&[b"set", &**key, &value.bytes]));
+        commands.push(match value.expires_ms {
+            0 => OwnedArguments::of(&[b"persist", &**key]),
+            at_ms => OwnedArguments::of(&[b"pexpireat", &**key, at_ms.to_string().as_bytes()]),
+        });
+    }
+    let program = Program::of(code_of(connection, template.namespace, commands, true), watched);
+    let Some(key) = program.keys.first().cloned() else {
+        return Outcome::Ran(Some("*0\r\n".into()));
+    };
+    connection
+        .server
+        .store
+        .request(Request { key, action: Action::Run(Box::new(program)), ..*template })
+        .await
+}
+
+fn plain_write(template: &Request, Edit { key, value, .. }: Edit) -> Request {
+    let action = value.map_or(Action::Delete { context: None }, |value| {
+        let expiry = Expiry::of_deadline(value.expires_ms);
+        Action::Put { value: value.bytes.into(), expiry, context: None }
+    });
+    Request { key, action, ..*template }
+}

@@ -1,0 +1,177 @@
+//! Routes the commands of [`moim_commands`].
+//!
+//! | command | path |
+//! |---|---|
+//! | `GET`, plain `SET`, `SETEX`, `PSETEX` | one quorum read or write from this node |
+//! | any other read of one key | a quorum read, and then the command's function on the result |
+//! | any other command within one slot | a program in the slot's queue |
+//! | `MGET`, `MSET`, `DEL` and `EXISTS` across slots | each key by itself (`many`) |
+//! | `RENAME`, `COPY` and `MSETNX` across slots | several requests in turn (`moves`) |
+//! | any other command across slots | reads from this node, and a checked write (`across`) |
+
+use std::rc::Rc;
+
+use moim_commands::expiry::Unit;
+use moim_commands::strings::{Condition, Options};
+use moim_commands::{Arguments, Flag, OwnedArguments, WRITTEN_BYTES_MAX, wrong_arity};
+use moim_node::Request;
+use moim_node::api::{Action, Expiry, Failure};
+use moim_node::namespace::Conflict;
+
+use super::super::answer::Shape;
+use super::super::connection::Connection;
+use super::super::dispatch::Job;
+use super::super::failure;
+use super::super::order::Role;
+use super::program::{Plan, keys_max};
+use super::{Call, Command, Decided, Step, Together, across, first_release, many, moves};
+use crate::buffer_pool;
+
+pub(super) fn get(call: &Call<'_>) -> Decided {
+    Ok(Step::One(Job::plain(call.connection.request(call.get(1), Action::Get), Shape::Value)))
+}
+
+pub(super) fn set(call: &Call<'_>) -> Decided {
+    if call.len() == 3 {
+        return Ok(put(call, 2, Expiry::Default));
+    }
+    let options = Options::of_set(call.arguments)?;
+    match options.expiry(call.arguments, call.server().store.now().wall_ms)? {
+        Some(expiry) if options.is_plain() => Ok(put(call, 2, expiry)),
+        _ => run(call),
+    }
+}
+
+/// `SETEX` and `PSETEX`.
+pub(super) fn set_with_ttl(call: &Call<'_>) -> Decided {
+    let unit = if call.command.name == "setex" { Unit::SECONDS } else { Unit::MILLISECONDS };
+    Ok(put(call, 3, unit.positive(call.arguments, 2, call.server().store.now().wall_ms)?))
+}
+
+fn put(call: &Call<'_>, value_at: usize, expiry: Expiry) -> Step {
+    let action =
+        Action::Put { value: buffer_pool::draft(call.get(value_at)), expiry, context: None };
+    Step::One(Job::plain(call.connection.request(call.get(1), action), Shape::Ok))
+}
+
+/// Any command that has no path of its own.
+pub(super) fn run(call: &Call<'_>) -> Decided {
+    let Call { command, arguments, connection } = *call;
+    if command.keys.2 == 2 && call.len().is_multiple_of(2) {
+        return Err(wrong_arity(command.name));
+    }
+    let keys = || command.key_places(call.len()).map(|at| call.get(at));
+    let (first, count) = (keys().next().unwrap_or_default(), keys().len());
+    let template = connection.request(first, Action::Get);
+    if count == 1 && !command.has(Flag::WRITE) && command.name != "mget" {
+        return Ok(Step::One(Job::plain(template, Shape::Read(OwnedArguments::copy(arguments)))));
+    }
+    let lane = connection.lane_of(template.namespace, first);
+    let is_one_slot = keys().skip(1).all(|key| connection.lane_of(template.namespace, key) == lane);
+    let is_old = first_release::is_member(&connection.server.store);
+    if command.has(Flag::PER_KEY)
+        && (count == 1 || !is_one_slot || is_old || !fits_one_step(call, count))
+    {
+        return per_key(call, template);
+    }
+    if is_old && let Some(job) = first_release::job(connection, &template, arguments)? {
+        return Ok(Step::One(job));
+    }
+    if !is_one_slot || is_old || count > keys_max(&connection.server.store) {
+        return match command.name {
+            "rename" | "renamenx" => moves::rename(call),
+            "copy" => moves::copy_across(call),
+            "msetnx" => moves::msetnx(call),
+            _ => Ok(across::command(call)),
+        };
+    }
+    let mut job = program_job(connection, &template, command, OwnedArguments::copy(arguments));
+    if command.name == "mget" {
+        job.shape = Shape::Values;
+    }
+    Ok(Step::One(job))
+}
+
+/// Whether a command that can be split may run as one program.
+fn fits_one_step(call: &Call<'_>, keys: usize) -> bool {
+    let store = &call.server().store;
+    let bytes: usize = call.arguments.skip(1).map(<[u8]>::len).sum();
+    // In a `siblings` namespace `MSET` adds a sibling to each key, which no program does.
+    let adds_siblings = call.command.has(Flag::OVERWRITES)
+        && call.policy(|policy| policy.conflict) == Some(Conflict::Siblings);
+    keys <= keys_max(store) && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
+}
+
+fn program_job(
+    connection: &Connection,
+    template: &Request,
+    command: &Command,
+    arguments: OwnedArguments,
+) -> Job {
+    let role = role_of(command, arguments.borrow());
+    Plan::command(connection, template, arguments).into_job(role)
+}
+
+/// What a command may have to do with locks.
+pub(super) fn role_of(command: &Command, arguments: Arguments<'_>) -> Role {
+    let is_nx = || Options::of_set(arguments).is_ok_and(|it| it.condition == Condition::IfMissing);
+    match command.name {
+        "setnx" | "msetnx" | "renamenx" => Role::Acquire,
+        "set" if is_nx() => Role::Acquire,
+        name if is_deletion(name.as_bytes()) => Role::Release,
+        _ => Role::Plain,
+    }
+}
+
+/// Whether this is the name of a command that deletes keys, in any case.
+pub(crate) fn is_deletion(name: &[u8]) -> bool {
+    ["del", "unlink", "getdel"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// Runs a command that treats its keys independently as one job for each key.
+fn per_key(call: &Call<'_>, template: Request) -> Decided {
+    let (command, connection) = (call.command, Rc::clone(call.connection));
+    let together = match command.name {
+        "mget" => Together::List,
+        "mset" => check_pairs(call).map(|()| Together::Ok)?,
+        _ => Together::Sum,
+    };
+    let is_old = first_release::is_member(&connection.server.store);
+    let make = move |arguments: Arguments<'_>, at| {
+        let key = arguments.get(at);
+        let request = |action| Request { key: buffer_pool::key(key), action, ..template.clone() };
+        let alone = || OwnedArguments::of(&[arguments.get(0), key]);
+        match together {
+            Together::List => Job::plain(request(Action::Get), Shape::Value),
+            Together::Ok => {
+                let value = buffer_pool::draft(arguments.get(at + 1));
+                Job::plain(
+                    request(Action::Put { value, expiry: Expiry::Default, context: None }),
+                    Shape::Ok,
+                )
+            }
+            Together::Sum if !command.has(Flag::WRITE) => {
+                Job::plain(request(Action::Get), Shape::Read(alone()))
+            }
+            Together::Sum if is_old => first_release::deletion(request(Action::Get)),
+            Together::Sum => program_job(&connection, &template, command, alone()),
+        }
+    };
+    Ok(many::step(call, make, together))
+}
+
+/// Refuses `MSET` or `MSETNX` before anything is written if one of its pairs is too large.
+pub(super) fn check_pairs(call: &Call<'_>) -> Result<(), super::Reply> {
+    let Some(limit_bytes) = call.policy(moim_node::namespace::Namespace::pair_bytes_max) else {
+        return Ok(());
+    };
+    let mut sizes =
+        (1..call.len()).step_by(2).map(|at| (call.get(at).len() + call.get(at + 1).len()) as u64);
+    let Some(pair_bytes) = sizes.find(|&bytes| bytes > limit_bytes) else { return Ok(()) };
+    let namespace = call.connection.session.borrow().namespace;
+    Err(failure::reply(
+        &Failure::TooLarge { pair_bytes, limit_bytes },
+        namespace,
+        &call.server().store,
+    ))
+}

@@ -1,0 +1,332 @@
+//! Sends the requests of a connection's commands to the node in the order of [`super::order`], and delivers their replies.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use moim_commands::program::{Need, reply_too_large};
+use moim_commands::{OwnedArguments, split_array};
+use moim_core::NamespaceId;
+use moim_core::ring::Slot;
+use moim_node::api::{Action, Expiry};
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::Conflict;
+use moim_node::program::Program;
+use moim_node::{Outcome, Request};
+
+use super::answer::Shape;
+use super::command::{Step, Together, code_of};
+use super::connection::Connection;
+use super::encode::Reply;
+use super::flow::CommandNumber;
+use super::order::{LaneId, Role, Usage};
+use super::settings::PipelineOrder;
+
+/// Waiting requests of a lane travel together until they have this many keys.
+const BATCH_KEYS: usize = 1_024;
+
+/// The same for their bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// A request on keys of one slot, and how it is answered.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) request: Request,
+    pub(crate) shape: Shape,
+    pub(crate) role: Role,
+}
+
+impl Job {
+    /// A job that has nothing to do with locks.
+    pub(crate) fn plain(request: Request, shape: Shape) -> Self {
+        Self { request, shape, role: Role::Plain }
+    }
+
+    /// Runs the job outside the lanes, for a command that has the connection to itself.
+    pub(crate) async fn run(self, connection: &Rc<Connection>) -> Reply {
+        let namespace = self.request.namespace;
+        let outcome = connection.server.store.request(self.request).await;
+        match self.shape {
+            Shape::Script(plan) => plan.resume(connection, outcome).await,
+            shape => connection.answer(&shape, outcome, namespace),
+        }
+    }
+
+    /// The bytes of its commands if it is a transaction, and otherwise 0.
+    pub(crate) fn transaction_bytes(&self) -> usize {
+        match &self.request.action {
+            Action::Run(program) if program.code.is_transaction => program.code.weight(),
+            _ => 0,
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        match self.request.action {
+            Action::Get => Usage::Read(moim_core::fingerprint(&self.request.key)),
+            Action::Put { .. } => Usage::Write(moim_core::fingerprint(&self.request.key)),
+            _ => Usage::Alone,
+        }
+    }
+}
+
+/// Where the reply to a job goes.
+#[derive(Debug)]
+enum Destination {
+    Command(CommandNumber),
+    /// At this position among the replies of a command that has several jobs.
+    Part(Rc<Parts>, usize),
+}
+
+/// A job that waits in its lane.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    job: Job,
+    to: Destination,
+}
+
+impl Connection {
+    /// The lane of a key.
+    pub(crate) fn lane_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
+        let slot = self.server.store.namespaces(|all| Some(all.get(namespace)?.slot_of(key)));
+        LaneId(namespace, slot.unwrap_or_else(|| Slot::of_key(key)))
+    }
+
+    /// Whether a command may start now. `is_in_run` says whether the next command is a deletion.
+    pub(crate) fn may_start(&self, step: &Step, is_in_run: impl FnOnce() -> bool) -> bool {
+        let order = self.order.borrow();
+        let admits = |role| {
+            self.server.settings.pipeline_order == PipelineOrder::Slot
+                && order.admits(role, is_in_run)
+        };
+        match step {
+            Step::Done(_) => true,
+            _ if order.is_idle() => true,
+            Step::One(Job { request, role, .. }) => {
+                admits(*role) || order.is_only(self.lane_of(request.namespace, &request.key))
+            }
+            Step::Many(jobs, _) => jobs.first().is_none_or(|job| admits(job.role)),
+            Step::Task(_) => false,
+        }
+    }
+
+    /// Starts the job of a command.
+    pub(crate) fn submit(self: &Rc<Self>, number: CommandNumber, job: Job) {
+        self.enqueue(job, Destination::Command(number));
+    }
+
+    /// Starts the jobs of a command, whose replies are combined.
+    pub(crate) fn submit_all(
+        self: &Rc<Self>,
+        number: CommandNumber,
+        jobs: Vec<Job>,
+        together: Together,
+    ) {
+        let (missing, replies) =
+            (Cell::new(jobs.len()), RefCell::new(vec![Reply::Null; jobs.len()]));
+        let parts = Rc::new(Parts { number, together, missing, bytes: Cell::new(0), replies });
+        for (at, job) in jobs.into_iter().enumerate() {
+            self.enqueue(job, Destination::Part(Rc::clone(&parts), at));
+        }
+    }
+
+    fn enqueue(self: &Rc<Self>, job: Job, to: Destination) {
+        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        let mut order = self.order.borrow_mut();
+        order.enter(job.role);
+        if let Err(waiting) = order.start(lane, job.usage()) {
+            return waiting.push_back(Queued { job, to });
+        }
+        drop(order);
+        self.send(lane, Queued { job, to });
+    }
+
+    fn send(self: &Rc<Self>, lane: LaneId, Queued { job, to }: Queued) {
+        let (connection, Job { request, shape, role }) = (Rc::clone(self), job);
+        let reply = move |outcome| connection.conclude(lane, (shape, role, to), outcome);
+        self.server.store.submit(request, Box::new(reply));
+    }
+
+    /// Answers the last job that ran in a lane, and starts the next ones.
+    fn conclude(
+        self: &Rc<Self>,
+        lane: LaneId,
+        (shape, role, to): (Shape, Role, Destination),
+        outcome: Outcome,
+    ) {
+        match shape {
+            // The job keeps its lane until it has been sent again with what it needs.
+            Shape::Script(plan) if needs_more(&outcome) => {
+                let connection = Rc::clone(self);
+                tokio::task::spawn_local(async move {
+                    let reply = plan.resume(&connection, outcome).await;
+                    connection.deliver(role, to, reply);
+                    connection.advance_lane(lane);
+                });
+            }
+            shape => {
+                self.deliver(role, to, self.answer(&shape, outcome, lane.0));
+                self.advance_lane(lane);
+            }
+        }
+    }
+
+    /// The reply to an outcome. Counts the hits and misses of reads.
+    pub(crate) fn answer(&self, shape: &Shape, outcome: Outcome, namespace: NamespaceId) -> Reply {
+        let reply = shape.reply(outcome, namespace, &self.server.store);
+        match (shape, &reply) {
+            (Shape::Value, Reply::Null | Reply::Bulk(_)) => self.count_read(reply != Reply::Null),
+            (Shape::Value, Reply::Encoded(value)) if !reply.is_error() => {
+                self.count_read(is_bulk(value))
+            }
+            (Shape::Values, Reply::Encoded(values)) => {
+                split_array(values)
+                    .iter()
+                    .flatten()
+                    .for_each(|value| self.count_read(is_bulk(value)));
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    fn count_read(&self, is_hit: bool) {
+        self.server.count(|stats| *(if is_hit { &mut stats.hits } else { &mut stats.misses }) += 1);
+    }
+
+    fn deliver(&self, role: Role, to: Destination, reply: Reply) {
+        self.order.borrow_mut().leave(role);
+        match to {
+            Destination::Command(number) => self.fill(number, reply),
+            Destination::Part(parts, at) => parts.fill(self, at, reply),
+        }
+        // A command may wait for this one to end.
+        self.wake();
+    }
+
+    fn advance_lane(self: &Rc<Self>, lane: LaneId) {
+        let next = self.order.borrow_mut().end(lane, |waiting| self.take_batch(lane, waiting));
+        let Some((mut batch, programs)) = next else { return };
+        if batch.len() == 1 {
+            return self.send(lane, batch.remove(0));
+        }
+        let first = &batch[0].job.request;
+        let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
+        let request = Request {
+            action: Action::Pipeline(programs),
+            key: first.key.clone(),
+            timeout_ms,
+            ..*first
+        };
+        let connection = Rc::clone(self);
+        let reply = move |outcome| connection.conclude_batch(lane, batch, outcome);
+        self.server.store.submit(request, Box::new(reply));
+    }
+
+    /// Takes the next jobs of a lane that can travel together, and their programs. A job that is taken alone needs none.
+    fn take_batch(
+        &self,
+        lane: LaneId,
+        waiting: &mut VecDeque<Queued>,
+    ) -> (Vec<Queued>, Vec<Program>) {
+        let (mut programs, mut keys, mut bytes) = (Vec::new(), 0, 0);
+        if waiting.len() > 1 && self.server.store.feature_level() >= FeatureLevel::STEPS {
+            let levels = |queued: &Queued| (queued.job.request.r, queued.job.request.w);
+            for queued in waiting.iter().take_while(|queued| levels(queued) == levels(&waiting[0]))
+            {
+                let Some(program) = self.program_of(lane, &queued.job) else { break };
+                (keys, bytes) = (keys + program.keys.len(), bytes + program.code.weight());
+                if keys > BATCH_KEYS || bytes > BATCH_BYTES {
+                    break;
+                }
+                programs.push(program);
+            }
+        }
+        (waiting.drain(..programs.len().max(1)).collect(), programs)
+    }
+
+    /// The program that does what a job does, if there is one.
+    fn program_of(&self, LaneId(namespace, _): LaneId, job: &Job) -> Option<Program> {
+        let key = &*job.request.key;
+        let conflict = || self.server.store.namespaces(|all| Some(all.get(namespace)?.conflict));
+        let command = match (&job.request.action, &job.shape) {
+            (Action::Run(program), _) => return Some((**program).clone()),
+            (Action::Get, Shape::Value) => OwnedArguments::of(&[b"get", key]),
+            (Action::Get, Shape::Read(command)) => command.clone(),
+            // In a `siblings` namespace a plain write adds a sibling, which no program does.
+            (Action::Put { value, expiry, .. }, Shape::Ok) if conflict() == Some(Conflict::Lww) => {
+                let value = value.value();
+                match expiry {
+                    Expiry::Default => OwnedArguments::of(&[b"set", key, value]),
+                    Expiry::At(at_ms) => OwnedArguments::of(&[
+                        b"set",
+                        key,
+                        value,
+                        b"pxat",
+                        at_ms.to_string().as_bytes(),
+                    ]),
+                    Expiry::Never => return None,
+                }
+            }
+            _ => return None,
+        };
+        let code = code_of(self, namespace, vec![command], false);
+        Some(Program::new(vec![job.request.key.clone()], code, Vec::new()))
+    }
+
+    fn conclude_batch(self: &Rc<Self>, lane: LaneId, mut batch: Vec<Queued>, outcome: Outcome) {
+        let outcomes = match outcome {
+            Outcome::Pipeline(outcomes) if (1..=batch.len()).contains(&outcomes.len()) => outcomes,
+            failed => vec![failed; batch.len()],
+        };
+        self.order.borrow_mut().put_back(lane, batch.drain(outcomes.len()..));
+        let mut answered = batch.into_iter().zip(outcomes).peekable();
+        while let Some((Queued { job, to }, outcome)) = answered.next() {
+            if answered.peek().is_none() {
+                return self.conclude(lane, (job.shape, job.role, to), outcome);
+            }
+            self.deliver(job.role, to, self.answer(&job.shape, outcome, lane.0));
+        }
+    }
+}
+
+fn needs_more(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Ran(Some(reply)) if Need::decode(reply).is_some())
+}
+
+/// Whether an encoded reply is a string, and not nil.
+fn is_bulk(encoded: &[u8]) -> bool {
+    encoded.starts_with(b"$") && !encoded.starts_with(b"$-")
+}
+
+/// The replies to a command that has several jobs.
+#[derive(Debug)]
+struct Parts {
+    number: CommandNumber,
+    together: Together,
+    missing: Cell<usize>,
+    bytes: Cell<usize>,
+    replies: RefCell<Vec<Reply>>,
+}
+
+impl Parts {
+    fn fill(&self, connection: &Connection, at: usize, reply: Reply) {
+        let bytes_max = connection.server.settings.output_bytes_max;
+        if self.together == Together::List {
+            self.bytes.set(self.bytes.get() + reply.weight());
+        }
+        let fits = self.bytes.get() <= bytes_max;
+        if fits {
+            self.replies.borrow_mut()[at] = reply;
+        } else {
+            // The client gets an error instead of them.
+            self.replies.take();
+        }
+        self.missing.set(self.missing.get() - 1);
+        if self.missing.get() == 0 {
+            let replies = self.replies.take();
+            let reply =
+                if fits { self.together.combine(replies) } else { reply_too_large(bytes_max) };
+            connection.fill(self.number, reply);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Commands within one slot are atomic, and pipelines keep the order that locks depend on, while other clients compete.
+
+use std::rc::Rc;
+
+use super::fake::FakeNode;
+use super::harness::{Client, Ports, on_loop};
+use crate::resp::{PipelineOrder, RespSettings};
+
+/// Runs so many clients at once and returns what each of them returns.
+async fn compete<T: 'static, F: Future<Output = T> + 'static>(
+    ports: &Ports,
+    clients: usize,
+    work: impl Fn(Client, usize) -> F,
+) -> Vec<T> {
+    let mut tasks = Vec::new();
+    for number in 0..clients {
+        tasks.push(tokio::task::spawn_local(work(Client::connect(ports.plain).await, number)));
+    }
+    let mut results = Vec::new();
+    for task in tasks {
+        results.push(task.await.unwrap());
+    }
+    results
+}
+
+async fn ask(ports: &Ports, commands: &[&str]) -> Vec<String> {
+    Client::connect(ports.plain).await.ask(commands).await
+}
+
+fn number(answer: &str) -> u32 {
+    answer.trim_matches('"').parse().unwrap_or(0)
+}
+
+#[test]
+fn a_watched_stock_is_sold_once_whatever_else_the_transaction_does() {
+    for commands in [
+        &["SET stock @", "INCR sold"][..],
+        &["INCR sold", "TIME", "SELECT 0", "MSET a 1 stock @", "DBSIZE"],
+        &["SET next @", "RENAME next stock", "INCR sold"],
+        &[
+            "EVAL 'return redis.call(\"decr\", KEYS[1])' 1 stock",
+            "INCR sold",
+            "OBJECT IDLETIME stock",
+        ],
+    ] {
+        on_loop(async {
+            let ports = Ports::of_node(RespSettings::default()).await;
+            ask(&ports, &["SET stock 30"]).await;
+            compete(&ports, 6, async |mut client, _| {
+                while let left @ 1.. = number(&client.ask(&["WATCH stock", "GET stock"]).await[1]) {
+                    let lines =
+                        commands.iter().map(|line| line.replace('@', &(left - 1).to_string()));
+                    let lines: Vec<String> = lines.collect();
+                    let queued = lines.iter().map(String::as_str);
+                    client
+                        .ask(
+                            &["MULTI"]
+                                .into_iter()
+                                .chain(queued)
+                                .chain(["EXEC"])
+                                .collect::<Vec<_>>(),
+                        )
+                        .await;
+                }
+            })
+            .await;
+            assert_eq!(ask(&ports, &["GET sold"]).await, ["\"30\""], "{commands:?}");
+            assert_eq!(ports.server.stats().watches_across_slots, 0, "{commands:?}");
+        });
+    }
+}
+
+#[test]
+fn watches_across_slots_still_abort_and_are_counted() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let replies = ask(&ports, &["WATCH a b", "SET b 1", "MULTI", "SET a 1", "EXEC"]).await;
+        assert_eq!(replies[4], "nil*");
+        let replies = ask(&ports, &["WATCH a b", "MULTI", "SET a 1", "SET b 2", "EXEC"]).await;
+        assert_eq!(replies[4], "[+OK +OK]");
+        assert_eq!(ports.server.stats().watches_across_slots, 1);
+    });
+}
+
+#[test]
+fn a_command_that_changes_nothing_does_not_abort_a_watch() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let mut watcher = Client::connect(ports.plain).await;
+        let no_change =
+            ["DEL w", "UNLINK w w", "GETDEL w", "DEL w other", "EXPIRE w 5", "SET w 1 XX"];
+        for (commands, expected) in [
+            (&no_change[..], "[+PONG]"),
+            (&["SET w 1", "DEL w", "DEL w"], "nil*"),
+            (&no_change, "[+PONG]"),
+            (&["DEL w", "INCR w", "GETDEL w", "DEL w"], "nil*"),
+        ] {
+            watcher.ask(&["WATCH w"]).await;
+            ask(&ports, commands).await;
+            assert_eq!(watcher.ask(&["MULTI", "PING", "EXEC"]).await[2], expected, "{commands:?}");
+        }
+    });
+}
+
+#[test]
+fn of_two_renames_of_one_key_one_succeeds() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        for _ in 0..20 {
+            ask(&ports, &["SET {e}n 7"]).await;
+            let rename = async |mut client: Client, at| {
+                client.ask(&[&format!("RENAME {{e}}n {{e}}{at}")]).await
+            };
+            let mut replies = compete(&ports, 2, rename).await.concat();
+            replies.sort();
+            assert_eq!(replies, ["+OK", "-ERR no such key"]);
+        }
+    });
+}
+
+#[test]
+fn a_read_of_many_keys_of_a_slot_never_sees_half_of_a_write() {
+    on_loop(async {
+        let ports = Ports::of_node(RespSettings::default()).await;
+        let keys: Rc<Vec<String>> = Rc::new((0..1_500).map(|key| format!("{{m}}{key}")).collect());
+        compete(&ports, 4, |mut client, at| {
+            let keys = Rc::clone(&keys);
+            async move {
+                for round in 0..3 {
+                    let write = match round {
+                        1 => format!("DEL {}", keys.join(" ")),
+                        _ => format!("MSET {} {at}", keys.join(&format!(" {at} "))),
+                    };
+                    let replies = client.ask(&[&write, &format!("MGET {}", keys.join(" "))]).await;
+                    assert!(["+OK", ":0", ":1500"].contains(&&*replies[0]), "{}", replies[0]);
+                    let values: Vec<&str> =
+                        replies[1].trim_matches(['[', ']']).split(' ').collect();
+                    assert!(
+                        values.len() == 1_500 && values.iter().all(|value| *value == values[0])
+                    );
+                }
+            }
+        })
+        .await;
+    });
+}
+
+/// The fake node answers reads before writes, so a command that may overtake does.
+#[test]
+fn a_lock_protects_the_commands_that_are_pipelined_with_it() {
+    const RELEASE: &str = "EVAL 'return redis.call(\"del\", KEYS[1])' 1 lock";
+    for (acquire, release) in [("SET lock 1 NX PX 20000", "DEL lock"), ("SETNX lock 1", RELEASE)] {
+        on_loop(async {
+            let ports = Ports::of_fake_anew(RespSettings::default()).await;
+            compete(&ports, 3, async move |mut client, _| {
+                let mut done = 0;
+                while done < 30 {
+                    let replies = client.ask(&[acquire, "GET doc"]).await;
+                    if ["+OK", ":1"].contains(&&*replies[0]) {
+                        let write = format!("SET doc {}", number(&replies[1]) + 1);
+                        client.ask(&["GETSET doc busy", "APPEND doc !", &write, release]).await;
+                        done += 1;
+                    }
+                }
+            })
+            .await;
+            assert_eq!(ask(&ports, &["GET doc"]).await, ["\"90\""], "{acquire}");
+        });
+    }
+}
+
+#[test]
+fn full_order_keeps_a_read_behind_a_write_of_another_slot() {
+    for (pipeline_order, expected) in
+        [(PipelineOrder::Slot, ["b", "a"]), (PipelineOrder::Full, ["a", "b"])]
+    {
+        on_loop(async {
+            let fake = FakeNode::new();
+            let ports =
+                Ports::of_fake(&fake, RespSettings { pipeline_order, ..RespSettings::default() })
+                    .await;
+            ask(&ports, &["SET a 1", "GET b"]).await;
+            assert_eq!(*fake.answered.borrow(), expected);
+        });
+    }
+}
+
+#[test]
+fn beside_release_1_commands_on_one_key_travel_as_updates() {
+    let commands = [
+        "SET k 5 NX",
+        "SET k 6 NX GET",
+        "SETNX k 7",
+        "INCR k",
+        "DECRBY k 2",
+        "INCRBYFLOAT k 0.5",
+        "APPEND k x",
+        "SETRANGE k 0 y",
+        "INCR k",
+        "GETSET k 1",
+        "EXPIRE k 100 NX",
+        "GETEX k PERSIST",
+        "PERSIST k",
+        "GETEX k",
+        "MSET {t}a 1 {t}b 2",
+        "RENAME {t}a {t}c",
+        "DEL {t}a {t}b",
+        "GETDEL k",
+        "DEL k",
+    ];
+    on_loop(async {
+        let mut replies = Vec::new();
+        for has_first_release in [false, true] {
+            let fake = FakeNode::new();
+            fake.has_first_release.set(has_first_release);
+            let ports = Ports::of_fake(&fake, RespSettings::default()).await;
+            replies.push(ask(&ports, &commands).await);
+            assert_eq!(fake.programs_run.get() == 0, has_first_release);
+        }
+        assert_eq!(replies[0], replies[1]);
+    });
+}
