@@ -18,7 +18,7 @@ OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 
-.PHONY: help dev test lint sim differential soak bench bootstrap rocksdb
+.PHONY: help dev test lint sim differential soak bench bootstrap
 .NOTPARALLEL:
 
 help:
@@ -67,10 +67,6 @@ soak:
 bench: bootstrap
 	$(CARGO) build --release -p moim
 	@python3 -B bench --binary "$(BINARIES)/release/moim" $(ENGINE_ARGS) $(ARGS)
-
-# Builds of the first release ran it before all else.
-rocksdb:
-	@$(CARGO) xtask rocksdb
 
 bootstrap:
 	@scripts/bootstrap $(BOOTSTRAP)

@@ -1,4 +1,4 @@
-//! The only reader of clocks: a node gets its [`Now`] from here, once a turn.
+//! Reads the wall clock and the monotonic clock to give a node its [`Now`], once per turn.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -19,7 +19,7 @@
 //! | `buffer_pool` | memory of values that were overwritten |
 //! | `memory` | what the parts hold, beside the budget |
 //! | `stats` | counters of the loop, the disk and the links |
-//! | `clock` | the only reader of clocks |
+//! | `clock` | the time that a node is given in each turn |
 
 mod buffer_pool;
 mod clock;

@@ -24,11 +24,6 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match arguments[..] {
         ["tidy"] => checkout().and_then(|checkout| tidy::run(&checkout)).map(well),
-        // Builds of the first release ran it before all else.
-        ["rocksdb"] => {
-            println!("Moim has tables of its own: there is no RocksDB to compile.");
-            Ok(ExitCode::SUCCESS)
-        }
         ["show", ref words @ ..] => checkout().and_then(|checkout| show::run(&checkout, words)),
         _ => {
             eprintln!("{USAGE}");

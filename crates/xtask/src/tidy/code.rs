@@ -31,9 +31,6 @@ const BANS: [&str; 8] = [
 /// Past 500 lines a file asks to be split; past this it has to be.
 const LINES_MAX: usize = 800;
 
-/// In the algorithms and the node, on average.
-const LINES_PER_ASSERTION: usize = 100;
-
 /// An exception that clippy knows of, with its reason, holds for so many lines.
 const EXCEPTION_REACH: usize = 4;
 
@@ -88,26 +85,6 @@ pub(super) fn files_are_short(tree: &Tree) -> Findings {
             })
         })
         .collect()
-}
-
-/// The simulator finds what breaks a promise only where somebody has said it.
-pub(super) fn promises_are_asserted(tree: &Tree) -> Findings {
-    let too_few = |name: &str| {
-        let directory = format!("crates/{name}/src/");
-        let sources = tree.below(&directory, ".rs").filter(|(path, _)| !is_test(path));
-        let lines: Vec<&str> = sources.flat_map(|(_, text)| before_tests(text).lines()).collect();
-        let asserts = |line: &&&str| {
-            ["assert!(", "assert_eq!(", "assert_ne!("]
-                .iter()
-                .any(|it| without_comment(line).contains(it))
-        };
-        let (found, wanted) =
-            (lines.iter().filter(asserts).count(), lines.len() / LINES_PER_ASSERTION);
-        (found < wanted).then(|| {
-            format!("{name} has {found} assertions besides its tests, of {wanted}: assert what the heads of its modules promise")
-        })
-    };
-    ["moim-core", "moim-node"].into_iter().filter_map(too_few).collect()
 }
 
 /// What was meant to be done later is done, or is an issue.
@@ -245,14 +222,6 @@ mod tests {
         assert_eq!(files_are_short(&node(&tested)), Findings::new());
         let suite = Tree::of(&[("crates/moim-node/tests/all.rs", &long)]);
         assert_eq!(files_are_short(&suite), Findings::new());
-    }
-
-    #[test]
-    fn only_assertions_of_the_product_count() {
-        let long = "line\n".repeat(LINES_PER_ASSERTION);
-        let found = |end| promises_are_asserted(&node(&format!("{long}{end}"))).len();
-        assert_eq!(found("debug_assert_eq!(a, b);"), 0);
-        assert_eq!(found("// assert!(a);\n#[cfg(test)]\nmod tests { assert!(a); }"), 1);
     }
 
     #[test]

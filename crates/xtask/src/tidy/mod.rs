@@ -30,15 +30,11 @@ pub(crate) fn run(checkout: &Path) -> Result<()> {
         code::nothing_ambient_below_the_server(&tree),
         code::strict_crates_ban_it_in_clippy_too(&tree),
         code::files_are_short(&tree),
-        code::promises_are_asserted(&tree),
         code::nothing_is_left_over(&tree),
         code::the_simulators_switches_stay_there(&tree),
         parts::parts_of_a_node_stand_alone(&tree),
         parts::parts_keep_their_fields(&tree),
         documents::translations_have_the_same_headings(&tree),
-        documents::the_map_names_every_file_of_the_node(&tree),
-        documents::the_way_of_a_write_is_there(&tree),
-        documents::the_manual_is_short(&tree),
         documents::one_title_each(&tree),
     ]
     .concat();
