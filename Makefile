@@ -2,6 +2,7 @@
 #
 #   ARGS="…"         more arguments for `moim dev`, `make bench` and `make differential`
 #   ENGINE=memory    the same as ARGS="--engine memory": nodes keep nothing when they stop
+#   MOIM=PATH        a built `moim` for `make e2e`, which otherwise builds one
 #   SIMULATION="…"   another command to run the simulator with
 
 ARGS ?=
@@ -18,12 +19,13 @@ OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
 
-.PHONY: help dev test lint sim differential soak bench bootstrap
+.PHONY: help dev test e2e lint sim differential soak bench bootstrap
 .NOTPARALLEL:
 
 help:
 	@echo 'make dev     build Moim and start a cluster of three nodes on this machine'
 	@echo 'make test    everything that has to pass: format, lints, docs, tests, comparison with Redis, simulation'
+	@echo 'make e2e     cluster clients in Python, Node.js, Java and Go while nodes come and go; MOIM=PATH'
 	@echo 'make lint    what needs tools of its own: licences, unused dependencies, spelling'
 	@echo 'make sim     the simulator alone, for as long as it takes; SEEDS=20000 OPERATIONS=2000'
 	@echo 'make differential   compare replies with Redis and check linearizability; ARGS="--duration 1h"'
@@ -46,6 +48,10 @@ test: bootstrap
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
 # The simulator that the tests have built: its assertions are on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
+
+e2e: BOOTSTRAP = --clients
+e2e: bootstrap
+	MOIM="$(MOIM)" $(CARGO) xtask show cluster-clients
 
 lint:
 	@scripts/lint

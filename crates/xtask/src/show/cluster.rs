@@ -405,11 +405,18 @@ fn directory(data: &Path, node: u16) -> PathBuf {
     data.join(format!("node-{node}"))
 }
 
-/// A base whose ports are all free now. Begins at a place of this process's own, so that two that run at once look at
+/// A base whose ports are all free now. Begins at `BASE_PORT`, or at a place of this process's own, so that two that run at once look at
 /// different ports.
 pub(super) fn free_base_port() -> Result<u16> {
     let steps = u32::from(BASE_PORTS.end - BASE_PORTS.start) / BASES_APART;
-    let first = process::id() % steps;
+    let first = match std::env::var("BASE_PORT") {
+        Ok(port) => {
+            let port = port.parse().ok().filter(|port| BASE_PORTS.contains(port));
+            let port = port.with_context(|| format!("BASE_PORT must be within {BASE_PORTS:?}"))?;
+            u32::from(port - BASE_PORTS.start) / BASES_APART
+        }
+        Err(_) => process::id() % steps,
+    };
     let candidates = (0..steps).map(|step| (first + step) % steps * BASES_APART);
     let mut bases =
         candidates.filter_map(|offset| Some(BASE_PORTS.start + u16::try_from(offset).ok()?));

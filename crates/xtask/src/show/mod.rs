@@ -26,6 +26,7 @@ mod stage;
 
 mod abuse;
 mod autoscale;
+mod cluster_clients;
 mod corrupt_table;
 mod data_centres;
 mod double;
@@ -253,6 +254,14 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         long: true,
         ..Scenario::new(
+            "cluster-clients",
+            cluster_clients::play,
+            "redis-py, ioredis, Jedis, Lettuce and go-redis send pipelines while nodes join, restart and leave",
+        )
+    },
+    Scenario {
+        long: true,
+        ..Scenario::new(
             "repair-latency",
             repair_latency::play,
             "what clients notice while a lost disk is filled, and how fast that is",
@@ -346,6 +355,7 @@ many-sessions takes SESSIONS (10000000), MEMORY (2147483648) and MINUTES (30), w
 hot-key takes HTTP_PORT, of a node of a cluster on this machine that it loads instead of starting one.
 upgrade takes FROM, the program that the nodes begin with.
 beside-release takes FROM, too, and MEMORY (bytes of each node, 1073741824).
+MOIM names a program to run instead of building one. BASE_PORT is where the search for free ports begins.
 ENGINE=memory shows what holds for nodes that keep nothing.";
 
 /// Plays what is asked for. The exit code is 0 only if all of it was shown.

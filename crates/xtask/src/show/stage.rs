@@ -37,12 +37,17 @@ impl Stage {
         Self::engine() != "memory"
     }
 
-    /// The `moim` binary of this checkout, as users build it.
+    /// The `moim` binary that `MOIM` names, or else that of this checkout, as users build it.
     pub(super) fn moim(&self) -> Result<&Path> {
         if let Some(path) = self.moim.get() {
             return Ok(path);
         }
-        let path = self.build("moim")?;
+        let path = match env::var_os("MOIM").filter(|path| !path.is_empty()) {
+            Some(path) => {
+                std::fs::canonicalize(path).context("find the program that MOIM names")?
+            }
+            None => self.build("moim")?,
+        };
         Ok(self.moim.get_or_init(|| path))
     }
 
