@@ -155,7 +155,7 @@ impl Redirects {
         let (mut slots, mut redirected) = (self.batch.queued, None);
         for slot in slots_of(command, arguments) {
             slots = slots.with(slot);
-            redirected = redirected.or(self.slots.contains_key(&slot).then_some(slot));
+            redirected = redirected.or_else(|| self.slots.contains_key(&slot).then_some(slot));
         }
         if let Some(transaction) = &session.transaction {
             if let Slots::One(first) = self.batch.queued

@@ -139,7 +139,7 @@ fn is_normal(call: &Call<'_>, index: usize) -> Result<bool, Reply> {
 fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
     let number = namespace_name(namespace, store).parse().ok();
     let number = number.filter(|number| *number < NamespaceId::NUMBERED);
-    number.unwrap_or((namespace.0 >> 1).max(NamespaceId::NUMBERED))
+    number.unwrap_or_else(|| (namespace.0 >> 1).max(NamespaceId::NUMBERED))
 }
 
 /// One line of `CLIENT LIST`, with only Redis's fields: some versions of go-redis reject others. No keys, values or
