@@ -436,6 +436,8 @@ pub enum NotReady {
     Stopping,
     /// It has no cluster yet, and asks to join one.
     Joining,
+    /// The namespace is being switched to one slot, and takes no writes for a moment.
+    Switching,
 }
 
 /// How much room the disk has. Whoever runs the node says so whenever it changes; reads go on in any case.

@@ -17,7 +17,7 @@
 //! | `replica` | this node's copies, and what owners lack that were away |
 //! | `anti_entropy` | comparing trees with the other owners, repairing what differs, filling a node that lost its disk |
 //! | `stability` | what may be forgotten |
-//! | `ring_change` | members come, leave, are lost: the next cluster record, agreed on by all |
+//! | `ring_change` | members come, leave, are lost: the next cluster record, agreed on by all; also its level and slots |
 //! | `turn` | what all parts work with: time, limits, timers, the gate, what parts want of each other |
 //! | `placement` | who holds what |
 //! | `copies` | what is known of this node's copies: filled, compared, complete, stable |
@@ -67,3 +67,4 @@ pub mod wire;
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
 pub use node::Node;
+pub use ring_change::holds_keys;

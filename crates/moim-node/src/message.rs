@@ -260,6 +260,15 @@ pub enum Message {
         /// How far I am.
         progress: MoveProgress,
     },
+    /// The sender has checked a namespace that this version of the record switches to one slot.
+    Checked {
+        /// The version.
+        version: u64,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// Whether the sender holds no live value of it, and owes none to another node.
+        is_empty: bool,
+    },
     /// A vote on the next version of the cluster record.
     Vote {
         /// Which version.

@@ -9,6 +9,8 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
+use crate::membership::Record;
+
 /// How versions that do not know each other become one. Fixed when the namespace is founded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Conflict {
@@ -52,7 +54,7 @@ pub struct Namespace {
     pub name: String,
     /// What becomes of concurrent versions.
     pub conflict: Conflict,
-    /// How its keys are assigned to slots.
+    /// How its keys are assigned to slots. In a configuration this is a request: the cluster record decides.
     pub slots: Slots,
     /// Copies wanted; there are never more than machines.
     pub n: Copies,
@@ -175,10 +177,13 @@ impl Namespace {
     /// The slot of a key in this namespace.
     #[inline]
     pub fn slot_of(&self, key: &[u8]) -> Slot {
-        match self.slots {
-            Slots::ByKey => Slot::of_key(key),
-            Slots::One => only_slot(self.id()),
-        }
+        self.only_slot().unwrap_or_else(|| Slot::of_key(key))
+    }
+
+    /// The slot of all its keys, if they share one.
+    #[inline]
+    pub fn only_slot(&self) -> Option<Slot> {
+        (self.slots == Slots::One).then(|| only_slot(self.id()))
     }
 
     /// What it is as soon as all copies are where they are to be.
@@ -200,6 +205,7 @@ impl Namespace {
 
     /// The policy in a text that all versions write alike, as nodes compare it when they meet. What is added to a policy
     /// later is to be left out where it has its default, or nodes of two versions take each other's settings for others.
+    /// `slots` is left out, because the cluster record decides it: configurations may differ in it.
     fn said(&self) -> String {
         let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
@@ -215,7 +221,7 @@ impl Namespace {
 }
 
 /// The slot of all keys of a namespace with [`Slots::One`]: that of its id in decimal digits. Stored keys depend on it.
-fn only_slot(id: NamespaceId) -> Slot {
+pub(crate) fn only_slot(id: NamespaceId) -> Slot {
     let (mut digits, mut rest) = ([0_u8; 10], id.0);
     let mut start = digits.len();
     loop {
@@ -348,6 +354,21 @@ impl Namespaces {
         all
     }
 
+    /// The namespaces of a cluster with this record.
+    pub(crate) fn in_record(&self, record: &Record) -> Self {
+        let mut all = self.with(&record.namespaces);
+        for (id, policy) in &mut all.by_id {
+            policy.slots = if record.one_slot.contains(id) { Slots::One } else { Slots::ByKey };
+        }
+        all.by_number = by_number(&all.by_id);
+        all
+    }
+
+    /// The ids of those with one slot.
+    pub(crate) fn one_slot(&self) -> BTreeSet<NamespaceId> {
+        self.all().filter(|policy| policy.slots == Slots::One).map(Namespace::id).collect()
+    }
+
     /// Why there cannot be this namespace as well, if it cannot.
     pub(crate) fn check(&self, policy: &Namespace) -> Result<(), NamespacesError> {
         let named = self.by_id.len() - usize::try_from(NamespaceId::NUMBERED).expect("a few");
@@ -444,6 +465,17 @@ mod tests {
         let limit = |max_pair_bytes| Namespace { max_pair_bytes, ..Namespace::new("0") };
         assert_eq!(set(limit(Some(10_240))), Namespaces::default().fingerprint());
         assert_ne!(set(limit(Some(PAIR_BYTES_DEFAULT))), Namespaces::default().fingerprint());
+    }
+
+    #[test]
+    fn the_only_slot_follows_from_the_id() {
+        for name in ["0", "15", "jobs"] {
+            let one = Namespace { slots: Slots::One, ..Namespace::new(name) };
+            let slot = Slot::of_key(one.id().0.to_string().as_bytes());
+            assert_eq!([one.slot_of(b"a"), one.slot_of(b"{b}c")], [slot; 2]);
+            assert_eq!(Namespace::new(name).slot_of(b"foo").get(), 12_182);
+            assert_eq!(one.said(), Namespace::new(name).said());
+        }
     }
 
     #[test]

@@ -287,6 +287,16 @@ impl Peers {
         self.by_id.values().all(|peer| peer.protocol.is_none_or(|spoken| spoken >= protocol))
     }
 
+    /// Forgets the protocol of peers that are older than this version, and returns those that are connected, with their protocol.
+    /// They are refused from now on, so the next connection is with a later version.
+    pub(crate) fn forget_older(&mut self, protocol: u16) -> Vec<(NodeId, u16)> {
+        let older = self.by_id.iter_mut().filter_map(|(&node, peer)| {
+            let spoken = peer.protocol.take_if(|spoken| *spoken < protocol)?;
+            peer.connected.then_some((node, spoken))
+        });
+        older.collect()
+    }
+
     /// Everybody connected.
     pub(crate) fn connected(&self) -> Vec<NodeId> {
         self.by_id.iter().filter(|(_, peer)| peer.connected).map(|(&node, _)| node).collect()
@@ -301,6 +311,11 @@ impl Peers {
 impl Peer {
     pub(crate) fn state(&self) -> PeerState {
         self.state
+    }
+
+    /// The version of the protocol that it speaks, if it is connected.
+    pub(crate) fn connected_protocol(&self) -> Option<u16> {
+        self.protocol.filter(|_| self.connected)
     }
 
     fn judge(&mut self, mono_ms: u64, options: &Options) {

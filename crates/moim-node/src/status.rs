@@ -5,7 +5,7 @@ use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
 
 use crate::api::BatchId;
-use crate::membership::MemberInfo;
+use crate::membership::{FeatureLevel, MemberInfo};
 use crate::options::Options;
 
 /// How a peer looks from here. Local and quick; nothing moves because of it.
@@ -34,6 +34,55 @@ pub struct PeerView {
     pub tasks: u64,
     /// Objects kept for it as long as it is away.
     pub hints: u64,
+}
+
+/// The feature level of the cluster, and whether it can be raised.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LevelView {
+    /// The level in force.
+    pub level: FeatureLevel,
+    /// The highest level that this node supports.
+    pub latest: FeatureLevel,
+    /// The nodes that keep the cluster from that level.
+    pub blockers: Vec<LevelBlocker>,
+}
+
+impl LevelView {
+    /// Whether there is a higher level, and every node supports it.
+    pub fn can_be_raised(&self) -> bool {
+        self.level < self.latest && self.blockers.is_empty()
+    }
+}
+
+/// A node that keeps the feature level from being raised.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LevelBlocker {
+    /// Which node.
+    pub info: MemberInfo,
+    /// The older protocol that it speaks; `None` if it is not connected.
+    pub protocol: Option<u16>,
+}
+
+impl LevelBlocker {
+    /// What is wrong with the node, and what to do.
+    pub fn reason(&self) -> String {
+        match self.protocol {
+            Some(protocol) => {
+                format!("runs an older version (peer protocol {protocol:#06x}): upgrade it")
+            }
+            None => format!(
+                "is not connected: start it with this version, or if it is gone for good, run `moim node remove {}`",
+                self.info.member.node
+            ),
+        }
+    }
+}
+
+impl std::fmt::Display for LevelBlocker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let MemberInfo { member, peer_address, .. } = &self.info;
+        write!(f, "node {} at {peer_address} {}", member.node, self.reason())
+    }
 }
 
 /// How members agree that a member is. Agreed by gossip, so slower than [`PeerState`], and shown to people and in slot

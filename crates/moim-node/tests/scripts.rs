@@ -124,9 +124,9 @@ fn namespaces() -> Namespaces {
 }
 
 impl World {
-    /// So many machines, each of so many nodes; `apart` if nobody is connected yet.
-    fn new((machines, shards): (u64, u64), apart: bool, options: Options) -> Self {
-        let count = machines * shards;
+    /// So many machines, each of so many nodes. `how` is `apart` if nobody is connected yet, and `old` if all run an older version.
+    fn new((machines, shards): (u64, u64), how: &str, options: Options) -> Self {
+        let (count, apart) = (machines * shards, how == "apart");
         let mut world = Self {
             machines: BTreeMap::new(),
             time_ms: START_MS,
@@ -137,7 +137,7 @@ impl World {
             answers: BTreeMap::new(),
             contexts: BTreeMap::new(),
             watched: BTreeMap::new(),
-            old: BTreeSet::new(),
+            old: (1..=count).filter(|_| how == "old").collect(),
             backups: BTreeMap::new(),
             options,
             founders: usize::try_from(count).expect("a few"),
@@ -522,7 +522,7 @@ impl World {
                 self.machines.get_mut(&node(1)).expect("known").skew_ms =
                     words[2].parse().expect("ms");
             }
-            "old" => drop(self.old.insert(node(1))),
+            "upgrade" | "roll-back" => self.change_version(node(1), words[0] == "roll-back"),
             "hang" => self.hang(node(1), node(2)),
             "delay" => drop(self.delayed.insert((node(1), node(2)), Vec::new())),
             "deliver" => {
@@ -605,6 +605,8 @@ impl World {
         match words[0] {
             "members" => return self.members(node),
             "ring" => return self.ring(node),
+            "level" => return self.level(node),
+            "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),
             "repair" => {
                 let limit = self.machines[&node].node.as_ref().expect("up").repairs_exhausted();
@@ -858,13 +860,12 @@ fn run(script: &str) -> String {
                 Some(("sweep_page_keys", Ok(keys))) => {
                     options.sweep_page_keys = keys.try_into().unwrap();
                 }
-                _ => assert!(limit.is_empty() || limit == "apart", "no limit is {limit}"),
+                _ => assert!(["", "apart", "old"].contains(&limit), "no limit is {limit}"),
             }
-            let apart = limit == "apart";
             // Three machines of two nodes are `3x2`.
             let (machines, shards) = count.split_once('x').unwrap_or((count, "1"));
             let number = |text: &str| text.parse().expect("a number");
-            world = Some(World::new((number(machines), number(shards)), apart, options));
+            world = Some(World::new((number(machines), number(shards)), limit, options));
             continue;
         }
         let world = world.as_mut().expect("a script begins with 'nodes'");

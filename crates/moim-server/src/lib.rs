@@ -32,6 +32,7 @@ mod inbox;
 mod latency;
 mod links;
 mod memory;
+mod one_slot;
 mod out;
 mod program;
 pub mod resp;

@@ -10,6 +10,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use moim_node::membership::FeatureLevel;
 use moim_node::{Boot, BootError, Effect, Input, Node, Now, Outcome};
 use moim_storage::Engine;
 use tokio::time::Instant;
@@ -25,6 +26,9 @@ use crate::links::{Links, Trust};
 /// rest waits for the next pass, so that no chain of answers keeps connections from being read.
 const ROUNDS_MAX: usize = 8;
 
+/// After a failure to mark the data directory, the next attempt waits so long, in milliseconds.
+const MARK_RETRY_MS: u64 = 10_000;
+
 /// The task that turns a node.
 #[derive(Debug)]
 pub(crate) struct TurnTask {
@@ -36,6 +40,43 @@ pub(crate) struct TurnTask {
     inputs: Vec<Input>,
     effects: Vec<Effect>,
     ended: Vec<Ended>,
+    level_mark: Option<LevelMark>,
+}
+
+/// Marks the data directory with a feature level, before the disk gets anything that older versions cannot read.
+pub(crate) struct LevelMark {
+    /// Writes the mark durably. It blocks the loop, once for each level.
+    write: Box<dyn Fn(FeatureLevel) -> Result<(), String>>,
+    written: FeatureLevel,
+    retry_mono_ms: u64,
+}
+
+impl LevelMark {
+    pub(crate) fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
+        Self { write: Box::new(write), written: FeatureLevel::BASE, retry_mono_ms: 0 }
+    }
+
+    /// A failure does not stop the node: an older version still refuses to start, because it cannot read the cluster record.
+    fn raise(&mut self, level: FeatureLevel, mono_ms: u64) {
+        if level <= self.written || mono_ms < self.retry_mono_ms {
+            return;
+        }
+        match (self.write)(level) {
+            Ok(()) => self.written = level,
+            Err(why) => {
+                error!(
+                    "failed to mark the data directory with feature level {level}; retrying: {why}"
+                );
+                self.retry_mono_ms = mono_ms + MARK_RETRY_MS;
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for LevelMark {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.written.fmt(f)
+    }
 }
 
 struct Ended(ReplyCallback, Outcome);
@@ -65,7 +106,12 @@ impl TurnTask {
     pub(crate) fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
         let now = handle.now();
         let (inputs, effects, ended) = (Vec::new(), Vec::new(), Vec::new());
-        Self { handle, disk, links, now, inputs, effects, ended }
+        Self { handle, disk, links, now, inputs, effects, ended, level_mark: None }
+    }
+
+    /// The node has a data directory, which is marked with its feature level.
+    pub(crate) fn marking(self, level_mark: Option<LevelMark>) -> Self {
+        Self { level_mark, ..self }
     }
 
     /// Turns whenever something has arrived or is due. Never ends.
@@ -123,6 +169,9 @@ impl TurnTask {
                 &mut handle.scripts(),
             );
             assert!(self.inputs.is_empty(), "a turn takes all inputs");
+            if let Some(mark) = &mut self.level_mark {
+                mark.raise(handle.view(Node::stored_level), self.now.mono_ms);
+            }
             self.act();
             if shared.inbox.is_empty() {
                 break;

@@ -68,8 +68,10 @@ pub enum Fault {
     Weight,
     /// A namespace is to have another number of copies.
     Copies,
-    /// A namespace is deleted, made anew, or given other levels.
+    /// A namespace is deleted, made anew, given other levels, or switched to one slot.
     Namespace,
+    /// A founder restarts with a later version, or the feature level is raised once all have.
+    Upgrade,
     /// Somebody asks a node to compare what it holds with the others now.
     Repair,
 }

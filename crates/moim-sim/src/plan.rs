@@ -14,6 +14,9 @@ use moim_node::options::{Mutation, Options};
 /// Runs of a thousand whose disks are shadowed by the storage engine: it costs time and changes nothing else.
 const LOGGED: u32 = 250;
 
+/// Runs of a thousand, of those in which namespaces change, that begin at the lowest feature level.
+const UPGRADES: u32 = 400;
+
 /// Runs of a thousand that have a namespace with more copies than the others, where there are nodes for it.
 const WIDE: u32 = 500;
 
@@ -178,6 +181,8 @@ pub struct Plan {
     pub clock_pairs_max: usize,
     /// Whether the storage engine with a commit log runs beside each disk, and must recover the same from every crash.
     pub logged: bool,
+    /// Whether the cluster is founded at the lowest feature level, and upgraded during the run.
+    pub upgrades: bool,
     /// Whether limits of nodes are so tight that requests meet them.
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
@@ -252,6 +257,8 @@ impl Plan {
         if profile == Profile::OneCopy && random.fork("lost copies").chance(LOST_COPIES) {
             nemesis.faults.push((2, Fault::LostDisk));
         }
+        let upgrades = profile == Profile::Namespaces && random.fork("upgrades").chance(UPGRADES);
+        nemesis.faults.extend(upgrades.then_some((12, Fault::Upgrade)));
         let changes = &mut random.fork("ring changes");
         let drawn = changes.chance(RING_CHANGES);
         let has_changes = settings.ring_changes.unwrap_or(drawn || profile == Profile::LostMembers);
@@ -296,6 +303,7 @@ impl Plan {
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
+            upgrades,
             tight: profile != Profile::Calm && random.chance(150),
             by_centre: draw_centres(&shape, random),
             shape,

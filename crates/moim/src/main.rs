@@ -74,6 +74,8 @@ enum Command {
     /// Nodes that are away are waited for. It goes on without this command, once begun; where the same repair runs already, it is
     /// joined.
     Repair(client::repair::Repair),
+    /// Show the feature level, or raise it after every node has been upgraded.
+    Upgrade(client::upgrade::Upgrade),
     /// Put load on the cluster and measure.
     Bench(bench::Bench),
     /// Add and take away servers by load.
@@ -102,6 +104,7 @@ fn main() -> ExitCode {
         Command::Ring(arguments) => arguments.run(),
         Command::Namespace(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
+        Command::Upgrade(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Autoscale(arguments) => arguments.run(),
         Command::Plan(arguments) => arguments.run(),

@@ -63,8 +63,8 @@ impl AntiEntropy {
             return self.on_object(peer, transfer, None, turn);
         }
         self.is_partial(peer);
-        let (_, key) = transfer.place();
-        let partition = turn.placement.ring().map(|ring| ring.partition_of(&key));
+        let (namespace, key) = transfer.place();
+        let partition = turn.placement.partition_of(namespace, &key);
         if let Some(exchange) = self.exchanges.get_mut(peer)
             && exchange.bulk.is_some()
             && *why != Why::Forgotten

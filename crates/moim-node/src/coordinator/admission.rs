@@ -50,6 +50,9 @@ impl Coordinator {
             return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
         }
         if !request.action.is_read() {
+            if turn.placement.is_switching(namespace) {
+                return Err(Failure::NotReady(NotReady::Switching));
+            }
             Self::admit_change(deadline_mono_ms, turn)?;
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);

@@ -16,6 +16,7 @@ use crate::admitted::unavailable;
 use crate::api::{Inspection, Intent, KeysPage, Outcome, ReplicaCopy, Why};
 use crate::keyspace;
 use crate::message::{KeyEntries, Message, OpId, ReadResult, Want, clamp_limit};
+use crate::namespace::Namespace;
 use crate::owners::Owners;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -191,9 +192,10 @@ impl Coordinator {
 
     fn answer_inspect(&mut self, op: InspectOp, waited_ms: u32, turn: &mut Turn) {
         let target = &op.job.admitted.target;
+        let only_slot = turn.placement.policy(target.namespace).and_then(Namespace::only_slot);
         let silent = || ReplicaCopy::Unknown(Why::NoAnswer(waited_ms));
         let inspection = Inspection {
-            slot: Slot::of_key(target.key()).get(),
+            slot: only_slot.unwrap_or_else(|| Slot::of_key(target.key())).get(),
             partition: target.partition.get(),
             copies: op
                 .copies

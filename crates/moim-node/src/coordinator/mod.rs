@@ -157,6 +157,11 @@ impl Coordinator {
         !self.updates.is_empty()
     }
 
+    /// The same of one namespace.
+    pub(crate) fn has_updates_of(&self, namespace: moim_core::NamespaceId) -> bool {
+        self.updates.has_any_of(namespace)
+    }
+
     /// An answer to this operation is about to come: brings what it changes into the processor's cache.
     pub(crate) fn prefetch(&self, id: OpId) -> usize {
         self.operations.prefetch(id)

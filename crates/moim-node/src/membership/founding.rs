@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_core::NodeId;
 use moim_core::ring::{PartitionCount, Ring, RingError};
+use moim_core::{NamespaceId, NodeId};
 
-use super::{FeatureLevel, MemberInfo, Record};
+use super::{FeatureLevel, Hello, MemberInfo, Record};
 
 /// A node on its way to the first record.
 #[derive(Clone, Debug)]
@@ -21,11 +21,19 @@ pub struct Founding {
     /// Copies that placement spreads: the largest N of any namespace.
     copies: u8,
     met: BTreeMap<NodeId, MemberInfo>,
-    /// The highest level that each of the other founders supports.
-    levels: BTreeMap<NodeId, FeatureLevel>,
+    terms: BTreeMap<NodeId, Terms>,
     digests: BTreeMap<NodeId, u64>,
     /// What those that have met make; computing it takes milliseconds.
     record: Option<Record>,
+}
+
+/// What a founder supports, and what it asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Terms {
+    /// The cluster starts at the lowest level of all founders.
+    level: FeatureLevel,
+    /// A namespace starts with one slot if any founder's configuration says so, and the level allows it.
+    one_slot: BTreeSet<NamespaceId>,
 }
 
 /// What a founding member does next.
@@ -47,8 +55,15 @@ impl Founding {
         assert!(expected > 0, "a cluster is founded by somebody");
         let id = own.member.node;
         let met = BTreeMap::from([(id, own)]);
-        let (levels, digests) = (BTreeMap::new(), BTreeMap::new());
-        Self { own: id, expected, partitions, copies, met, levels, digests, record: None }
+        let (terms, digests) = (BTreeMap::new(), BTreeMap::new());
+        Self { own: id, expected, partitions, copies, met, terms, digests, record: None }
+    }
+
+    /// This node's configuration gives these namespaces one slot.
+    #[must_use]
+    pub fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
+        self.terms.insert(self.own, Terms { level: FeatureLevel::LATEST, one_slot });
+        self
     }
 
     /// How many have met, this one included.
@@ -61,11 +76,13 @@ impl Founding {
         self.expected
     }
 
-    /// A member was met (again, perhaps at other addresses or with another version). It supports levels up to `level`.
-    pub fn meet(&mut self, info: &MemberInfo, level: FeatureLevel) -> FoundingStep {
+    /// A member was met (again, perhaps at other addresses or with another version).
+    pub fn meet(&mut self, hello: &Hello) -> FoundingStep {
+        let (info, level) = (&hello.info, FeatureLevel::of_protocol(hello.protocol));
+        let terms = Terms { level, one_slot: hello.one_slot.clone() };
         let has_moved = self.met.insert(info.member.node, info.clone()).as_ref() != Some(info);
-        let has_other_level = self.levels.insert(info.member.node, level) != Some(level);
-        if has_moved || has_other_level {
+        let has_other_terms = self.terms.insert(info.member.node, terms.clone()) != Some(terms);
+        if has_moved || has_other_terms {
             self.begin_anew();
         }
         self.step()
@@ -81,7 +98,7 @@ impl Founding {
         });
         if self.met.len() < before {
             self.digests.retain(|node, _| self.met.contains_key(node));
-            self.levels.retain(|node, _| self.met.contains_key(node));
+            self.terms.retain(|node, _| self.met.contains_key(node));
             self.begin_anew();
         }
     }
@@ -129,13 +146,18 @@ impl Founding {
         let members: Vec<_> = self.met.values().cloned().collect();
         let placed = members.iter().map(|info| info.member.clone()).collect();
         let ring = Ring::found(self.partitions, placed, self.copies)?;
-        let level = self.levels.values().copied().fold(FeatureLevel::LATEST, FeatureLevel::min);
-        // The level is part of the digest, so all founders agree on it. Older versions compute the digest of the lowest level.
-        let founders = format!("{:?} {members:?}", self.partitions);
-        let text =
-            if level == FeatureLevel::BASE { founders } else { format!("{founders} {level}") };
+        let levels = self.terms.values().map(|terms| terms.level);
+        let level = levels.min().unwrap_or(FeatureLevel::LATEST);
+        let mut text = format!("{:?} {members:?}", self.partitions);
+        let mut one_slot = BTreeSet::new();
+        // The terms are part of the digest, so all founders agree on them. Older versions compute the digest without terms.
+        if level >= FeatureLevel::STEPS {
+            one_slot.extend(self.terms.values().flat_map(|terms| &terms.one_slot));
+            let ids: Vec<u32> = one_slot.iter().map(|id: &NamespaceId| id.0).collect();
+            text = format!("{text} {level} {ids:?}");
+        }
         let cluster = moim_core::fingerprint(text.as_bytes());
-        let record = Record { level, ..Record::new(cluster, ring, members) };
+        let record = Record { level, one_slot, ..Record::new(cluster, ring, members) };
         debug_assert!(record.is_in_force(self.own), "a founder is a member of what it founds");
         self.record = Some(record.clone());
         Ok(record)
@@ -166,11 +188,46 @@ mod tests {
         }
     }
 
+    fn hello(node: u64, address: &str) -> Hello {
+        Hello {
+            protocol: crate::membership::PROTOCOL,
+            cluster: None,
+            settings: 0,
+            agreed: None,
+            run: node,
+            info: info(node, address),
+            record: 0,
+            joins: false,
+            challenge: None,
+            one_slot: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn a_cluster_starts_at_the_level_of_its_oldest_founder() {
+        let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
+            .with_one_slot([NamespaceId(1)].into());
+        founding.meet(&Hello { protocol: 0x0105, ..hello(2, "b") });
+        let old = founding.record().unwrap();
+        assert_eq!((old.level, old.one_slot.len()), (FeatureLevel::BASE, 0));
+        let as_release_2 = format!("{:?} {:?}", PartitionCount::DEFAULT, old.members);
+        assert_eq!(old.cluster, moim_core::fingerprint(as_release_2.as_bytes()));
+
+        founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
+        let new = founding.record().unwrap();
+        assert_eq!(
+            (new.level, new.one_slot),
+            (FeatureLevel::STEPS, [1, 2].map(NamespaceId).into())
+        );
+        assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
+        assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));
+    }
+
     #[test]
     fn only_who_is_replaced_is_forgotten() {
         let mut founding = Founding::new(info(1, "a"), 3, PartitionCount::DEFAULT, 3);
         for (node, address) in [(2, "b"), (3, "c"), (4, "b")] {
-            founding.meet(&info(node, address), FeatureLevel::LATEST);
+            founding.meet(&hello(node, address));
         }
         let met = |founding: &Founding| founding.met.keys().map(|id| id.0).collect::<Vec<_>>();
         founding.forget_replaced(|_| true);

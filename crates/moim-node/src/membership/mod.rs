@@ -11,10 +11,10 @@ pub use level::FeatureLevel;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_core::ring::{Member, Ring};
+use moim_core::ring::{Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::namespace::{Agreed, Namespace};
+use crate::namespace::{Agreed, Namespace, only_slot};
 
 /// Version of the peer protocol. Peers with another major part (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0106;
@@ -92,20 +92,43 @@ pub struct Record {
     pub namespaces: BTreeMap<NamespaceId, Agreed>,
     /// Which formats and messages the members may use.
     pub level: FeatureLevel,
+    /// Namespaces whose keys share one slot. Only this decides it: a configuration can ask for it, but not undo it.
+    pub one_slot: BTreeSet<NamespaceId>,
+    /// Namespaces that get one slot if all members find them empty. They take no writes meanwhile.
+    pub switching: BTreeSet<NamespaceId>,
 }
 
 impl Record {
     /// The first of a cluster, at the lowest feature level.
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();
-        let (disks, gone, namespaces) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let level = FeatureLevel::BASE;
-        Self { cluster, version, ring, next: None, members, disks, gone, namespaces, level }
+        Self {
+            cluster,
+            version,
+            ring,
+            next: None,
+            members,
+            disks: BTreeMap::new(),
+            gone: BTreeSet::new(),
+            namespaces: BTreeMap::new(),
+            level: FeatureLevel::BASE,
+            one_slot: BTreeSet::new(),
+            switching: BTreeSet::new(),
+        }
     }
 
     /// The member with this id.
     pub fn member(&self, node: NodeId) -> Option<&MemberInfo> {
         self.members.iter().find(|info| info.member.node == node)
+    }
+
+    /// The partition of a key.
+    pub fn partition_of(&self, namespace: NamespaceId, key: &[u8]) -> Partition {
+        if self.one_slot.contains(&namespace) {
+            self.ring.partitions().of(only_slot(namespace))
+        } else {
+            self.ring.partition_of(key)
+        }
     }
 
     /// Whether a member owns something now, and not only soon.
@@ -131,6 +154,10 @@ pub enum Change {
     Define(Box<Namespace>),
     /// A namespace goes, with all that it holds.
     Delete(NamespaceId),
+    /// A namespace gets one slot, if it is empty.
+    OneSlot(NamespaceId),
+    /// The cluster goes to this feature level.
+    Raise(FeatureLevel),
 }
 
 /// The first thing said on a connection between nodes, by both sides.
@@ -155,6 +182,8 @@ pub struct Hello {
     /// Drawn at random for this connection, if the other side is to prove that it knows the cluster's secret. Whoever makes
     /// the connection sets it.
     pub challenge: Option<[u8; 32]>,
+    /// While the speaker founds a cluster, the namespaces that its configuration gives one slot.
+    pub one_slot: BTreeSet<NamespaceId>,
 }
 
 /// What the other side of a connection is told when its hello has a challenge.
@@ -173,6 +202,8 @@ pub enum Proof {
 pub enum HelloRefused {
     /// It speaks another major version.
     Protocol(u16),
+    /// It speaks this version, which is too old for the cluster's feature level.
+    Level(u16, FeatureLevel),
     /// It belongs to another cluster.
     Cluster(u64),
     /// Its `[cluster]` settings or namespaces differ.
@@ -189,6 +220,12 @@ impl std::fmt::Display for HelloRefused {
             Self::Protocol(theirs) => {
                 write!(f, "it speaks protocol {theirs:#06x}, this node {PROTOCOL:#06x}: upgrade the older one")
             }
+            Self::Level(theirs, level) => write!(
+                f,
+                "it runs an older version of Moim (peer protocol {theirs:#06x}), and this cluster is at feature level {level}, \
+                 which needs {:#06x}: upgrade that node",
+                level.protocol()
+            ),
             Self::Cluster(theirs) => write!(f, "it belongs to another cluster ({theirs:016x}): check its peers' addresses"),
             Self::Settings => f.write_str(
                 "its [cluster] settings or namespaces differ from this node's: make them the same on every node",

@@ -183,6 +183,9 @@ impl Node {
             Message::Moving { version, progress } => {
                 self.ring_change.on_moving(from, version, progress, turn);
             }
+            Message::Checked { version, namespace, is_empty } => {
+                self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
+            }
             Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
             Message::Gossip(entries) => self.on_gossip(from, &entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
@@ -334,6 +337,9 @@ impl Node {
         turn.listed(id);
         if self.replica.awaits_hints(id) {
             return self.replica.on_hints_listed(page, turn);
+        }
+        if self.ring_change.awaits_page(id) {
+            return self.ring_change.on_page(id, &page, turn);
         }
         if self.stability.awaits_page(id) {
             for target in to_forget(&page, turn) {

@@ -8,9 +8,7 @@ use super::Node;
 use crate::api::Effect;
 use crate::copies::Refill;
 use crate::keyspace;
-use crate::membership::{
-    FeatureLevel, FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record,
-};
+use crate::membership::{FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record};
 use crate::message::Message;
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
@@ -57,7 +55,7 @@ impl Node {
     /// is one of its members, and has nothing to do with it if not.
     fn meet_founder(&mut self, hello: &Hello) {
         if let Some(founding) = self.turn.founding.as_mut().filter(|_| hello.cluster.is_none()) {
-            founding.meet(&hello.info, FeatureLevel::of_protocol(hello.protocol));
+            founding.meet(hello);
         }
         self.go_on_founding();
     }
@@ -77,6 +75,9 @@ impl Node {
         match (self.turn.placement.record(), hello.cluster) {
             _ if hello.protocol >> 8 != PROTOCOL >> 8 => {
                 Err(HelloRefused::Protocol(hello.protocol))
+            }
+            (Some(ours), _) if hello.protocol < ours.level.protocol() => {
+                Err(HelloRefused::Level(hello.protocol, ours.level))
             }
             _ if node == own => Err(HelloRefused::Duplicate),
             _ if !self.agrees_with(hello) => Err(HelloRefused::Settings),
@@ -192,7 +193,7 @@ impl Node {
         // A peer was already a member when this node had no record: it was one before, and its disk is lost.
         let was_member =
             record.is_in_force(self.turn.own()) && self.turn.peers.has_member_of(record.cluster);
-        self.kept_record = record.version;
+        (self.kept_record, self.kept_level) = (record.version, record.level);
         self.turn.placement.set_record(record);
         self.turn.founding = None;
         if was_member {
@@ -201,7 +202,18 @@ impl Node {
         }
         self.turn.copies.moving = Refill::of_move(&self.turn.placement);
         self.know_members();
+        self.refuse_older_peers();
         self.turn.when_kept(batch, KeptRecord::Current);
+    }
+
+    /// Disconnects peers that are too old for the record's level. They connected before this node had the record.
+    pub(super) fn refuse_older_peers(&mut self) {
+        let Some(level) = self.turn.placement.record().map(|record| record.level) else { return };
+        for (node, protocol) in self.turn.peers.forget_older(level.protocol()) {
+            let reason = HelloRefused::Level(protocol, level).to_string();
+            self.turn.effects.push(Effect::Disconnect(node, reason));
+            self.on_peer_down(node);
+        }
     }
 
     pub(crate) fn know_members(&mut self) {

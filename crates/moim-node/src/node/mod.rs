@@ -22,6 +22,8 @@ mod records;
 mod status;
 mod transfers;
 
+use std::collections::BTreeSet;
+
 use moim_commands::program::ScriptEngine;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -52,6 +54,8 @@ pub struct Node {
     transfers: Transfers,
     /// The latest version of the record that is on its way to the disk, or on it.
     kept_record: u64,
+    /// The feature level of that record.
+    kept_level: FeatureLevel,
     /// What peers asked that know a later record than this node.
     early: Vec<(NodeId, Message)>,
     /// Members that have moved while a later record was on its way to the disk.
@@ -70,11 +74,13 @@ impl Node {
             ring_change: RingChange::new(votes),
             transfers: Transfers::default(),
             kept_record: 0,
+            kept_level: FeatureLevel::BASE,
             early: Vec::new(),
             moved_early: Vec::new(),
             turn: Turn::new(now, boot)?,
         };
         node.kept_record = node.turn.placement.version();
+        node.kept_level = node.feature_level();
         node.keep_generation();
         node.know_members();
         node.replica.read_hints(&mut node.turn);
@@ -119,6 +125,7 @@ impl Node {
         }
         self.coordinator.hand_over_keys(&mut self.turn);
         self.announce_drain();
+        self.continue_changes();
         self.replica.drop_leftovers(&mut self.turn);
         self.turn.keep_refill();
         self.turn.store.commit(now.mono_ms, &mut self.turn.effects, &mut self.turn.stats);
@@ -184,6 +191,10 @@ impl Node {
             record: self.turn.placement.version(),
             joins: self.turn.joins(),
             challenge: None,
+            one_slot: match self.turn.founding {
+                Some(_) => self.turn.placement.configured().one_slot(),
+                None => BTreeSet::new(),
+            },
         }
     }
 
@@ -200,6 +211,12 @@ impl Node {
     /// Whether no member is known to run release 1, which runs no programs.
     pub fn do_all_run_programs(&self) -> bool {
         self.feature_level() >= FeatureLevel::STEPS || self.turn.peers.speak_since(REVISIONS_SINCE)
+    }
+
+    /// The highest feature level of a record that this node has handed to its disk, as the cluster's record or as a vote. It rises
+    /// before [`Self::feature_level`] does. The server marks the data directory with it before it commits the turn's batches.
+    pub fn stored_level(&self) -> FeatureLevel {
+        self.kept_level.max(self.ring_change.voted_level())
     }
 
     /// Whether this node serves all that it owns, and if not, what it waits for.

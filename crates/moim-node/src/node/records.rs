@@ -13,7 +13,7 @@ use crate::membership::{Change, Record};
 use crate::message::{Message, Vote};
 use crate::options::Mutation;
 use crate::placement::Moved;
-use crate::ring_change::RingChange;
+use crate::ring_change::{RingChange, Unfinished};
 use crate::status::MovePlan;
 use crate::turn::KeptRecord;
 use crate::wire;
@@ -60,7 +60,7 @@ impl Node {
         if record.version <= self.kept_record {
             return;
         }
-        self.kept_record = record.version;
+        (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
@@ -74,8 +74,11 @@ impl Node {
             return;
         }
         debug_assert!(record.version <= self.kept_record, "the disk knows the record first");
+        debug_assert!(record.level >= self.feature_level(), "the feature level never goes down");
+        debug_assert!(record.level <= self.stored_level(), "the directory is marked first");
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let Moved { gained, dropped } = self.turn.placement.set_record(record.clone());
+        self.turn.forget_prefetched();
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
@@ -91,6 +94,7 @@ impl Node {
             self.coordinator.claim_keys_again(turn);
         }
         turn.effects.push(Effect::Adopted(Box::new(record)));
+        self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
         self.members_moved(&moved);
         self.take_early();
@@ -168,14 +172,16 @@ impl Node {
         let placement = &self.turn.placement;
         let Some(ring) = placement.ring() else { return true };
         let is_right = |partition| placement.is_known_at(version, partition);
+        let is_key_right =
+            |namespace, key| placement.partition_of(namespace, key).is_none_or(is_right);
         match message {
-            Message::Write { key, .. } | Message::Read { key, .. } | Message::Hint { key, .. } => {
-                is_right(ring.partition_of(key))
-            }
+            Message::Write { namespace, key, .. }
+            | Message::Read { namespace, key, .. }
+            | Message::Hint { namespace, key, .. } => is_key_right(*namespace, key),
+            Message::Relay { write, .. } => is_key_right(write.namespace, &write.key),
             Message::WriteGroup(group) => {
-                group.writes.first().is_none_or(|write| is_right(ring.partition_of(&write.key)))
+                group.writes.first().is_none_or(|write| is_key_right(group.namespace, &write.key))
             }
-            Message::Relay { write, .. } => is_right(ring.partition_of(&write.key)),
             Message::Keys { partition, .. } => is_right(*partition),
             Message::Count { from, .. } => {
                 ring.partitions().all().skip_while(|at| at < from).all(is_right)
@@ -191,9 +197,30 @@ impl Node {
         }
     }
 
+    /// Continues a switch to one slot without waiting for the next tick, because the namespace takes no writes meanwhile. Called
+    /// when a turn ends.
+    pub(super) fn continue_changes(&mut self) {
+        if self.ring_change.take_urgency(&self.turn) {
+            self.check_switches();
+            self.ring_change.propose_next(&mut self.turn);
+            self.run_local();
+        }
+    }
+
+    fn check_switches(&mut self) {
+        let Some(record) = self.turn.record().filter(|it| !it.switching.is_empty()) else { return };
+        let owed = self.replica.owed_among(&record.switching, &self.turn);
+        let oldest = [self.coordinator.oldest(), self.replica.oldest_load()];
+        let queued = record.switching.iter().filter(|&&id| self.coordinator.has_updates_of(id));
+        let queued = queued.copied().collect();
+        let unfinished = Unfinished { oldest: oldest.into_iter().flatten().min(), queued, owed };
+        self.ring_change.check_switches(&unfinished, &mut self.turn);
+    }
+
     pub(super) fn on_ring_change_tick(&mut self) {
         self.replica.look_at_leftovers();
         let owed = self.replica.owed();
+        self.check_switches();
         self.ring_change.on_tick(owed, &mut self.turn);
         for peer in self.turn.peers.connected() {
             self.compare_records(peer);

@@ -14,9 +14,10 @@ use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::peers::Peer;
 use crate::rate_limiter::RateLimiterView;
+use crate::ring_change::level_view;
 use crate::status::{
-    ExchangeView, NodeStats, PeerView, RepairView, RingChangeView, StabilityView, StalenessView,
-    WriteRetryView,
+    ExchangeView, LevelView, NodeStats, PeerView, RepairView, RingChangeView, StabilityView,
+    StalenessView, WriteRetryView,
 };
 
 impl Node {
@@ -101,6 +102,11 @@ impl Node {
     /// others: until then no second disk should go.
     pub fn has_vote(&self) -> bool {
         self.ring_change.has_vote(&self.turn)
+    }
+
+    /// The feature level, and whether it can be raised.
+    pub fn level_view(&self) -> LevelView {
+        level_view(&self.turn)
     }
 
     /// Changes of the ring that were asked of this node and have not begun.

@@ -2,11 +2,14 @@
 //!
 //! A partition *moves* while the cluster record names other owners for it than those in force. Then both are its owners: all of
 //! them get what is written, and levels are reached among the one and among the other ([`crate::owners`]). Before a cluster is founded
-//! there is no ring, and nobody owns anything. Left out: who of the owners can be reached (`peers`), and how the record comes about
+//! there is no ring, and nobody owns anything. A namespace with one slot has owners only in the partition of that slot.
+//! Left out: who of the owners can be reached (`peers`), and how the record comes about
 //! (`membership`, `ring_change`).
 
 mod moved;
 mod owner_table;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::merkle::Place;
@@ -38,13 +41,16 @@ pub(crate) struct Placement {
     tables: Vec<OwnerTable>,
     /// The version of the record since which each partition has the owners that it has, as far as this run knows.
     since: Vec<u64>,
+    /// The only partition of each namespace with one slot.
+    homes: BTreeMap<NamespaceId, Partition>,
 }
 
 impl Placement {
     pub(crate) fn new(own: NodeId, record: Option<Record>, namespaces: Namespaces) -> Self {
-        let (tables, since) = (Vec::new(), Vec::new());
+        let (tables, since, homes) = (Vec::new(), Vec::new(), BTreeMap::new());
         let configured = namespaces.clone();
-        let mut placement = Self { own, record: None, configured, namespaces, tables, since };
+        let mut placement =
+            Self { own, record: None, configured, namespaces, tables, since, homes };
         if let Some(record) = record {
             placement.set_record(record);
         }
@@ -65,9 +71,13 @@ impl Placement {
     pub(crate) fn set_record(&mut self, record: Record) -> Moved {
         assert!(record.version > self.version(), "records are never taken back");
         let version = record.version;
-        let namespaces = self.configured.with(&record.namespaces);
+        let namespaces = self.configured.in_record(&record);
         let namespaces_before = std::mem::replace(&mut self.namespaces, namespaces);
         let before = self.record.replace(record);
+        let partitions = self.ring().expect("it was put there").partitions();
+        let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));
+        let homes = self.namespaces.all().filter_map(home).collect();
+        let homes_before = std::mem::replace(&mut self.homes, homes);
         let record = self.record.as_ref().expect("it was put there");
         let factors = self.namespaces.factors().into_iter();
         let tables = factors.map(|factors| OwnerTable::new(self.own, record, factors)).collect();
@@ -87,7 +97,14 @@ impl Placement {
         self.since = since;
         let has_moved = |at: &Partition| self.since[usize::from(at.get())] == version;
         let are_named_alike = held.namespaces.every().eq(now.namespaces.every());
-        moved(self.own, (&held, &now), all().filter(|at| !are_named_alike || has_moved(at)))
+        let mut moved =
+            moved(self.own, (&held, &now), all().filter(|at| !are_named_alike || has_moved(at)));
+        let is_switched = |id| !homes_before.contains_key(id) && held.namespaces.get(*id).is_some();
+        for (&namespace, &home) in self.homes.iter().filter(|(id, _)| is_switched(id)) {
+            let others = all().filter(|&partition| partition != home);
+            moved.dropped.extend(others.map(|partition| Place { partition, namespace }));
+        }
+        moved
     }
 
     /// Whether somebody who knows only this version of the record is right about who owns a partition.
@@ -157,13 +174,45 @@ impl Placement {
 
     /// Where a key lies.
     pub(crate) fn locate(&self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
-        Some(Target::new(namespace, key, self.ring()?.partition_of(key)))
+        Some(Target::new(namespace, key, self.partition_of(namespace, key)?))
     }
 
-    /// The same of a persisted key.
+    /// The partition of a key, if there is a ring.
+    #[inline]
+    pub(crate) fn partition_of(&self, namespace: NamespaceId, key: &[u8]) -> Option<Partition> {
+        let ring = self.ring()?;
+        Some(self.homes.get(&namespace).copied().unwrap_or_else(|| ring.partition_of(key)))
+    }
+
+    /// Where a persisted key lies. That place may have been [abandoned](Self::is_abandoned) since.
     pub(crate) fn target_of(&self, persisted: &Bytes) -> Option<Target> {
-        let (namespace, _, key) = keyspace::split_data_key(persisted)?;
-        self.locate(namespace, &key)
+        let (Place { partition, namespace }, _, key) = keyspace::place_of(persisted)?;
+        self.ring()?.partitions().partition(partition.get())?;
+        Some(Target::new(namespace, key, partition))
+    }
+
+    /// Whether no node will ever own a tree again: its namespace is deleted, or has one slot in another partition.
+    pub(crate) fn is_abandoned(&self, place: Place) -> bool {
+        let agreed = self.record().and_then(|record| record.namespaces.get(&place.namespace));
+        matches!(agreed, Some(Agreed::Deleted(_))) || !self.may_hold_keys(place)
+    }
+
+    /// Whether keys of the namespace can lie in the partition.
+    #[inline]
+    fn may_hold_keys(&self, place: Place) -> bool {
+        self.homes.get(&place.namespace).is_none_or(|&home| home == place.partition)
+    }
+
+    /// Whether a namespace takes no writes because it is being switched to one slot.
+    #[inline]
+    pub(crate) fn is_switching(&self, namespace: NamespaceId) -> bool {
+        self.record.as_ref().is_some_and(|record| record.switching.contains(&namespace))
+    }
+
+    /// The table with the owners of a tree, if it has any.
+    #[inline]
+    fn table_of(&self, place: Place) -> Option<&OwnerTable> {
+        self.table(self.policy(place.namespace).filter(|_| self.may_hold_keys(place))?)
     }
 
     /// Who owns what in a namespace; nothing before there is a record.
@@ -237,10 +286,9 @@ impl Placement {
         centre(node) == centre(owner)
     }
 
-    /// The owners of a key, all of them; none if its namespace is not defined any more.
+    /// The owners of a key, all of them; none if its namespace is not defined any more, or its place is abandoned.
     pub(crate) fn owners_of(&self, target: &Target) -> Owners {
-        let table = self.policy(target.namespace).and_then(|policy| self.table(policy));
-        let found = table.and_then(|table| table.of(target.partition));
+        let found = self.table_of(target.place()).and_then(|table| table.of(target.partition));
         found.map_or_else(Owners::new, |(owners, _)| Owners::from_slice(owners))
     }
 
@@ -281,8 +329,7 @@ impl Placement {
 
     /// Whether this node is an owner of what a namespace has in a partition.
     pub(crate) fn owns_place(&self, place: Place) -> bool {
-        let table = self.policy(place.namespace).and_then(|policy| self.table(policy));
-        let owns = table.is_some_and(|table| table.is_own(place.partition));
+        let owns = self.table_of(place).is_some_and(|table| table.is_own(place.partition));
         debug_assert_eq!(owns, self.is_owner(self.own, place), "peers take it for another owner");
         owns
     }
@@ -292,9 +339,8 @@ impl Placement {
         self.owns_place(place) && self.is_owner(peer, place)
     }
 
-    fn is_owner(&self, node: NodeId, Place { partition, namespace }: Place) -> bool {
-        let table = self.policy(namespace).and_then(|policy| self.table(policy));
-        table.is_some_and(|table| table.has(node, partition))
+    fn is_owner(&self, node: NodeId, place: Place) -> bool {
+        self.table_of(place).is_some_and(|table| table.has(node, place.partition))
     }
 
     /// The same in any namespace.

@@ -46,11 +46,11 @@ pub(super) fn have_moved<'held>(
     held: &Held<'held>,
     now: &Held<'held>,
 ) -> impl Fn(Partition) -> bool + use<'held> {
-    let has_other_factors = |policy: &Namespace| {
+    let is_placed_otherwise = |policy: &Namespace| {
         let now = now.namespaces.get(policy.id());
-        now.is_some_and(|now| now.factors() != policy.factors())
+        now.is_some_and(|now| now.factors() != policy.factors() || now.slots != policy.slots)
     };
-    let all_have = held.namespaces.all().any(has_other_factors);
+    let all_have = held.namespaces.all().any(is_placed_otherwise);
     // Those of namespaces that have just been made may be the first with these factors.
     let pair = |now: &'held OwnerTable| {
         let known = held.tables.iter().find(|known| known.factors() == now.factors());

@@ -172,6 +172,11 @@ impl Replica {
         ];
         sources.into_iter().flatten().min()
     }
+
+    /// When the oldest read from disk began that work still waits for.
+    pub(crate) fn oldest_load(&self) -> Option<Hlc> {
+        self.loads.oldest().into_iter().chain(self.groups.oldest()).min()
+    }
 }
 
 impl Replica {
@@ -485,6 +490,9 @@ impl Replica {
     }
 
     fn check_object(namespace: NamespaceId, incoming: &Header, turn: &mut Turn) -> Result<(), Why> {
+        if turn.placement.is_switching(namespace) {
+            return Err(Why::NotReady);
+        }
         turn.check_room(incoming)?;
         Self::check_kind(namespace, incoming, turn)?;
         Self::check_skew(incoming.written(), turn)

@@ -11,7 +11,7 @@ use moim_core::object::{
 
 use super::Replica;
 use crate::admitted::{Admitted, NewVersion, unavailable};
-use crate::api::{Failure, Intent, Outcome, Queue, Why};
+use crate::api::{Failure, Intent, NotReady, Outcome, Queue, Why};
 use crate::namespace::PAIR_BYTES_MAX;
 use crate::stored::Stored;
 use crate::turn::Turn;
@@ -42,6 +42,9 @@ impl Replica {
         turn: &mut Turn,
     ) -> Result<SiblingMade, Outcome> {
         let NewSibling { admitted, new, seen, .. } = write;
+        if turn.placement.is_switching(admitted.target.namespace) {
+            return Err(Outcome::Failed(Failure::NotReady(NotReady::Switching)));
+        }
         let siblings = match held.map(|held| held.header) {
             None => Siblings::new(),
             Some(Object::Siblings(siblings)) => siblings,

@@ -10,25 +10,35 @@
 //! compared with so many owners in force, all of which had the record by then, that no acknowledged write can be missing
 //! ([`crate::copies`]). So a coordinator that has heard of nothing finds too few who still answer it.
 //!
+//! The same votes decide on namespaces, on the feature level ([`level`]) and on switches to one slot ([`one_slot`]).
+//!
 //! Left out: what each part does when the record changes (`node/records`).
 
 mod join;
+mod level;
+mod one_slot;
 mod plan;
 mod vote;
 
 use std::collections::BTreeMap;
 
-use moim_core::NodeId;
+use moim_core::{NamespaceId, NodeId};
 
+use crate::api::{ListedPage, ReadId};
 use crate::copies::Refill;
-use crate::membership::{Change, RING_CHANGES_SINCE, Record};
+use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
 use crate::message::Message;
 use crate::options::Mutation;
 use crate::status::{MemberState, MovePlan, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};
 use crate::wire::StoredVotes;
 use join::Joining;
+use one_slot::Switches;
 use vote::Attempt;
+
+pub(crate) use level::level_view;
+pub(crate) use one_slot::Unfinished;
+pub use one_slot::holds_keys;
 
 /// Between two looks at what there is to change, in milliseconds.
 const TICK_MS: u64 = 250;
@@ -73,12 +83,20 @@ pub(crate) struct RingChange {
     due_mono_ms: Option<u64>,
     /// When this node may propose again.
     free_mono_ms: u64,
+    /// The highest level of a record that this node has accepted in a vote.
+    voted_level: FeatureLevel,
+    switches: Switches,
+    /// Whether a switch can go on when this turn ends.
+    is_urgent: bool,
 }
 
 impl RingChange {
     pub(crate) fn new(votes: StoredVotes) -> Self {
         Self {
             joining: None,
+            voted_level: vote::accepted_level(&votes),
+            switches: Switches::default(),
+            is_urgent: false,
             votes,
             attempt: None,
             round: 0,
@@ -102,16 +120,58 @@ impl RingChange {
         if !moves_members(&change) {
             self.policy_mono_ms = turn.now.mono_ms;
         }
+        self.is_urgent |= matches!(change, Change::OneSlot(_));
         self.asked.push(change);
+    }
+
+    pub(crate) fn voted_level(&self) -> FeatureLevel {
+        self.voted_level
+    }
+
+    /// Whether a switch can go on before the next tick. Returns true once for each occasion.
+    pub(crate) fn take_urgency(&mut self, turn: &Turn) -> bool {
+        std::mem::take(&mut self.is_urgent) || self.switches.has_synced(turn)
+    }
+
+    /// A member has checked a namespace that is being switched.
+    pub(crate) fn on_checked(
+        &mut self,
+        from: NodeId,
+        of: (u64, NamespaceId),
+        is_empty: bool,
+        turn: &mut Turn,
+    ) {
+        self.is_urgent |= self.switches.on_checked(from, of, is_empty, turn);
+    }
+
+    /// Continues this node's checks of the namespaces that are being switched.
+    pub(crate) fn check_switches(&mut self, unfinished: &Unfinished, turn: &mut Turn) {
+        self.switches.check(unfinished, turn);
+    }
+
+    /// Whether one of those checks waits for this page.
+    pub(crate) fn awaits_page(&self, id: ReadId) -> bool {
+        self.switches.awaits_page(id)
+    }
+
+    /// A page has been read for this node's check of a namespace.
+    pub(crate) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
+        self.switches.on_page(id, page, turn);
+        self.is_urgent = true;
     }
 
     /// Why a change cannot be, if it cannot.
     pub(crate) fn check(change: &Change, turn: &Turn) -> Result<(), String> {
         let record = turn.record().ok_or("this node belongs to no cluster yet")?;
-        if !turn.peers.speak_since(RING_CHANGES_SINCE) {
-            return Err("a member runs an older version of Moim: upgrade it first".to_owned());
+        plan::check(record, turn.placement.configured(), change)?;
+        match change {
+            Change::OneSlot(namespace) => one_slot::check(*namespace, turn),
+            Change::Raise(level) => level::check(*level, turn),
+            _ if !turn.peers.speak_since(RING_CHANGES_SINCE) => {
+                Err("a member runs an older version of Moim: upgrade it first".to_owned())
+            }
+            _ => Ok(()),
         }
-        plan::check(record, turn.placement.configured(), change)
     }
 
     /// What changes would move together, if each of them can be.
@@ -153,6 +213,13 @@ impl RingChange {
         self.tell_progress(&record, owed, turn);
         self.notice_lost_disk(&record, turn);
         self.leave_out_the_dead(&record, turn);
+        self.propose_next(turn);
+    }
+
+    /// Proposes the next record, if there is one and it is this node's turn.
+    pub(crate) fn propose_next(&mut self, turn: &mut Turn) {
+        let serves = turn.halted.is_none() && !turn.is_stopping();
+        let Some(record) = turn.record().filter(|_| serves).cloned() else { return };
         self.drop_what_is_done(&record, turn);
         let now = turn.now.mono_ms;
         if self.attempt.as_ref().is_some_and(|attempt| attempt.is_over(now)) {
@@ -184,7 +251,8 @@ impl RingChange {
         }
         let has_moved = |progress: &MoveProgress| progress.left == 0;
         let moved = self.progress.iter().filter(|(_, progress)| has_moved(progress));
-        let ended = plan::ended(record, &moved.map(|(&node, _)| node).collect())?;
+        let moved = moved.map(|(&node, _)| node).collect();
+        let ended = self.switches.decided(record, turn).or_else(|| plan::ended(record, &moved))?;
         let since = *self.due_mono_ms.get_or_insert(now);
         let reachable = record.ring.members().iter().filter(|member| turn.can_ask(member.node));
         let rank = reachable.take_while(|member| member.node != turn.own()).count() as u64;
@@ -272,6 +340,8 @@ impl RingChange {
             self.drop_what_is_done(record, turn);
         }
         self.attempt = None;
+        self.switches.clear();
+        self.is_urgent = turn.record().is_some_and(|record| !record.switching.is_empty());
         self.progress.clear();
         self.due_mono_ms = None;
         self.free_mono_ms = turn.now.mono_ms;
@@ -290,12 +360,18 @@ impl RingChange {
 
 /// Whether something moves with it, so that others who ask for the same should come along.
 fn moves_members(change: &Change) -> bool {
-    !matches!(change, Change::Define(_) | Change::Delete(_))
+    !matches!(change, Change::Define(_) | Change::Delete(_) | Change::OneSlot(_) | Change::Raise(_))
 }
 
 /// Whether whoever wants to join still does: it may have joined and left since it was heard, and never comes back under its name.
+/// A higher level is given up as soon as a member goes away, because that member may be rolled back.
 fn still_asks(change: &Change, turn: &Turn) -> bool {
-    let Change::Join(info) = change else { return true };
-    let node = info.member.node;
-    turn.peers.is_connected(node) && turn.peers.record_of(node) == 0
+    match change {
+        Change::Join(info) => {
+            let node = info.member.node;
+            turn.peers.is_connected(node) && turn.peers.record_of(node) == 0
+        }
+        Change::Raise(level) => level::check(*level, turn).is_ok(),
+        _ => true,
+    }
 }

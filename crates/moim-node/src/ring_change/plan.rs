@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::membership::{Change, Record};
-use crate::namespace::{Agreed, Factors, Namespace, Namespaces, forget_deleted};
+use crate::membership::{Change, FeatureLevel, Record};
+use crate::namespace::{Agreed, Factors, Namespace, Namespaces, Slots, forget_deleted};
 use crate::status::MovePlan;
 
 /// The members that the ring has once all that is under way is done.
@@ -28,11 +28,20 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
             let is_deleted =
                 matches!(record.namespaces.get(&policy.id()), Some(Agreed::Deleted(_)));
             let known = namespace(record, configured, policy.id());
+            // Another definition leaves the slots as they are.
+            let differs =
+                |known: &Namespace| Namespace { slots: policy.slots, ..known.wanted() } != **policy;
             !is_deleted
                 && !is_taken(&record.namespaces, configured, policy)
-                && known.is_none_or(|known| known.wanted() != **policy)
+                && known.is_none_or(differs)
         }
         Change::Delete(id) => namespace(record, configured, *id).is_some(),
+        Change::OneSlot(id) => {
+            namespace(record, configured, *id).is_some()
+                && !record.one_slot.contains(id)
+                && !record.switching.contains(id)
+        }
+        Change::Raise(level) => record.level < *level,
     }
 }
 
@@ -87,11 +96,23 @@ pub(super) fn check(
             Err(format!("{node} is no member of this cluster"))
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
+        Change::OneSlot(_) => check_one_slot(record),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} is always there: delete its keys (FLUSHDB)", id.0))
         }
         _ => Ok(()),
     }
+}
+
+fn check_one_slot(record: &Record) -> Result<(), String> {
+    if record.level >= FeatureLevel::STEPS {
+        return Ok(());
+    }
+    Err(format!(
+        "slots = 'one' needs feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
+        FeatureLevel::STEPS,
+        record.level
+    ))
 }
 
 fn check_namespace(
@@ -106,6 +127,16 @@ fn check_namespace(
             "conflict = '{}' is fixed when a namespace is made: make another one",
             known.conflict
         ));
+    }
+    match policy.slots {
+        Slots::One => check_one_slot(record)?,
+        Slots::ByKey if record.one_slot.contains(&policy.id()) => {
+            return Err(format!(
+                "namespace '{}' has one slot for good: to spread keys over the cluster, use another database or namespace",
+                policy.name
+            ));
+        }
+        Slots::ByKey => {}
     }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
@@ -146,7 +177,15 @@ pub(super) fn begun(
                 next.disks.insert(*node, *disk);
             }
             Change::Define(policy) if is_taken(&next.namespaces, configured, policy) => {}
-            Change::Define(policy) => define(&mut next.namespaces, configured, policy),
+            Change::Define(policy) => {
+                let is_new = namespace(&next, configured, policy.id()).is_none();
+                if is_new && policy.slots == Slots::One {
+                    next.one_slot.insert(policy.id());
+                }
+                define(&mut next.namespaces, configured, policy);
+            }
+            Change::OneSlot(id) => next.switching.extend([*id]),
+            Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {
                 let known = namespace(record, configured, *id);
                 // If the configuration names it as well, that is not to take its place.
@@ -156,6 +195,9 @@ pub(super) fn begun(
             }
         }
     }
+    let is_kept = |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(Agreed::Deleted(_)));
+    next.one_slot.retain(is_kept);
+    next.switching.retain(is_kept);
     forget_deleted(&mut next.namespaces, configured);
     members.sort_by_key(|member| member.node);
     next.next = next_ring(record, &next, configured, members).ok()?;
@@ -201,7 +243,8 @@ fn define(
         }
         _ => Namespace { next_n: None, ..policy.clone() },
     };
-    namespaces.insert(policy.id(), Agreed::Defined(defined));
+    // The record keeps the slots apart from the definitions.
+    namespaces.insert(policy.id(), Agreed::Defined(Namespace { slots: Slots::ByKey, ..defined }));
 }
 
 /// What these changes would move. A node that already owns a partition in one namespace may still have to get it in another.

@@ -8,10 +8,10 @@ use moim_core::NodeId;
 use moim_core::register::{Acceptor, Ballot, Proposer};
 use moim_storage::{Family, Write};
 
-use super::RingChange;
+use super::{RingChange, level};
 use crate::api::BatchId;
 use crate::keyspace;
-use crate::membership::{Change, Record};
+use crate::membership::{Change, FeatureLevel, Record};
 use crate::message::{Message, Vote};
 use crate::turn::{NOTHING, Turn};
 use crate::wire;
@@ -28,6 +28,8 @@ pub(super) struct Attempt {
     version: u64,
     proposer: Proposer<Bytes>,
     until_mono_ms: u64,
+    /// Whether it must complete a record that an acceptor has accepted before.
+    is_bound: bool,
 }
 
 impl Attempt {
@@ -52,7 +54,7 @@ impl RingChange {
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
         say_to_all(&proposer, version, &Vote::Prepare, turn);
-        self.attempt = Some(Attempt { version, proposer, until_mono_ms });
+        self.attempt = Some(Attempt { version, proposer, until_mono_ms, is_bound: false });
     }
 
     /// A member votes, or asks for a vote. Returns the next record if that decides it.
@@ -74,11 +76,22 @@ impl RingChange {
                 let answer = self.vote_on(version, turn, |acceptor| {
                     acceptor.accept(ballot, record).map(|()| Vote::Accepted)
                 });
+                self.voted_level = self.voted_level.max(accepted_level(&self.votes));
                 self.answer(from, (version, ballot), answer, turn);
             }
             Vote::Promise(accepted) => {
                 let attempt = self.attempt_of(version, ballot)?;
+                attempt.is_bound |= accepted.is_some();
                 let record = attempt.proposer.promised(from, accepted)?;
+                let level = level_of(&record);
+                if !attempt.is_bound
+                    && level > turn.feature_level()
+                    && level::check(level, turn).is_err()
+                {
+                    // A member has gone away since the attempt began, and no acceptor has stored the raise yet.
+                    self.attempt = None;
+                    return None;
+                }
                 say_to_all(&attempt.proposer, version, &Vote::Accept(record), turn);
             }
             Vote::Accepted => return self.attempt_of(version, ballot)?.proposer.accepted(from),
@@ -169,6 +182,15 @@ impl RingChange {
     }
 }
 
+/// The level of the record that these votes have accepted last.
+pub(super) fn accepted_level(votes: &wire::StoredVotes) -> FeatureLevel {
+    votes.acceptor.accepted.as_ref().map_or(FeatureLevel::BASE, |(_, record)| level_of(record))
+}
+
+fn level_of(record: &Bytes) -> FeatureLevel {
+    wire::decode_record(record.clone()).map_or(FeatureLevel::BASE, |record| record.level)
+}
+
 /// Two that try at the same time must not do so again.
 fn back_off_ms(ballot: Ballot) -> u64 {
     let text = format!("{} {}", ballot.node, ballot.round);
@@ -177,8 +199,10 @@ fn back_off_ms(ballot: Ballot) -> u64 {
 
 fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, turn: &mut Turn) {
     let ballot = proposer.ballot();
+    // An older version would store a record that it cannot read.
+    let level = if let Vote::Accept(record) = vote { level_of(record) } else { FeatureLevel::BASE };
     for acceptor in proposer.acceptors().collect::<Vec<_>>() {
-        if turn.can_ask(acceptor) {
+        if turn.can_ask(acceptor) && turn.peers.speaks(acceptor, level.protocol()) {
             let vote = Box::new(vote.clone());
             turn.send_plain(acceptor, Message::Vote { version, ballot, vote });
         }

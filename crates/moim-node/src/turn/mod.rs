@@ -132,6 +132,7 @@ impl Turn {
         let founding = (!adopted && boot.founding_members > 0).then(|| {
             let (members, copies) = (boot.founding_members, placement.copies_max());
             Founding::new(boot.info.clone(), members, boot.partitions, copies)
+                .with_one_slot(placement.configured().one_slot())
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let mut copies = Copies { refill, rejoin_check, ..Copies::default() };

@@ -39,11 +39,16 @@ impl Prefetcher {
 }
 
 impl Turn {
+    /// Drops the prefetched keys of this turn, because a later record may place them elsewhere.
+    pub(crate) fn forget_prefetched(&mut self) {
+        self.prefetcher.keys.clear();
+        self.prefetcher.current = None;
+    }
+
     /// Finds out which keys a turn's inputs are about. `reply_to` reads what an answer to an operation will need.
     pub(crate) fn prefetch(&mut self, inputs: &[Input], reply_to: impl Fn(OpId) -> usize) {
         self.prefetcher.next = 0;
         self.prefetcher.keys.clear();
-        let Some(ring) = self.placement.ring() else { return };
         // One alone has nobody to wait with.
         if inputs.len() > 1 {
             let answered = inputs.iter().map(|input| match input {
@@ -56,7 +61,8 @@ impl Turn {
             let Prefetcher { keys, room, .. } = &mut self.prefetcher;
             keys.extend(inputs.iter().map(|input| {
                 let (namespace, key, writes) = key_of(input)?;
-                let target = Target::new_in(room, namespace, key, ring.partition_of(key));
+                let partition = self.placement.partition_of(namespace, key)?;
+                let target = Target::new_in(room, namespace, key, partition);
                 Some(Prefetched { target, writes })
             }));
             // In a loop of its own: making a target counts who shares its key, and before that the processor waits for

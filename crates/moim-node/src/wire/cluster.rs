@@ -1,5 +1,7 @@
 //! Bytes of hello and of the cluster record.
 
+use std::collections::BTreeSet;
+
 use bytes::BufMut;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
@@ -30,6 +32,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
         out.put_u8(u8::from(hello.joins));
         out.put_u8(u8::from(hello.challenge.is_some()));
         out.put_slice(hello.challenge.as_ref().map_or(&[], |challenge| &challenge[..]));
+        namespace::put_ids(out, &hello.one_slot);
     }
 }
 
@@ -49,7 +52,9 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     // Versions up to 0x0104 end here.
     let asks = reader.remaining() > 0 && reader.u8("challenge")? != 0;
     let challenge = asks.then(|| code(reader, "challenge")).transpose()?;
-    Ok(Hello { protocol, cluster, settings, agreed, run, info, record, joins, challenge })
+    // Version 0x0105 ends here.
+    let one_slot = if reader.remaining() > 0 { namespace::ids(reader)? } else { BTreeSet::new() };
+    Ok(Hello { protocol, cluster, settings, agreed, run, info, record, joins, challenge, one_slot })
 }
 
 pub(super) fn put_proof(out: &mut Vec<u8>, proof: &Proof) {
@@ -114,6 +119,10 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         out.put_u64(node.0);
     }
     namespace::put_agreed(out, &record.namespaces);
+    if record.level >= FeatureLevel::STEPS {
+        namespace::put_ids(out, &record.one_slot);
+        namespace::put_ids(out, &record.switching);
+    }
 }
 
 fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
@@ -176,7 +185,12 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let count = reader.count("members that are gone", MEMBERS_MAX)?;
     let gone = (0..count).map(|_| reader.u64("node id").map(NodeId)).collect::<Result<_, _>>()?;
     let namespaces = namespace::agreed(reader)?;
-    Ok(Record { cluster, version, ring: current, next, members, disks, gone, namespaces, level })
+    let first = Record::new(cluster, current, members);
+    let mut record = Record { version, next, disks, gone, namespaces, level, ..first };
+    if level >= FeatureLevel::STEPS {
+        (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
+    }
+    Ok(record)
 }
 
 /// A ring, and those of its data centres.

@@ -73,6 +73,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Record(_)
         | Message::Adopted { .. }
         | Message::Moving { .. }
+        | Message::Checked { .. }
         | Message::Vote { .. }
         | Message::WriteGroup(_)
         | Message::WriteGroupReply(_)
@@ -188,6 +189,12 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
             for number in [*version, progress.left, progress.total] {
                 out.put_u64(number);
             }
+        }
+        Message::Checked { version, namespace, is_empty } => {
+            out.put_u8(kind::CHECKED);
+            out.put_u64(*version);
+            out.put_u32(namespace.0);
+            out.put_u8(u8::from(*is_empty));
         }
         Message::Vote { version, ballot, vote } => {
             out.put_u8(kind::VOTE);

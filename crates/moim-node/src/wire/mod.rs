@@ -106,6 +106,7 @@ mod kind {
     pub(super) const VOTE: u8 = 0x94;
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
+    pub(super) const CHECKED: u8 = 0x97;
     pub(super) const WRITE_GROUP: u8 = 0xa0;
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
 }
@@ -247,6 +248,11 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
             let (left, total) = (reader.u64("left")?, reader.u64("total")?);
             Ok(Message::Moving { version, progress: MoveProgress { left, total } })
         }
+        kind::CHECKED => Ok(Message::Checked {
+            version: reader.u64("version")?,
+            namespace: NamespaceId(reader.u32("namespace")?),
+            is_empty: reader.u8("is empty")? == 1,
+        }),
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
         kind::VOTE => vote::take(reader),

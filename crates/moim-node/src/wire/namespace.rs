@@ -1,6 +1,6 @@
 //! Bytes of what members have agreed on about namespaces, as part of the cluster record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BufMut;
 use moim_core::NamespaceId;
@@ -35,6 +35,18 @@ pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, A
             }
         }
     }
+}
+
+pub(super) fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<NamespaceId>) {
+    out.put_varint(ids.len() as u64);
+    for id in ids {
+        out.put_u32(id.0);
+    }
+}
+
+pub(super) fn ids(reader: &mut Reader) -> Result<BTreeSet<NamespaceId>, DecodeError> {
+    let count = reader.count("namespaces", AGREED_MAX)?;
+    (0..count).map(|_| reader.u32("namespace id").map(NamespaceId)).collect()
 }
 
 fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {

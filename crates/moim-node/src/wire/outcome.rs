@@ -154,6 +154,7 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         }
         Failure::NotReady(NotReady::Stopping) => out.put_u8(7),
         Failure::NotReady(NotReady::Joining) => out.put_u8(22),
+        Failure::NotReady(NotReady::Switching) => out.put_u8(30),
         Failure::NotReady(NotReady::Rejoining { awaited }) => {
             out.put_u8(21);
             out.put_u32(*awaited);
@@ -225,6 +226,7 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
         }
         7 => Failure::NotReady(NotReady::Stopping),
         22 => Failure::NotReady(NotReady::Joining),
+        30 => Failure::NotReady(NotReady::Switching),
         8 => Failure::Stopped(reader.text("reason")?),
         9 => Failure::NoSuchNamespace,
         10 => Failure::BadContext,

@@ -17,7 +17,7 @@ use crate::api::{
 use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
-use crate::membership::{Founding, FoundingStep, MemberInfo, PROTOCOL, Record};
+use crate::membership::{FeatureLevel, Founding, FoundingStep, MemberInfo, PROTOCOL, Record};
 use crate::message::{GroupedWrite, KeyEntries, RelayedWrite, ValueSums, Want, WriteGroup};
 use crate::namespace::{Agreed, Conflict, Namespace};
 use crate::program::{Program, Watched};
@@ -175,14 +175,19 @@ fn changed(founded: &Record) -> Record {
     };
     let namespaces = [(carts.id(), Agreed::Defined(carts)), (NamespaceId(77), Agreed::Deleted(2))];
     let next = Some(next);
-    Record { version: 4, next, members, namespaces: namespaces.into(), ..founded.clone() }
+    let (namespaces, level) = (namespaces.into(), FeatureLevel::BASE);
+    Record { version: 4, next, members, namespaces, level, ..founded.clone() }
 }
 
-/// The first record of a cluster, and a later one.
-fn records() -> [Message; 2] {
+/// A later record of a cluster and the first one, in each format.
+fn records() -> [Message; 4] {
     let mut founding = Founding::new(info(1), 1, PartitionCount::DEFAULT, 3);
     let FoundingStep::Adopt(record) = founding.step() else { panic!("alone, so agreed") };
-    [Message::Record(Box::new(changed(&record))), Message::Record(record)]
+    let later = changed(&record);
+    let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());
+    let raised = Record { level: FeatureLevel::STEPS, one_slot, switching, ..later.clone() };
+    let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
+    [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
 }
 
 fn superseded() -> WriteResult {
@@ -215,6 +220,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Draining,
         Message::DrainHeard,
         Message::Join,
+        Message::Checked { version: 3, namespace, is_empty: true },
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),
         relay(op),
@@ -489,7 +495,7 @@ fn every_message_round_trips() {
 
 #[test]
 fn a_record_that_no_member_writes_is_refused() {
-    let [changed, _] = records();
+    let [changed, ..] = records();
     let Message::Record(changed) = changed else { panic!("it is a record") };
     // The next ring is of version 4.
     for (version, is_taken) in [(0, false), (3, false), (4, true), (5, true)] {
@@ -533,6 +539,7 @@ fn hello_round_trips_and_is_told_from_other_frames() {
             record,
             joins,
             challenge,
+            one_slot: agreed.map(|_| NamespaceId(7)).into_iter().collect(),
         };
         let mut frame = Vec::new();
         encode_hello(&hello, &mut frame);

@@ -6,8 +6,8 @@ use moim_core::ring::{Member, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_node::api::Input;
-use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
+use moim_node::membership::{Change, FeatureLevel};
+use moim_node::namespace::{Namespace, Slots};
 
 use crate::World;
 
@@ -21,6 +21,8 @@ impl World {
             "weigh" => Change::Weight(NodeId(node(2)), words[3].parse().expect("a weight")),
             "define" => self.definition(node(1), words[2], &words[3..]),
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
+            "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
+            "raise" => Change::Raise(FeatureLevel::LATEST),
             _ => return false,
         };
         self.change(node(1), change);
@@ -45,6 +47,7 @@ impl World {
             match key {
                 "n" => policy.n = value.parse().expect("copies"),
                 "r" => policy.r = value.parse().expect("a level"),
+                "slots" => policy.slots = if value == "one" { Slots::One } else { Slots::ByKey },
                 "sloppy" => policy.sloppy = value == "yes",
                 "w" => policy.w = value.parse().expect("a level"),
                 other => panic!("no setting '{other}'"),
@@ -59,6 +62,30 @@ impl World {
             Ok(()) => self.input(node, Input::ChangeRing(change)),
             Err(why) => writeln!(self.out, "refused: {why}").unwrap(),
         }
+    }
+
+    /// Restarts a node with an older version, or with this one.
+    pub(crate) fn change_version(&mut self, node: u64, is_old: bool) {
+        self.old.retain(|&old| old != node);
+        self.old.extend(is_old.then_some(node));
+        self.crash(node);
+        self.start(node);
+    }
+
+    /// The feature level as a node sees it, and the level that its data directory is marked with.
+    pub(crate) fn level(&self, node: u64) -> String {
+        let node = self.machines[&node].node.as_ref().expect("up");
+        let view = node.level_view();
+        let can = if view.can_be_raised() { ", can be raised" } else { "" };
+        format!("level {}, stored {}{can}", view.level, node.stored_level())
+    }
+
+    /// How a node places the keys of a namespace.
+    pub(crate) fn slots(&self, node: u64, name: &str) -> String {
+        let node = self.machines[&node].node.as_ref().expect("up");
+        let policy = node.namespaces().by_name(name).expect("defined");
+        let is_switching = node.record().is_some_and(|it| it.switching.contains(&policy.id()));
+        format!("{}{}", policy.slots, if is_switching { ", switching" } else { "" })
     }
 
     /// Who owns how much of the ring that a node knows.

@@ -282,6 +282,10 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
         conflict,
         "What becomes of concurrent writes: 'lww', the last one wins, or 'siblings', all are kept and handed to the client."
     ),
+    key!(
+        slots,
+        "How keys are placed: 'by-key', spread over the cluster, or 'one', all in one slot, so that a script or transaction may use any of them. Only an empty namespace can be given one slot, and it keeps it."
+    ),
     key!(n, "Copies of every value; as [cluster]."),
     key!(r, "Copies that a read hears from; as [cluster]."),
     key!(w, "Copies that hold a write before it is acknowledged; as [cluster]."),

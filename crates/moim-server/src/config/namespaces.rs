@@ -4,7 +4,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_node::api::Intent;
 use moim_node::membership::FeatureLevel;
-use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX};
+use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX, Slots};
 use toml::{Table, Value};
 
 use super::check::check_policy;
@@ -24,6 +24,7 @@ const PAIR_STEP_BYTES: u64 = 1_024;
 pub struct NamespaceConfig {
     pub name: String,
     pub conflict: Conflict,
+    pub slots: Option<Slots>,
     pub n: Option<Copies>,
     pub r: Option<Level>,
     pub w: Option<Level>,
@@ -60,6 +61,7 @@ impl NamespaceConfig {
         Self {
             name: name.to_owned(),
             conflict: Conflict::Lww,
+            slots: None,
             n: None,
             r: None,
             w: None,
@@ -74,6 +76,7 @@ impl NamespaceConfig {
     /// With the cluster's defaults where nothing else is said.
     pub(super) fn filled(self, cluster: &ClusterConfig) -> Self {
         Self {
+            slots: self.slots.or(Some(Slots::ByKey)),
             n: self.n.or_else(|| Some(cluster.n.clone())),
             r: self.r.or(Some(cluster.r)),
             w: self.w.or(Some(cluster.w)),
@@ -90,6 +93,7 @@ impl NamespaceConfig {
         Namespace {
             sloppy: self.sloppy.unwrap_or(usual.sloppy),
             conflict: self.conflict,
+            slots: self.slots.unwrap_or(usual.slots),
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
             r: self.r.unwrap_or(cluster.r),
             w: self.w.unwrap_or(cluster.w),
@@ -108,6 +112,7 @@ impl NamespaceConfig {
         Self {
             name: policy.name.clone(),
             conflict: policy.conflict,
+            slots: Some(policy.slots),
             n: Some(policy.n.clone()),
             r: Some(policy.r),
             w: Some(policy.w),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
-use moim_node::namespace::Conflict;
+use moim_node::namespace::{Conflict, Slots};
 use toml::Value;
 
 use crate::resp::PipelineOrder;
@@ -185,6 +185,7 @@ macro_rules! words {
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
 words!(PipelineOrder { "slot" => Slot, "full" => Full });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });
+words!(Slots { "by-key" => ByKey, "one" => One });
 
 impl Setting for DurabilityKind {
     fn show(&self) -> Value {

@@ -24,6 +24,7 @@ use super::reply::{self, HttpResult};
 use super::ring::Shares;
 use super::ring_change;
 use super::site::Site;
+use super::upgrade;
 
 /// Tasks shown at the most.
 const TASKS_MAX: usize = 1_000;
@@ -139,6 +140,7 @@ fn glance(node: &Node) -> Status {
         copies_wanted,
         copies: ring.map_or(1, |ring| ring.copies(copies_wanted)),
         namespaces: node.namespaces().all().count(),
+        upgrade: upgrade::describe(node),
         ..Status::default()
     }
 }

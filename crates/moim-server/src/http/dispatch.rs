@@ -15,7 +15,7 @@ use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
     batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, repair, ring,
-    ring_change, value,
+    ring_change, upgrade, value,
 };
 use crate::links::Cut;
 
@@ -146,6 +146,8 @@ async fn handle(
         }
         Page::RingChange => ring_change::show(site, request),
         Page::RingPlan => ring_change::plan_join(site, request).await,
+        Page::Upgrade => upgrade::show(site, request),
+        Page::FinishUpgrade => upgrade::finish(site, request).await,
         Page::Cut => cut(site, request, Cut::All).await,
         Page::Heal => cut(site, request, Cut::None).await,
         Page::SlowDisk => slow_disk(site, request).await,

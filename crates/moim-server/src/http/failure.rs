@@ -69,6 +69,9 @@ pub(super) fn waiting(failure: &Failure) -> String {
             "the node joins the cluster at node.join (--join): its members add it within seconds; if not, its log says why"
                 .to_owned()
         }
+        Failure::NotReady(NotReady::Switching) => {
+            "the namespace is being switched to one slot, and takes no writes for a moment".to_owned()
+        }
         Failure::NotReady(NotReady::Stopping) => "the node is stopping".to_owned(),
         Failure::Stopped(reason) => format!("the disk of this node failed: {reason}"),
         other => format!("{other:?}"),

@@ -74,6 +74,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     all.extend(metrics::of_transfers(&transfers, site.context.handle.now().mono_ms));
     all.push(peers(site));
     all.extend(ring(site));
+    all.extend(feature_level(site));
     all.extend(members(site));
     all.extend(metrics::of_engine(&engine));
     all.extend((site.context.front_stats)());
@@ -141,6 +142,23 @@ fn ring(site: &Site) -> [Metric; 3] {
             "moim_ring_copies_left",
             "Copies of partitions that are still to come to this node because the ring changes.",
             count(left),
+        ),
+    ]
+}
+
+fn feature_level(site: &Site) -> [Metric; 2] {
+    let (is_founded, view) =
+        site.context.handle.view(|node| (node.record().is_some(), node.level_view()));
+    [
+        Metric::gauge(
+            "moim_feature_level",
+            "The cluster's feature level; 0 before this node is in a cluster.",
+            f64::from(if is_founded { view.level.get() } else { 0 }),
+        ),
+        Metric::gauge(
+            "moim_feature_level_can_be_raised",
+            "1 if every node supports a higher feature level, so that `moim upgrade finish` would raise it.",
+            f64::from(u8::from(is_founded && view.can_be_raised())),
         ),
     ]
 }

@@ -6,7 +6,7 @@
 //! | `guard` | password, and the wall against other sites' pages |
 //! | `routes`, `dispatch` | which paths there are, and who answers them |
 //! | `value`, `keys`, `batch` | keys and values |
-//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `repair` | the cluster's state |
+//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `repair`, `upgrade` | the cluster's state |
 //! | `neighbours` | what only the other nodes of this server know |
 //! | [`metrics`], `health`, `dashboard` | for machines and people who watch |
 //! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
@@ -45,6 +45,7 @@ mod ring_change;
 mod routes;
 mod settings;
 mod site;
+mod upgrade;
 mod value;
 
 #[cfg(test)]

@@ -5,10 +5,8 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_node::api::Intent;
 use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
-use moim_node::{Input, Node};
+use moim_node::namespace::{Namespace, Slots};
 use serde_json::{Map, Value};
-use tokio::time::{Duration, sleep};
 
 use super::body;
 use super::document;
@@ -17,19 +15,14 @@ use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
-use super::ring_change::has_begun;
+use super::ring_change::agree_on;
 use super::site::Site;
 use super::value::bad_path;
 use crate::config::{check_name, with_settings};
+use crate::one_slot::{self, NotSwitched};
 
 /// Bytes of a policy in JSON at the most.
 const BODY_BYTES_MAX: u64 = 16 * 1_024;
-
-/// How often is looked whether members have agreed.
-const LOOK: Duration = Duration::from_millis(5);
-
-/// Looks until whoever asked is told that they have not: five seconds.
-const LOOKS_MAX: usize = 1_000;
 
 /// Answers a request for all namespaces.
 pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
@@ -60,7 +53,7 @@ pub(super) async fn one(
     if request.method != Method::DELETE {
         return Ok(reply::json(&describe(&found)));
     }
-    agree_on(site, Change::Delete(found.id())).await?;
+    agree_on(site, Change::Delete(found.id()), Kind::NamespaceRefused).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -76,13 +69,38 @@ async fn put(site: &Site, name: &str, body: &mut Incoming) -> HttpResult {
     });
     let wanted = with_settings((&policy, &usual), &settings)
         .map_err(|what| Kind::BadRequest.because(what))?;
-    if known.as_ref() != Some(&wanted) {
-        agree_on(site, Change::Define(Box::new(wanted.clone()))).await?;
+    let define = Change::Define(Box::new(wanted.clone()));
+    let switches =
+        known.as_ref().is_some_and(|it| (it.slots, wanted.slots) == (Slots::ByKey, Slots::One));
+    if switches {
+        give_one_slot(site, &wanted, &define).await?;
+    }
+    let is_done = |known: &Namespace| {
+        *known == wanted || (switches && Namespace { slots: Slots::One, ..known.clone() } == wanted)
+    };
+    if !known.as_ref().is_some_and(is_done) {
+        agree_on(site, define, Kind::NamespaceRefused).await?;
     }
     let status = if known.is_some() { StatusCode::OK } else { StatusCode::CREATED };
     let id = wanted.id();
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
     Ok(reply::json_with(status, &defined.unwrap_or_else(|| describe(&wanted))))
+}
+
+/// Switches a namespace to one slot. It is checked first that the other settings of the request can follow, so that a refusal
+/// changes nothing.
+async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result<(), Refusal> {
+    let handle = &site.context.handle;
+    handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
+    handle
+        .view(|node| node.check_change(then))
+        .map_err(|why| Kind::NamespaceRefused.because(why))?;
+    one_slot::switch(handle, policy).await.map_err(|error| match error {
+        NotSwitched::Refused(why) => Kind::NamespaceRefused.because(why),
+        NotSwitched::Undecided => Kind::Timeout.because(
+            "the members have not decided in time: the namespace may still get one slot; GET /v1/namespaces tells",
+        ),
+    })
 }
 
 /// What a body says, as the configuration would: absent and `null` limits are none.
@@ -110,28 +128,6 @@ async fn settings(site: &Site, name: &str, body: &mut Incoming) -> Result<toml::
     said.into_iter().map(setting).collect()
 }
 
-/// Has the members decide on a change, and waits until all that can be reached act by it.
-async fn agree_on(site: &Site, change: Change) -> Result<(), Refusal> {
-    let handle = &site.context.handle;
-    if let Err(failure) = handle.readiness() {
-        return Err(site.refuse(&failure, Intent::Write));
-    }
-    handle
-        .view(|node| node.check_change(&change))
-        .map_err(|why| Kind::NamespaceRefused.because(why))?;
-    handle.input(Input::ChangeRing(change.clone()));
-    let is_done = |node: &Node| has_begun(node, &change) && node.is_record_everywhere();
-    for _ in 0..LOOKS_MAX {
-        if handle.view(is_done) {
-            return Ok(());
-        }
-        sleep(LOOK).await;
-    }
-    Err(Kind::Timeout.because(
-        "most members of the cluster have not agreed within 5 s: the change may still be made, or not; GET /v1/namespaces tells",
-    ))
-}
-
 fn describe(policy: &Namespace) -> document::Namespace {
     document::Namespace {
         name: policy.name.clone(),
@@ -140,6 +136,7 @@ fn describe(policy: &Namespace) -> document::Namespace {
         r: policy.r.to_string(),
         w: policy.w.to_string(),
         conflict: policy.conflict.to_string(),
+        slots: policy.slots.to_string(),
         mode: "available".to_owned(),
         sloppy: policy.sloppy,
         ttl_ms: policy.ttl_ms,

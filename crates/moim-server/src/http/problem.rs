@@ -25,6 +25,7 @@ pub(super) enum Kind {
     Conflict,
     NamespaceRefused,
     RingRefused,
+    UpgradeRefused,
     TooLarge,
     MediaType,
     TooManyRequests,
@@ -73,6 +74,9 @@ impl Kind {
             }
             Self::RingRefused => {
                 ("ring-refused", "The ring cannot change like this", StatusCode::CONFLICT)
+            }
+            Self::UpgradeRefused => {
+                ("upgrade-refused", "The upgrade cannot be finished", StatusCode::CONFLICT)
             }
             Self::TooLarge => {
                 ("too-large", "A size limit is exceeded", StatusCode::PAYLOAD_TOO_LARGE)

@@ -14,7 +14,7 @@ use moim_node::api::Intent;
 use moim_node::membership::{Change, MemberInfo, Record};
 use moim_node::status::{MemberState, MemberView, MoveProgress, PeerState, RingChangeView};
 use moim_node::{Input, Node};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::body;
 use super::cluster::{copies, engine_stats};
@@ -31,6 +31,9 @@ const LOOK: Duration = Duration::from_millis(2);
 
 /// Looks until something must be wrong.
 const LOOKS_MAX: usize = 2_500;
+
+/// How long a request waits for the members to agree on a change.
+const AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// Bytes of a weight in JSON at the most.
 const BODY_BYTES_MAX: u64 = 1_024;
@@ -108,8 +111,32 @@ async fn begin(site: &Site, changes: Vec<Change>) -> Result<(), Refusal> {
     Err(Kind::Overloaded.because("the node has taken as many changes as it keeps: try again later"))
 }
 
+/// Has the members decide on a change, and waits until all that can be reached act by it. A change that cannot be made is
+/// refused as a problem of the given kind.
+pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<(), Refusal> {
+    let handle = &site.context.handle;
+    handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
+    handle.view(|node| node.check_change(&change)).map_err(|why| kind.because(why))?;
+    handle.input(Input::ChangeRing(change.clone()));
+    let deadline = Instant::now() + AGREEMENT_WAIT;
+    while Instant::now() < deadline {
+        if handle.view(|node| has_begun(node, &change) && node.is_record_everywhere()) {
+            return Ok(());
+        }
+        sleep(LOOK).await;
+    }
+    let tells = match change {
+        Change::Raise(_) => "/v1/upgrade",
+        _ => "/v1/namespaces",
+    };
+    Err(Kind::Timeout.because(format!(
+        "most members of the cluster have not agreed within {} s: the change may still be made, or not; GET {tells} tells",
+        AGREEMENT_WAIT.as_secs()
+    )))
+}
+
 /// Whether the record has a change already.
-pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
+fn has_begun(node: &Node, change: &Change) -> bool {
     let Some(record) = node.record() else { return false };
     let wanted = record.next.as_ref().unwrap_or(&record.ring);
     match change {
@@ -122,6 +149,8 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
             known.is_some_and(|known| known.wanted() == **policy)
         }
         Change::Delete(id) => node.namespaces().get(*id).is_none(),
+        Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
+        Change::Raise(level) => record.level >= *level,
         Change::Join(_) | Change::Disk(..) => true,
     }
 }
@@ -278,7 +307,8 @@ fn words(change: &Change) -> Option<String> {
         Change::Remove(node) => Some(format!("remove {node}")),
         Change::Weight(node, weight) => Some(format!("weight {node} {weight}")),
         Change::Define(policy) => Some(format!("namespace {}", policy.name)),
-        Change::Disk(..) | Change::Delete(_) => None,
+        Change::Raise(level) => Some(format!("feature level {level}")),
+        Change::Disk(..) | Change::Delete(_) | Change::OneSlot(_) => None,
     }
 }
 
@@ -306,7 +336,7 @@ async fn plan(site: &Site, changes: &[Change]) -> Result<RingPlan, Refusal> {
                     nodes.push(node.to_string());
                 }
                 Change::Weight(node, _) | Change::Disk(node, _) => nodes.push(node.to_string()),
-                Change::Define(_) | Change::Delete(_) => {}
+                Change::Define(_) | Change::Delete(_) | Change::OneSlot(_) | Change::Raise(_) => {}
             }
         }
         Ok(RingPlan {

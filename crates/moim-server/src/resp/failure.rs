@@ -47,6 +47,10 @@ pub(crate) fn reply(failure: &Failure, namespace: NamespaceId, store: &Store) ->
         Failure::NotReady(NotReady::Joining) => {
             "NOTREADY this node joins the cluster and is filled by the others".to_owned()
         }
+        Failure::NotReady(NotReady::Switching) => {
+            "TRYAGAIN this database is being switched to one slot, and takes no writes for a moment"
+                .to_owned()
+        }
         Failure::NotReady(NotReady::Stopping) => "NOTREADY this node is stopping".to_owned(),
         Failure::Stopped(why) => {
             format!("NOTREADY this node's disk failed and it has stopped serving: {why}")

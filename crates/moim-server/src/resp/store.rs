@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use moim_core::NodeId;
+use moim_core::ring::Slot;
+use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, DiskRoom, Failure};
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::Namespaces;
@@ -222,6 +223,11 @@ impl Store {
             #[cfg(test)]
             Self::Fake(fake) => look(fake.namespaces()),
         }
+    }
+
+    /// The slot of all keys of a namespace, if they share one.
+    pub(crate) fn only_slot(&self, namespace: NamespaceId) -> Option<Slot> {
+        self.namespaces(|all| all.get(namespace)?.only_slot())
     }
 
     /// Peers as seen from here.

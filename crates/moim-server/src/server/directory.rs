@@ -9,8 +9,10 @@ use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use moim_core::{MachineId, NodeId};
+use moim_node::membership::FeatureLevel;
 use moim_storage::files::lock::Lock;
 use toml::Table;
 
@@ -27,7 +29,21 @@ const IDENTITY_FORMAT: i64 = 1;
 
 /// Version of what the engine's directory holds: its files, keys and values (`docs/disk-format.md`). Raised when a
 /// program that knows only the version before could not read what this one writes.
-pub const DISK_FORMAT: u32 = 2;
+pub const DISK_FORMAT: u32 = disk_format_of(FeatureLevel::LATEST);
+
+/// The version that a directory has until its cluster's feature level is raised. Release 2 reads it.
+pub(super) const BASE_DISK_FORMAT: u32 = disk_format_of(FeatureLevel::BASE);
+
+/// The version of what a node may write at a feature level.
+const fn disk_format_of(level: FeatureLevel) -> u32 {
+    match level {
+        FeatureLevel::BASE => 2,
+        _ => 3,
+    }
+}
+
+/// Held while a format file is read and written again: the node's loop and its chores both do that.
+static CHANGING: Mutex<()> = Mutex::new(());
 
 /// The version that the first release wrote, without a word in its first builds.
 const FIRST_DISK_FORMAT: u32 = 1;
@@ -43,6 +59,12 @@ impl Notes {
     /// There are others who hold copies of the data.
     pub(super) fn has_others(&self) -> Result<(), ServerError> {
         Format::change(&self.0, |format| format.has_others = true)
+    }
+
+    /// The node is about to write data of this feature level. Versions that cannot read it refuse the directory from now on.
+    pub(super) fn has_level(&self, level: FeatureLevel) -> Result<(), ServerError> {
+        let needed = disk_format_of(level);
+        Format::change(&self.0, |format| format.disk_format = format.disk_format.max(needed))
     }
 }
 
@@ -95,7 +117,7 @@ impl Directory {
             }
         };
         if Format::read(path)?.is_none() {
-            let disk_format = if has_data { FIRST_DISK_FORMAT } else { DISK_FORMAT };
+            let disk_format = if has_data { FIRST_DISK_FORMAT } else { BASE_DISK_FORMAT };
             Format { disk_format, has_others: false }.write(path)?;
         }
         Ok(Self { path: path.to_owned(), identity, is_emptied, _lock: lock })
@@ -111,9 +133,9 @@ impl Directory {
         Ok(Format::read(&self.path)?.unwrap_or_default().disk_format)
     }
 
-    /// From now on earlier versions refuse what the engine's directory holds.
+    /// From now on the first release refuses what the engine's directory holds.
     pub(super) fn note_disk_format(&self) -> Result<(), ServerError> {
-        self.change(|format| format.disk_format = DISK_FORMAT)
+        self.change(|format| format.disk_format = format.disk_format.max(BASE_DISK_FORMAT))
     }
 
     /// Remembers that there are others who hold copies of the data, if so: for good.
@@ -214,7 +236,7 @@ struct Format {
 
 impl Default for Format {
     fn default() -> Self {
-        Self { disk_format: DISK_FORMAT, has_others: false }
+        Self { disk_format: BASE_DISK_FORMAT, has_others: false }
     }
 }
 
@@ -249,6 +271,7 @@ impl Format {
 
     /// Writes it anew if that changes anything.
     fn change(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), ServerError> {
+        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         let noted = Self::read(directory)?;
         let mut format = noted.unwrap_or_default();
         change(&mut format);
@@ -351,7 +374,7 @@ mod tests {
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.ends_with("disk_format = 2\n"), "{text}");
         for (text, error) in [
-            ("disk_format = 3", "the data is of disk format 3, and this program reads 1 to 2"),
+            ("disk_format = 4", "the data is of disk format 4, and this program reads 1 to 3"),
             ("disk_format = 0", "the data is of disk format 0"),
             ("", "has no disk_format"),
             ("disk", "format.toml"),
@@ -368,6 +391,20 @@ mod tests {
         assert_eq!(old.disk_format().unwrap(), 1, "it stays until it is written anew");
         old.note_disk_format().unwrap();
         assert_eq!((old.disk_format().unwrap(), old.had_others().unwrap()), (2, true));
+    }
+
+    #[test]
+    fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = Directory::open(parent.path()).unwrap();
+        directory.notes().has_level(FeatureLevel::BASE).unwrap();
+        assert_eq!(directory.disk_format().unwrap(), 2);
+        directory.notes().has_level(FeatureLevel::STEPS).unwrap();
+        directory.notes().has_level(FeatureLevel::BASE).unwrap();
+        directory.note_disk_format().unwrap();
+        directory.note(true).unwrap();
+        drop(directory);
+        assert_eq!(Directory::open(parent.path()).unwrap().disk_format().unwrap(), 3);
     }
 
     #[test]

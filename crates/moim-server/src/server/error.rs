@@ -104,6 +104,16 @@ pub enum ServerError {
         /// How many the configuration gives it.
         now: String,
     },
+    /// The configuration gives a namespace one slot, and the cluster's feature level does not allow that yet.
+    #[error(
+        "namespace '{namespace}' is configured with slots = 'one', which needs a higher feature level than this cluster has. \
+         Start without that setting, upgrade every node, run `moim upgrade finish`, and then \
+         `moim namespace set {namespace} slots=one`"
+    )]
+    OneSlotBelowLevel {
+        /// Its name.
+        namespace: String,
+    },
     /// The node cannot begin with what its disk kept.
     #[error(transparent)]
     Boot(#[from] BootError),

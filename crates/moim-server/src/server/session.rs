@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::api::Failure;
+use moim_node::membership::FeatureLevel;
 use moim_node::status::PeerState;
 use moim_node::{Boot, Input, Node};
 use moim_storage::{Engine, StorageError};
@@ -33,9 +34,10 @@ use crate::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room
 use crate::handle::NodeHandle;
 use crate::inbox::Inbox;
 use crate::links::{Links, Trust};
+use crate::one_slot;
 use crate::shards::Shard;
 use crate::stats::DiskStats;
-use crate::turn::TurnTask;
+use crate::turn::{LevelMark, TurnTask};
 
 /// The last word of a node that leaves its cluster, in the log.
 pub const HAS_LEFT: &str = "this node has left the cluster";
@@ -97,7 +99,8 @@ pub(super) async fn serve(
     let mut stop = pin!(stop);
     let Parts { config, shared, own, engine, passed, boot, set_aside, notes, shard, stopping } =
         parts;
-    let (mut session, mut turning) = NodeSession::begin((config, engine), boot, (shard, stopping))?;
+    let (mut session, mut turning) =
+        NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping))?;
     let mut is_useless = false;
     if session.handle.view(Node::has_left) {
         is_useless = session.hints().await == 0;
@@ -116,6 +119,9 @@ pub(super) async fn serve(
     let _present = session.shard.enter(shard_handle);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), passed));
+    if session.shard.number() == 0 {
+        spawn_local(one_slot::follow_configuration(session.handle.clone()));
+    }
     if let Some(notes) = notes {
         spawn_local(chores::note_others(session.handle.clone(), session.shard.count(), notes));
     }
@@ -163,6 +169,15 @@ pub(super) async fn serve(
     ended
 }
 
+/// Refuses a configuration that needs a higher feature level than the node's cluster has.
+fn check_level(node: &Node) -> Result<(), ServerError> {
+    let is_below = node.record().is_some_and(|record| record.level < FeatureLevel::STEPS);
+    match one_slot::unmet(node).pop().filter(|_| is_below) {
+        Some(policy) => Err(ServerError::OneSlotBelowLevel { namespace: policy.name }),
+        None => Ok(()),
+    }
+}
+
 fn describe(ended: Result<(), JoinError>) -> String {
     let Err(error) = ended else { return "its loop ended".to_owned() };
     let Ok(panic) = error.try_into_panic() else { return "its loop was cancelled".to_owned() };
@@ -176,10 +191,12 @@ impl NodeSession {
     fn begin(
         (config, engine): (Config, Arc<dyn Engine>),
         boot: Boot,
+        notes: Option<Notes>,
         (shard, stopping): (Shard, Stopping),
     ) -> Result<(Self, JoinHandle<()>), ServerError> {
         let clock = Clock::start();
         let node = Node::new(clock.now(), boot)?;
+        check_level(&node)?;
         let inbox = Rc::<Inbox>::default();
         let handle = NodeHandle::new(node, clock, Rc::clone(&inbox));
         handle.limit_scripts(u64::from(config.node.script_steps_max));
@@ -196,7 +213,11 @@ impl NodeSession {
         let (stats, room, faults) = (disk.stats(), disk.room(), disk.faults());
         let (injected_latency, compaction) = (disk.injected_latency(), disk.compaction());
         disk.throttle_compactions();
-        let turning = spawn_local(TurnTask::new(handle.clone(), disk, Rc::clone(&links)).run());
+        let mark = notes.map(|notes| {
+            LevelMark::new(move |level| notes.has_level(level).map_err(|error| error.to_string()))
+        });
+        let task = TurnTask::new(handle.clone(), disk, Rc::clone(&links)).marking(mark);
+        let turning = spawn_local(task.run());
         let space = SpaceReading::default();
         let session = Self {
             config,

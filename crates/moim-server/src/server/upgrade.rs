@@ -10,7 +10,7 @@ use moim_storage::format1::{self, Conversion};
 use moim_storage::tables::TableOptions;
 use tracing::info;
 
-use super::directory::{DISK_FORMAT, Directory, ENGINE_DIRECTORY};
+use super::directory::{BASE_DISK_FORMAT, Directory, ENGINE_DIRECTORY};
 use super::error::ServerError;
 use super::space::Space;
 use crate::config::NodeConfig;
@@ -30,7 +30,7 @@ pub(super) fn is_needed(node: &NodeConfig) -> bool {
 /// Brings what a directory holds to the present format. Takes no time where that is done.
 pub(super) fn run(directory: &Directory, tables: &TableOptions) -> Result<(), ServerError> {
     let data = directory.engine();
-    if directory.disk_format()? < DISK_FORMAT {
+    if directory.disk_format()? < BASE_DISK_FORMAT {
         if let Some(conversion) = Conversion::find(&data)? {
             convert(&conversion, directory, tables).map_err(of_conversion)?;
         }

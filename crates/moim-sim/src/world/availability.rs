@@ -38,7 +38,7 @@ impl World {
         let node = self.servers[entry.coordinator].node.as_ref()?;
         let record = node.record().filter(|record| record.next.is_none())?;
         let policy = node.namespaces().get(namespace(&entry.key))?;
-        let partition = record.ring.partition_of(entry.key.name.as_bytes());
+        let partition = record.partition_of(policy.id(), entry.key.name.as_bytes());
         let owners = record.ring.holders_of(partition, &policy.n);
         let owners = owners.filter_map(|owner| self.index_of(owner));
         let owners: Vec<usize> = owners.collect();

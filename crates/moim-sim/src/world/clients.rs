@@ -325,8 +325,7 @@ impl World {
             .node
             .as_ref()?
             .record()?
-            .ring
-            .partition_of(key.name.as_bytes());
+            .partition_of(namespace(&self.key_now(key)), key.name.as_bytes());
         let (mut keys, mut from_hash) = (Vec::new(), 0);
         loop {
             let action = Action::Keys { partition, from_hash, limit: 2 };

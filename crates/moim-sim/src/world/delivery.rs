@@ -109,6 +109,9 @@ impl World {
             Effect::Adopted(record) => {
                 self.stirred_us = self.now_us;
                 self.count("records adopted");
+                if !record.one_slot.is_empty() {
+                    self.count("records adopted with one slot");
+                }
                 self.servers[node].record_version = record.version;
                 self.servers[node].adopted_us = self.now_us;
                 if record.member(self.servers[node].id()).is_none() {
@@ -227,8 +230,7 @@ impl World {
         }
         let Some((connection, learns_us)) = self.network.connect(self.now_us, link) else { return };
         // Said only now: most who dial are connected already, and a hello is much to put together.
-        let hello = |of: usize| self.servers[of].node.as_ref().map(Node::hello);
-        let (Some(of_a), Some(of_b)) = (hello(a), hello(b)) else { return };
+        let (Some(of_a), Some(of_b)) = (self.hello_of(a), self.hello_of(b)) else { return };
         self.count("connections");
         let up = |node, peer, hello| Event::Up { node, peer, connection, hello: Box::new(hello) };
         self.queue.plan(learns_us[0], up(a, b, of_b));

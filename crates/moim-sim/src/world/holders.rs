@@ -32,7 +32,7 @@ impl World {
         let pairs_max = self.common.options.clock_pairs_max;
         let (namespace, key) = (namespace(&entry.key), Bytes::from(entry.key.name.clone()));
         let Some(latest) = self.latest_record() else { return };
-        let partition = latest.ring.partition_of(&key);
+        let partition = latest.partition_of(namespace, &key);
         let data_key = keyspace::data_key(partition, namespace, &key);
         let synced = |node: &NodeId, family| {
             let disk = self.index_of(*node).map(|index| &self.servers[index].disk);

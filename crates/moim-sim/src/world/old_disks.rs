@@ -102,7 +102,8 @@ impl World {
         let Some(ring) = self.nodes().find_map(Node::record).filter(|_| !nodes.is_empty()) else {
             return u8::try_from(nodes.len()).unwrap_or(u8::MAX);
         };
-        let partition = ring.ring.partition_of(entry.key.name.as_bytes());
+        let partition =
+            ring.partition_of(super::clients::namespace(&entry.key), entry.key.name.as_bytes());
         let copies = self.plan.copies();
         let owners = ring.ring.holders_of(partition, &copies);
         let old =

@@ -309,6 +309,7 @@ mod tests {
             w: "QUORUM".to_owned(),
             conflict: "lww".to_owned(),
             mode: "available".to_owned(),
+            slots: "by-key".to_owned(),
             sloppy: false,
             ttl_ms: None,
             max_ttl_ms: None,

@@ -524,6 +524,7 @@ mod tests {
             w: "QUORUM".to_owned(),
             conflict: "siblings".to_owned(),
             mode: "available".to_owned(),
+            slots: "by-key".to_owned(),
             sloppy: false,
             ttl_ms: None,
             max_ttl_ms: None,

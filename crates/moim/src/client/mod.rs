@@ -10,6 +10,7 @@ pub(crate) mod repair;
 mod retry;
 pub(crate) mod ring;
 pub(crate) mod status;
+pub(crate) mod upgrade;
 pub(crate) mod value;
 
 use moim_server::http::percent_encode;

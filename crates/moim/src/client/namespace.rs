@@ -36,7 +36,7 @@ enum Verb {
 struct Change {
     /// The namespace.
     name: String,
-    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000` or `n=seoul:3,oregon:2`.
+    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one` or `n=seoul:3,oregon:2`.
     #[arg(value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
@@ -140,10 +140,24 @@ fn list(connection: &Connection) -> Ended {
 }
 
 fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
-    let heading =
-        ["namespace", "conflict", "n", "r", "w", "sloppy", "ttl", "max ttl", "max pair bytes"];
+    let heading = [
+        "namespace",
+        "conflict",
+        "n",
+        "r",
+        "w",
+        "sloppy",
+        "ttl",
+        "max ttl",
+        "max pair bytes",
+        "slots",
+    ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
+    // The last column is left out where it says nothing, so scripts that read the table of release 2 go on working.
+    if namespaces.iter().all(|namespace| namespace.slots != "one") {
+        rows.iter_mut().for_each(|row| row.truncate(heading.len() - 1));
+    }
     print::raw(print::table(&rows).as_bytes()).map(|_reader| ())
 }
 
@@ -162,5 +176,6 @@ fn row(namespace: &document::Namespace) -> Vec<String> {
         life(namespace.ttl_ms),
         life(namespace.max_ttl_ms),
         namespace.max_pair_bytes.to_string(),
+        namespace.slots.clone(),
     ]
 }

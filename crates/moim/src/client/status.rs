@@ -175,6 +175,9 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
             ),
         ),
     ];
+    if let Some(upgrade) = &status.upgrade {
+        rows.insert(rows.len() - 1, ("level", super::upgrade::summary(upgrade)));
+    }
     if let Some(change) = &status.ring_change {
         rows.insert(RING_ROW + 1, ("change", members::bar(change)));
     }

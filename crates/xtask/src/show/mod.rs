@@ -33,6 +33,7 @@ mod double;
 mod engine_costs;
 mod expiry;
 mod failed_disk;
+mod finish_upgrade;
 mod first_run;
 mod five_nodes;
 mod fresh_clone;
@@ -171,6 +172,11 @@ const SCENARIOS: &[Scenario] = &[
         "upgrade",
         upgrade::play,
         "nodes of an older program are upgraded one after the other under load: FROM says which",
+    ),
+    Scenario::new(
+        "finish-upgrade",
+        finish_upgrade::play,
+        "release 2 is upgraded under load, one node goes back, and the feature level is raised: FROM is release 2",
     ),
     Scenario::new(
         "grow",
@@ -354,6 +360,7 @@ more-than-memory takes KEYS (of 2 KB, 1000000) and MEMORY (bytes of all nodes to
 many-sessions takes SESSIONS (10000000), MEMORY (2147483648) and MINUTES (30), which is how long each lives.
 hot-key takes HTTP_PORT, of a node of a cluster on this machine that it loads instead of starting one.
 upgrade takes FROM, the program that the nodes begin with.
+finish-upgrade takes FROM, too: the program of release 2.
 beside-release takes FROM, too, and MEMORY (bytes of each node, 1073741824).
 MOIM names a program to run instead of building one. BASE_PORT is where the search for free ports begins.
 ENGINE=memory shows what holds for nodes that keep nothing.";

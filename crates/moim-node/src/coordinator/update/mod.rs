@@ -132,6 +132,11 @@ impl Updates {
         self.queues.is_empty()
     }
 
+    /// Whether a request of this namespace waits or runs.
+    pub(super) fn has_any_of(&self, namespace: NamespaceId) -> bool {
+        self.queues.keys().any(|id| id.0 == namespace)
+    }
+
     /// Records the result of a step's read or write.
     pub(super) fn note(&mut self, part: StepPart, event: Event) {
         self.events.push_back((part.queue, part.at, event));

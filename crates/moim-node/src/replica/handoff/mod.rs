@@ -31,9 +31,9 @@ pub(super) use write_retries::WriteRetries;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::object::Header;
+use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};
@@ -55,7 +55,7 @@ const PAGE_HINTS: usize = 1_024;
 /// A coordinator's request that this node stand in for an owner.
 #[derive(Debug)]
 pub(crate) struct HintRequest {
-    pub(crate) namespace: moim_core::NamespaceId,
+    pub(crate) namespace: NamespaceId,
     pub(crate) key: Bytes,
     pub(crate) owner: NodeId,
     pub(crate) object: Bytes,
@@ -102,6 +102,22 @@ impl Replica {
         self.hints.count() + self.write_retries.count() + unread
     }
 
+    /// Those of these namespaces of which this node has hints or write retries; `None` until the hints on disk have been read.
+    pub(crate) fn owed_among(
+        &self,
+        namespaces: &BTreeSet<NamespaceId>,
+        turn: &Turn,
+    ) -> Option<BTreeSet<NamespaceId>> {
+        let partitions = turn.placement.ring().filter(|_| self.hints.is_read())?.partitions();
+        let is_owed = |&namespace: &NamespaceId| {
+            self.write_retries.has_any_of(namespace)
+                || partitions
+                    .all()
+                    .any(|partition| self.hints.has_any_in(Place { partition, namespace }))
+        };
+        Some(namespaces.iter().copied().filter(is_owed).collect())
+    }
+
     /// Other nodes own things from now on than by the record of the version `before`: what this node held of these trees is with
     /// others, and what it keeps for owners is for those that there are now.
     pub(crate) fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, turn: &mut Turn) {
@@ -113,10 +129,9 @@ impl Replica {
         let mut deserted = BTreeSet::new();
         for key in self.hints_moved(before, turn) {
             let Some(target) = turn.placement.target_of(&key) else { continue };
-            let Target { partition, namespace, .. } = target;
-            if turn.placement.deleted().any(|(id, _)| id == namespace) {
+            if turn.placement.is_abandoned(target.place()) {
                 self.forget_hint(&key, turn);
-                deserted.insert(Place { partition, namespace });
+                deserted.insert(target.place());
                 continue;
             }
             let others = turn.placement.handoff_targets(&target);
@@ -394,7 +409,7 @@ impl Replica {
     /// A hint of an earlier run goes on.
     fn resume(&mut self, key: &Bytes, record: HintRecord, turn: &mut Turn) {
         match turn.placement.target_of(key) {
-            Some(target) if turn.placement.deleted().any(|(id, _)| id == target.namespace) => {
+            Some(target) if turn.placement.is_abandoned(target.place()) => {
                 self.forget_hint(key, turn);
             }
             // Nobody owns what is in a namespace that the configuration does not define any more. It stays on disk for the day that

@@ -216,6 +216,12 @@ impl WriteRetries {
         }
     }
 
+    /// Whether a copy of this namespace is retried.
+    pub(crate) fn has_any_of(&self, namespace: moim_core::NamespaceId) -> bool {
+        let mut retries = self.queues.values().flat_map(|queue| queue.retries.values());
+        retries.any(|retry| retry.target.namespace == namespace)
+    }
+
     /// When the oldest request began of which a copy is retried.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.by_begun.first().map(|&(begun, ..)| begun)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ring_change::RingChange;
+use super::upgrade::Upgrade;
 
 /// A namespace and its policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct Namespace {
     pub w: String,
     /// `lww` or `siblings`.
     pub conflict: String,
+    /// `by-key` or `one`. Releases 1 and 2 do not say.
+    #[serde(default = "by_key")]
+    pub slots: String,
     /// `available`.
     pub mode: String,
     /// Whether fallbacks count in quorums.
@@ -32,6 +36,10 @@ pub struct Namespace {
     pub max_ttl_ms: Option<u64>,
     /// Key and value together.
     pub max_pair_bytes: u64,
+}
+
+fn by_key() -> String {
+    moim_node::namespace::Slots::ByKey.to_string()
 }
 
 /// Copies in all, or by data centre.
@@ -110,6 +118,8 @@ pub struct Status {
     /// The change of the ring that is under way or was asked for, if one is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,
+    /// The feature level, once the cluster is founded. Releases 1 and 2 do not say.
+    pub upgrade: Option<Upgrade>,
     /// What this node alone holds and does.
     pub local: Local,
     /// All nodes of this server, this one included. Those that do not run are missing.

@@ -9,6 +9,7 @@ mod problem;
 mod repair;
 mod ring;
 mod ring_change;
+mod upgrade;
 mod value;
 
 pub use moim_node::namespace::PAIR_BYTES_DEFAULT;
@@ -21,6 +22,7 @@ pub use self::problem::{Missing, Problem};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};
 pub use self::ring::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
 pub use self::ring_change::{MovingNode, RingChange, RingPlan, Weight};
+pub use self::upgrade::{Blocker, Upgrade};
 pub use self::value::{
     Batch, BatchResults, KeysPage, Operation, OperationResult, Sibling, Siblings, Verb,
 };

@@ -101,6 +101,49 @@ fn namespaces_are_shown() {
 }
 
 #[test]
+fn a_new_cluster_is_at_the_latest_feature_level() {
+    with_server(|server| async move {
+        let latest = document::Upgrade { level: 2, latest_level: 2, ..Default::default() };
+        assert_eq!(read::<document::Upgrade>(server.get("/v1/upgrade").await.json()), latest);
+        let finished = server.ask("POST /v1/upgrade/finish", "", "").await;
+        assert_eq!(read::<document::Upgrade>(finished.json()), latest);
+        assert_eq!(server.get("/v1/status").await.json()["upgrade"]["level"], 2);
+        assert!(server.get("/metrics").await.text().contains("\nmoim_feature_level 2\n"));
+    });
+}
+
+#[test]
+fn only_an_empty_namespace_is_given_one_slot() {
+    with_server(|server| async move {
+        let put = async |name: &str, body: &str| {
+            server.ask(&format!("PUT /v1/namespaces/{name}"), "", body).await
+        };
+        let slot = async |key: &str| {
+            server.get(&format!("/v1/ring/key/{key}")).await.json()["slot"].clone()
+        };
+        assert_eq!(put("jobs", r#"{"slots": "one"}"#).await.json()["slots"], "one");
+        assert_eq!(slot("jobs/a").await, slot("jobs/b").await);
+        assert_eq!(put("jobs", r#"{"ttl_ms": 5000}"#).await.json()["slots"], "one");
+        put("jobs", r#"{"slots": "by-key"}"#).await.problem(409, "namespace-refused");
+        put("jobs", r#"{"slots": "two"}"#).await.problem(400, "bad-request");
+
+        let both = r#"{"slots": "one", "w": "ALL"}"#;
+        server.ask("PUT /v1/kv/0/a", "", "x").await;
+        put("0", both).await.problem(409, "namespace-refused");
+        let unchanged: document::Namespace = read(server.get("/v1/namespaces/0").await.json());
+        assert_eq!((&unchanged.slots[..], &unchanged.w[..]), ("by-key", "QUORUM"));
+        assert_ne!(slot("0/a").await, slot("0/b").await);
+
+        server.ask("DELETE /v1/kv/0/a", "", "").await;
+        let changed: document::Namespace = read(put("0", both).await.json());
+        assert_eq!((&changed.slots[..], &changed.w[..]), ("one", "ALL"));
+        assert_eq!(slot("0/a").await, slot("0/b").await);
+        assert_eq!(server.get("/v1/kv/0/a").await.status, 404);
+        assert_eq!(put("0", both).await.status, 200, "asking again changes nothing");
+    });
+}
+
+#[test]
 fn namespaces_are_made_changed_and_deleted() {
     with_server(|server| async move {
         let put = async |name: &str, body: &str| {

@@ -50,6 +50,7 @@ fn hello(id: u64, run: u64) -> Hello {
         record: 0,
         joins: false,
         challenge: None,
+        one_slot: [].into(),
     }
 }
 

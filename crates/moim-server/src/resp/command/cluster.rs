@@ -166,7 +166,9 @@ pub(super) fn myid(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn keyslot(call: &Call<'_>) -> Decided {
-    Ok(Step::Done(Reply::Integer(i64::from(Slot::of_key(call.get(2)).get()))))
+    let only_slot = call.server().store.only_slot(call.connection.session.borrow().namespace);
+    let slot = only_slot.unwrap_or_else(|| Slot::of_key(call.get(2)));
+    Ok(Step::Done(Reply::Integer(i64::from(slot.get()))))
 }
 
 /// The slot that an argument names.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_core::ring::Partition;
+use moim_core::ring::{Partition, Slot};
 use moim_node::api::{Action, KeysPage};
 use moim_node::{Outcome, Request};
 
@@ -456,7 +456,8 @@ fn next_window(at_once: usize, missing: usize, found: usize, seen: usize) -> usi
 /// The keys of one slot, for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: up to `limit`.
 pub(super) async fn keys_of_slot(walk: Walk, slot: u16, limit: usize) -> Result<Vec<Bytes>, Reply> {
     let mut found = Vec::new();
-    let in_slot = |key: &Bytes| moim_core::ring::Slot::of_key(key).get() == slot;
+    let only_slot = walk.store().only_slot(walk.template.namespace);
+    let in_slot = |key: &Bytes| only_slot.unwrap_or_else(|| Slot::of_key(key)).get() == slot;
     walk.each_page(async |keys| {
         found.extend(keys.into_iter().filter(in_slot));
         Ok(if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })

@@ -12,6 +12,7 @@
 //! | `ring` | nothing: nodes come, go, and weigh more or less |
 //! | `namespaces` | nothing: they come, go, and have other copies and levels |
 //! | `repairs` | nothing: people have nodes compare what they hold |
+//! | `upgrade` | nothing: founders restart with a later version, and the feature level is raised |
 
 mod clocks;
 mod disks;
@@ -20,6 +21,7 @@ mod machines;
 mod namespaces;
 mod repairs;
 mod ring;
+mod upgrade;
 
 use super::network::Link;
 use super::{Event, World};
@@ -60,6 +62,8 @@ pub(super) enum Sequel {
     Part(usize),
     /// There is no node on a machine any more.
     Left(usize),
+    /// The namespace with this name is to get one slot.
+    OneSlot(&'static str),
 }
 
 impl World {
@@ -116,6 +120,7 @@ impl World {
             Fault::Weight => self.weigh(node),
             Fault::Copies => self.change_copies(),
             Fault::Namespace => self.change_namespace(),
+            Fault::Upgrade => self.upgrade(lasts_us),
             Fault::ClockHourOff => self.set_clock_hour_off(node, lasts_us),
             Fault::Repair => self.ask_for_repair(node),
         }
@@ -151,6 +156,7 @@ impl World {
             Sequel::Remove(node) => self.ask_to_remove(node),
             Sequel::Part(node) => self.part(node),
             Sequel::Left(node) => self.left(node),
+            Sequel::OneSlot(name) => self.switch_to_one_slot(name),
         }
     }
 

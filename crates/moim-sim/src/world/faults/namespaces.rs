@@ -1,4 +1,4 @@
-//! Namespaces that are deleted and made anew, and those that are to have other copies or levels.
+//! Namespaces that are deleted and made anew, and those that are to have other copies, other levels, or one slot.
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
@@ -6,9 +6,10 @@ use moim_node::Input;
 use moim_node::Node;
 use moim_node::keyspace;
 use moim_node::membership::Change;
-use moim_node::namespace::Namespace;
+use moim_node::namespace::{Namespace, Slots};
 use moim_storage::Family;
 
+use super::Sequel;
 use crate::history::Key;
 use crate::world::clients::namespace_name;
 use crate::world::{CARTS, SLOPPY, SLOPPY_CARTS, World};
@@ -18,6 +19,9 @@ const USED: [&str; 4] = ["0", CARTS, SLOPPY, SLOPPY_CARTS];
 
 /// Levels, for reads and writes, at which three copies promise the same.
 const STRONG: [(u8, u8); 4] = [(2, 2), (2, 2), (1, 3), (3, 1)];
+
+/// A switch to one slot is asked for at most so many microseconds after another change of the namespace.
+const SWITCH_AFTER_US_MAX: u64 = 600_000;
 
 impl World {
     /// A namespace is to have other copies: as many as its levels can be reached among, and no more than promise what they do.
@@ -39,7 +43,11 @@ impl World {
         let (r, w) = *self.chance.faults.pick(&STRONG);
         let is_deleted = self.chance.faults.chance(500) && name != USED[0];
         let (kind, change) = match self.policy_now(name).map(Namespace::wanted) {
-            None => ("namespaces made", Change::Define(Box::new(self.usual_policy(name)))),
+            None => {
+                let slots = *self.chance.faults.pick(&[Slots::ByKey, Slots::ByKey, Slots::One]);
+                let made = Namespace { slots, ..self.usual_policy(name) };
+                ("namespaces made", Change::Define(Box::new(made)))
+            }
             Some(known) if is_deleted => ("namespaces deleted", Change::Delete(known.id())),
             Some(known) => {
                 let (r, w) = (Level::Count(r), Level::Count(w));
@@ -47,6 +55,18 @@ impl World {
             }
         };
         self.ask_for_change(kind, change);
+        // A new namespace may still be empty then, or clients may be writing its first keys. Any other keeps its slots.
+        let switch_us = self.chance.faults.between(0, SWITCH_AFTER_US_MAX);
+        self.plan_sequel(switch_us, Sequel::OneSlot(name));
+    }
+
+    /// A node is asked to switch a namespace without a look at its own copies first, so that members also cancel switches.
+    pub(super) fn switch_to_one_slot(&mut self, name: &str) {
+        let asked = self.chance.faults.index(self.servers.len());
+        if let Some(id) = self.policy_now(name).map(Namespace::id).filter(|_| self.faults_on) {
+            self.count_fault("switches to one slot");
+            self.hand(asked, Input::ChangeRing(Change::OneSlot(id)));
+        }
     }
 
     /// Every namespace is what the plan says in the end.
@@ -113,6 +133,7 @@ impl World {
         let configured = self.common.namespaces.by_name(name).expect("clients use it").clone();
         let version = self.latest_record().map_or(0, |record| record.version);
         let made = self.policy_now(name).map_or(version + 1, |policy| policy.made);
-        Namespace { made, ..configured }
+        let slots = self.policy_now(name).map_or(configured.slots, |policy| policy.slots);
+        Namespace { made, slots, ..configured }
     }
 }

@@ -4,13 +4,15 @@ use moim_node::exchange::Repair;
 use moim_node::{Input, Node};
 
 use crate::world::World;
+use crate::world::clients::namespace;
 
 impl World {
     /// Somebody asks a node to compare all that it holds, or one partition, with the other owners now.
     pub(super) fn ask_for_repair(&mut self, node: usize) {
         let Some(record) = self.servers[node].node.as_ref().and_then(Node::record) else { return };
         let last = self.history.last().filter(|_| self.chance.faults.chance(300));
-        let partition = last.map(|last| record.ring.partition_of(last.key.name.as_bytes()));
+        let partition =
+            last.map(|last| record.partition_of(namespace(&last.key), last.key.name.as_bytes()));
         self.count_fault("repairs asked for");
         self.hand(node, Input::Repair(Repair { partition, namespace: None }));
     }

@@ -249,7 +249,7 @@ fn a_deletion_meets_a_late_hint() {
 /// The `nth` owner of a key.
 fn owner(world: &World, key: &Key, nth: usize) -> usize {
     let record = world.nodes().find_map(moim_node::Node::record).expect("founded");
-    let partition = record.ring.partition_of(key.name.as_bytes());
+    let partition = record.partition_of(crate::world::clients::namespace(key), key.name.as_bytes());
     let owner = record.ring.owners_of(partition, world.plan.shape.n).nth(nth);
     owner.and_then(|owner| world.index_of(owner)).expect("as many owners as copies")
 }

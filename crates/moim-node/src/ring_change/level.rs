@@ -1,0 +1,45 @@
+//! Raising the feature level. It is one change of the cluster record, and needs every member connected with a version that
+//! supports the new level.
+//!
+//! A member can still be rolled back between that check and the decision. Nothing is lost then. The member's vote does not count,
+//! the others disconnect it when they adopt the record, and it catches up when it is upgraded again. A member that has voted for the
+//! record cannot be rolled back, because the server marks its directory before it stores the vote ([`crate::Node::stored_level`]).
+
+use moim_core::NodeId;
+
+use crate::membership::FeatureLevel;
+use crate::status::{LevelBlocker, LevelView};
+use crate::turn::Turn;
+
+/// The level in force, and the nodes that keep the cluster from the latest one.
+pub(crate) fn level_view(turn: &Turn) -> LevelView {
+    let (level, latest) = (turn.feature_level(), FeatureLevel::LATEST);
+    let blockers = if level < latest { blockers(latest, turn) } else { Vec::new() };
+    LevelView { level, latest, blockers }
+}
+
+/// Refuses a level that some node may not support.
+pub(super) fn check(level: FeatureLevel, turn: &Turn) -> Result<(), String> {
+    let blockers: Vec<_> = blockers(level, turn).iter().map(ToString::to_string).collect();
+    if blockers.is_empty() {
+        return Ok(());
+    }
+    Err(format!("the feature level cannot be raised to {level} yet: {}", blockers.join("; ")))
+}
+
+/// Members that are not connected, and connected nodes that are too old. A node that is about to join counts as well.
+fn blockers(level: FeatureLevel, turn: &Turn) -> Vec<LevelBlocker> {
+    let is_awaited = |node: NodeId| {
+        turn.record().is_some_and(|record| record.member(node).is_some())
+            && !turn.placement.is_gone(node)
+    };
+    let mut blockers = Vec::new();
+    for (node, peer) in turn.peers.iter() {
+        let protocol = peer.connected_protocol();
+        let blocks = protocol.map_or_else(|| is_awaited(node), |spoken| spoken < level.protocol());
+        if blocks {
+            blockers.push(LevelBlocker { info: peer.info.clone(), protocol });
+        }
+    }
+    blockers
+}

@@ -1,0 +1,260 @@
+//! Switching an empty namespace to one slot while the cluster serves. It takes two versions of the cluster record.
+//!
+//! 1. The first lists the namespace as *switching*. A node that has adopted it stores nothing more in the namespace: its
+//!    coordinator rejects writes, and its replica rejects objects.
+//! 2. Each member waits for the work that it had begun before. Then it checks that it holds no live value of the namespace and owes
+//!    none to another node, and tells the others.
+//! 3. If all members report it empty, the second version gives the namespace one slot. Otherwise the second version cancels the
+//!    switch. Both proposals are for the same version, so only one is chosen.
+//!
+//! No acknowledged write is lost: some member stored it before that member adopted the first version, so that member reports it.
+//!
+//! No deleted key comes back. After the switch a namespace has owners only in the partition of its slot
+//! ([`crate::placement`]). Every node drops what it holds of the other partitions, also a node that returns with an old disk, and
+//! messages sent under an earlier record are not answered. The one partition keeps its owners, keys and tombstones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::object::Object;
+use moim_core::{NamespaceId, NodeId};
+
+use super::plan;
+use crate::api::{BatchId, ListedPage, ReadId};
+use crate::keyspace;
+use crate::membership::Record;
+use crate::message::Message;
+use crate::turn::Turn;
+
+/// A switch that is not decided after so many milliseconds is cancelled, because the namespace takes no writes meanwhile.
+const SWITCH_MS: u64 = 10_000;
+
+/// Keys that are read at once where the trees cannot tell whether values have expired.
+const PAGE_KEYS: usize = 1_024;
+
+/// What the other parts of the node still have to do.
+#[derive(Debug)]
+pub(crate) struct Unfinished {
+    /// When the oldest request or disk read began that is still under way.
+    pub(crate) oldest: Option<Hlc>,
+    /// Switching namespaces of which requests still wait for a step.
+    pub(crate) queued: BTreeSet<NamespaceId>,
+    /// Switching namespaces of which this node has hints or write retries. `None` until the hints on disk have been read.
+    pub(crate) owed: Option<BTreeSet<NamespaceId>>,
+}
+
+/// The switches of the adopted record. They start again with every later record.
+#[derive(Debug, Default)]
+pub(crate) struct Switches(BTreeMap<NamespaceId, Switch>);
+
+#[derive(Debug)]
+struct Switch {
+    cancel_mono_ms: u64,
+    check: Check,
+    /// Whether the namespace is empty, by member.
+    reports: BTreeMap<NodeId, bool>,
+}
+
+/// How far this node's own check is.
+#[derive(Debug)]
+enum Check {
+    /// It waits for work that began before this time.
+    Draining(Hlc),
+    /// It waits until this batch is durable, so that reads see all of it.
+    Syncing(BatchId),
+    /// It reads these ranges of persisted keys, from the last to the first.
+    Reading(Vec<(Bytes, Bytes)>, Option<ReadId>),
+    /// Whether the namespace is empty here.
+    Done(bool),
+}
+
+/// What the Merkle trees say of a namespace on this node.
+enum Counted {
+    Live,
+    /// Only these trees count values, and all of those may have expired.
+    Expiring(Vec<Place>),
+}
+
+impl Switches {
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// Continues this node's checks, and repeats their results: a peer may have missed them.
+    pub(super) fn check(&mut self, unfinished: &Unfinished, turn: &mut Turn) {
+        let Some(record) = turn.record() else { return };
+        let (version, switching) = (record.version, record.switching.clone());
+        for namespace in switching {
+            let switch = self.switch(namespace, turn);
+            switch.check.advance(namespace, unfinished, turn);
+            let Check::Done(is_empty) = switch.check else { continue };
+            switch.reports.insert(turn.own(), is_empty);
+            for peer in turn.peers.connected() {
+                turn.send_plain(peer, Message::Checked { version, namespace, is_empty });
+            }
+        }
+    }
+
+    fn switch(&mut self, namespace: NamespaceId, turn: &mut Turn) -> &mut Switch {
+        self.0.entry(namespace).or_insert_with(|| Switch {
+            cancel_mono_ms: turn.now.mono_ms + SWITCH_MS,
+            check: Check::Draining(turn.stamp()),
+            reports: BTreeMap::new(),
+        })
+    }
+
+    /// A member has checked a namespace under this version of the record. Returns whether that is news.
+    pub(super) fn on_checked(
+        &mut self,
+        from: NodeId,
+        (version, namespace): (u64, NamespaceId),
+        is_empty: bool,
+        turn: &mut Turn,
+    ) -> bool {
+        let is_current = |it: &Record| it.version == version && it.switching.contains(&namespace);
+        turn.record().is_some_and(is_current)
+            && self.switch(namespace, turn).reports.insert(from, is_empty) != Some(is_empty)
+    }
+
+    /// Whether the batch that a check waits for is durable now.
+    pub(super) fn has_synced(&self, turn: &Turn) -> bool {
+        self.0
+            .values()
+            .any(|it| matches!(it.check, Check::Syncing(batch) if turn.durable() >= batch))
+    }
+
+    /// Whether a check waits for this page.
+    pub(super) fn awaits_page(&self, id: ReadId) -> bool {
+        self.0.values().any(|switch| switch.check.awaits_page(id))
+    }
+
+    /// A page for a check has been read.
+    pub(super) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
+        let mut checks = self.0.values_mut().map(|switch| &mut switch.check);
+        let Some(check) = checks.find(|check| check.awaits_page(id)) else { return };
+        let Check::Reading(ranges, read) = check else { return };
+        *read = None;
+        let is_dead = |(_, encoded): &(Bytes, Bytes)| {
+            Object::decode(encoded.clone())
+                .is_ok_and(|object| object.live(turn.now.wall_ms).next().is_none())
+        };
+        match (page, ranges.pop()) {
+            (Ok(page), Some((_, to))) if page.entries.iter().all(is_dead) => {
+                let last = page.entries.last().filter(|_| page.more);
+                ranges.extend(last.map(|(key, _)| (keyspace::after(key), to)));
+            }
+            // Data that cannot be read may be a live value.
+            _ => *check = Check::Done(false),
+        }
+    }
+
+    /// The record that completes or cancels the switches that are decided, if any is.
+    pub(super) fn decided(&self, record: &Record, turn: &Turn) -> Option<Record> {
+        if self.0.is_empty() {
+            return None;
+        }
+        debug_assert!(
+            self.0.keys().all(|id| record.switching.contains(id)),
+            "reports are of this record"
+        );
+        let members = plan::awaited(record);
+        let mut next = Record { version: record.version + 1, ..record.clone() };
+        for (namespace, switch) in &self.0 {
+            let report = |member: &NodeId| switch.reports.get(member).copied();
+            let cancels = |member: &NodeId| report(member).map_or(!turn.can_ask(*member), |it| !it);
+            if members.iter().all(|member| report(member) == Some(true)) {
+                next.switching.remove(namespace);
+                next.one_slot.insert(*namespace);
+            } else if members.iter().any(cancels) || turn.now.mono_ms >= switch.cancel_mono_ms {
+                next.switching.remove(namespace);
+            }
+        }
+        (next.switching != record.switching).then_some(next)
+    }
+}
+
+impl Check {
+    fn awaits_page(&self, id: ReadId) -> bool {
+        matches!(self, Self::Reading(_, read) if *read == Some(id))
+    }
+
+    fn advance(&mut self, namespace: NamespaceId, unfinished: &Unfinished, turn: &mut Turn) {
+        debug_assert!(
+            turn.placement.is_switching(namespace),
+            "it could be written after the check"
+        );
+        if let Self::Draining(since) = *self
+            && unfinished.oldest.is_none_or(|oldest| oldest >= since)
+            && !unfinished.queued.contains(&namespace)
+            && unfinished.owed.is_some()
+        {
+            *self = Self::Syncing(turn.store.last_batch());
+        }
+        if let Self::Syncing(batch) = *self
+            && let Some(owed) = unfinished.owed.as_ref().filter(|_| turn.durable() >= batch)
+        {
+            *self = match counted(namespace, turn) {
+                Counted::Expiring(places) if !owed.contains(&namespace) => {
+                    Self::Reading(keyspace::data_ranges(places.into_iter()), None)
+                }
+                Counted::Expiring(_) | Counted::Live => Self::Done(false),
+            };
+        }
+        if let Self::Reading(ranges, read @ None) = self {
+            match ranges.last() {
+                None => *self = Self::Done(true),
+                Some(range) if turn.may_list() => *read = Some(turn.list(range.clone(), PAGE_KEYS)),
+                Some(_) => {}
+            }
+        }
+    }
+}
+
+fn counted(namespace: NamespaceId, turn: &Turn) -> Counted {
+    let (trees, wall_ms) = (turn.store.trees(), turn.now.wall_ms);
+    let mut expiring = Vec::new();
+    for partition in turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all()) {
+        let place = Place { partition, namespace };
+        let slices = trees.slices(place, wall_ms).filter(|(_, cell)| cell.count > 0);
+        match slices.map(|(slice, _)| slice.begin_ms()).max() {
+            Some(_) if !turn.placement.owns_place(place) => {}
+            Some(begin_ms) if begin_ms > wall_ms => return Counted::Live,
+            Some(_) => expiring.push(place),
+            None => {}
+        }
+    }
+    Counted::Expiring(expiring)
+}
+
+/// Refuses a switch that this node knows would be cancelled, so that the namespace goes on taking writes.
+pub(super) fn check(namespace: NamespaceId, turn: &Turn) -> Result<(), String> {
+    let (Some(record), Some(policy)) = (turn.record(), turn.placement.policy(namespace)) else {
+        return Ok(());
+    };
+    let name = &policy.name;
+    if matches!(counted(namespace, turn), Counted::Live) {
+        return Err(holds_keys(name));
+    }
+    let away = plan::awaited(record).into_iter().filter(|&member| !turn.can_ask(member));
+    let away: Vec<_> = away.map(|member| member.to_string()).collect();
+    if away.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "every member must confirm that namespace '{name}' is empty, and these cannot be reached: {}; start them, or remove \
+         those that are gone for good (`moim node remove`), and try again",
+        away.join(", ")
+    ))
+}
+
+/// Why a namespace that is not empty keeps its slots, and what to do.
+pub fn holds_keys(name: &str) -> String {
+    format!(
+        "namespace '{name}' holds keys, and only an empty one can be given one slot. Stop its clients, delete the keys (SELECT \
+         {name}, then FLUSHDB) and try again; or give one slot to an unused database (0 to 15) or a new namespace (`moim \
+         namespace create NAME slots=one`) and point the application at it. If the keys are deleted already, a replica has \
+         missed that: run `moim repair --namespace {name}` and try again"
+    )
+}

@@ -1,0 +1,56 @@
+//! `/v1/upgrade`: the cluster's feature level, and raising it when every member runs a version that supports more.
+
+use hyper::http::request::Parts;
+use moim_node::Node;
+use moim_node::api::Intent;
+use moim_node::membership::{Change, FeatureLevel};
+use moim_node::status::LevelBlocker;
+
+use super::document::{Blocker, Upgrade};
+use super::problem::Kind;
+use super::query::Query;
+use super::reply::{self, HttpResult};
+use super::ring_change::agree_on;
+use super::site::Site;
+
+/// Answers a request for the level.
+pub(super) fn show(site: &Site, request: &Parts) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    answer(site)
+}
+
+/// Answers a request to raise the level to the highest that this version supports.
+pub(super) async fn finish(site: &Site, request: &Parts) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    if site.context.handle.view(Node::feature_level) < FeatureLevel::LATEST {
+        agree_on(site, Change::Raise(FeatureLevel::LATEST), Kind::UpgradeRefused).await?;
+    }
+    answer(site)
+}
+
+fn answer(site: &Site) -> HttpResult {
+    let handle = &site.context.handle;
+    match (handle.view(describe), handle.readiness()) {
+        (Some(upgrade), _) => Ok(reply::json(&upgrade)),
+        (None, Err(failure)) => Err(site.refuse(&failure, Intent::Read)),
+        (None, Ok(())) => Err(Kind::NotReady.because("this node belongs to no cluster yet")),
+    }
+}
+
+/// The level as a node sees it, if the node is in a cluster.
+pub(super) fn describe(node: &Node) -> Option<Upgrade> {
+    node.record()?;
+    let view = node.level_view();
+    let blocker = |blocker: &LevelBlocker| Blocker {
+        node: blocker.info.member.node.to_string(),
+        peer: blocker.info.peer_address.clone(),
+        protocol: blocker.protocol.map(|protocol| format!("{protocol:#06x}")),
+        reason: blocker.reason(),
+    };
+    Some(Upgrade {
+        level: view.level.get(),
+        latest_level: view.latest.get(),
+        can_finish: view.can_be_raised(),
+        blockers: view.blockers.iter().map(blocker).collect(),
+    })
+}

@@ -1,0 +1,113 @@
+//! Gives a namespace one slot while the cluster serves, for an operator's request or for the configuration.
+
+use std::time::Duration;
+
+use moim_core::NamespaceId;
+use moim_node::membership::Change;
+use moim_node::namespace::{Namespace, Slots};
+use moim_node::status::PeerState;
+use moim_node::{Input, Node};
+use tokio::time::{Instant, sleep};
+use tracing::{error, info};
+
+use crate::handle::NodeHandle;
+
+/// Between two looks at the cluster record.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// Between two looks at whether all members are there.
+const MEMBERS_LOOK: Duration = Duration::from_millis(50);
+
+/// How long members may take to decide. They cancel a switch after ten seconds.
+const DECISION_WAIT: Duration = Duration::from_secs(15);
+
+/// A deletion may still be on its way to the last replica, so a refusal is tried again this often, after this pause.
+const RETRIES: usize = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(400);
+
+/// Why a namespace does not have one slot.
+#[derive(Debug)]
+pub(crate) enum NotSwitched {
+    /// It keeps its slots, for this reason.
+    Refused(String),
+    /// The members have not decided in time.
+    Undecided,
+}
+
+/// Switches a namespace to one slot, and waits until all connected members have adopted that.
+pub(crate) async fn switch(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
+    for _ in 0..RETRIES {
+        match attempt(handle, policy).await {
+            Err(NotSwitched::Refused(_)) => sleep(RETRY_PAUSE).await,
+            ended => return ended,
+        }
+    }
+    attempt(handle, policy).await
+}
+
+async fn attempt(handle: &NodeHandle, policy: &Namespace) -> Result<(), NotSwitched> {
+    let (id, deadline) = (policy.id(), Instant::now() + DECISION_WAIT);
+    let change = Change::OneSlot(id);
+    let version = |node: &Node| node.record().map_or(0, |record| record.version);
+    let asked_at = handle.view(version);
+    if !handle.view(|node| has_one_slot(node, id)) {
+        handle.view(|node| node.check_change(&change)).map_err(NotSwitched::Refused)?;
+        handle.input(Input::ChangeRing(change.clone()));
+    }
+    let is_cancelled = |node: &Node| {
+        version(node) > asked_at
+            && !node.changes_asked().contains(&change)
+            && node.record().is_some_and(|record| !record.switching.contains(&id))
+            && !has_one_slot(node, id)
+    };
+    while Instant::now() < deadline {
+        sleep(LOOK).await;
+        if handle.view(|node| has_one_slot(node, id) && node.is_record_everywhere()) {
+            return Ok(());
+        }
+        if handle.view(is_cancelled) {
+            let known = handle.view(|node| node.check_change(&change)).err();
+            return Err(NotSwitched::Refused(known.unwrap_or_else(|| {
+                format!("a member did not answer, or {}", moim_node::holds_keys(&policy.name))
+            })));
+        }
+    }
+    Err(NotSwitched::Undecided)
+}
+
+fn has_one_slot(node: &Node, id: NamespaceId) -> bool {
+    node.record().is_some_and(|record| record.one_slot.contains(&id))
+}
+
+/// Namespaces that the configuration gives one slot and the cluster record does not.
+pub(crate) fn unmet(node: &Node) -> Vec<Namespace> {
+    let configured = node.configured_namespaces().all().filter(|it| it.slots == Slots::One);
+    let in_force = configured.filter_map(|policy| node.namespaces().by_name(&policy.name));
+    in_force.filter(|policy| policy.slots != Slots::One).cloned().collect()
+}
+
+/// Switches the namespaces that the configuration gives one slot, once all members are there.
+pub(crate) async fn follow_configuration(handle: NodeHandle) {
+    let waits = |node: &Node| {
+        let is_away = || node.peers().iter().any(|peer| peer.state != PeerState::Up);
+        node.readiness().is_err() || (!unmet(node).is_empty() && is_away())
+    };
+    while handle.view(waits) {
+        sleep(MEMBERS_LOOK).await;
+    }
+    for policy in handle.view(unmet) {
+        let name = &policy.name;
+        let why = match switch(&handle, &policy).await {
+            Ok(()) => {
+                info!("namespace '{name}' has one slot now, as configured");
+                continue;
+            }
+            Err(NotSwitched::Refused(why)) => why,
+            Err(NotSwitched::Undecided) => "the members did not decide in time".to_owned(),
+        };
+        error!(
+            "namespace '{name}' is configured with slots = 'one', but still places its keys by key: {why}. To try again, run \
+             `moim namespace set {name} slots=one`"
+        );
+    }
+}
