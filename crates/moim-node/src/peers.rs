@@ -72,6 +72,7 @@ impl Addressed {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     by_id: BTreeMap<NodeId, Peer>,
+    is_majority_briefly_silent: bool,
 }
 
 impl Peers {
@@ -227,6 +228,20 @@ impl Peers {
         newly_overdue.collect()
     }
 
+    /// Checks whether a majority of this data centre is missing, and would be there with the peers that have just fallen silent.
+    pub(crate) fn judge_majority(&mut self, dc: &str) {
+        let near = || self.by_id.values().filter(|peer| peer.info.member.dc == dc);
+        let up = 1 + near().filter(|peer| peer.state == PeerState::Up).count();
+        let silent = near().filter(|peer| peer.state == PeerState::Silent && !peer.is_overdue);
+        let majority = near().count().div_ceil(2) + 1;
+        self.is_majority_briefly_silent = up < majority && up + silent.count() >= majority;
+    }
+
+    /// The result of the last [`Self::judge_majority`].
+    pub(crate) fn is_majority_briefly_silent(&self) -> bool {
+        self.is_majority_briefly_silent
+    }
+
     /// This node stood still: answers to its pings could not be heard.
     pub(crate) fn pause(&mut self, gap_ms: u64) {
         for peer in self.by_id.values_mut() {
@@ -330,5 +345,63 @@ impl Peer {
             self.state = state;
             self.since_mono_ms = mono_ms;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::MachineId;
+    use moim_core::ring::Member;
+
+    use super::*;
+
+    /// Nodes 2 and 3, connected at time 0.
+    fn two_peers(options: &Options) -> Peers {
+        let mut peers = Peers::default();
+        for number in [2, 3] {
+            let (node, machine) = (NodeId(number), MachineId(number));
+            let info = MemberInfo {
+                member: Member { node, machine, zone: "z".into(), dc: "d".into(), weight: 1 },
+                peer_address: String::new(),
+                redis_address: String::new(),
+                cluster_address: String::new(),
+                http_address: String::new(),
+            };
+            peers.know(&info, 0);
+            peers.by_id.get_mut(&node).unwrap().connected = true;
+            peers.heard(node, 0, options);
+        }
+        peers
+    }
+
+    /// The times, in ticks of 100 ms up to 3 s, at which the majority counts as briefly silent.
+    fn briefly_silent(mut peers: Peers, talking: Option<NodeId>, options: &Options) -> Vec<u64> {
+        let is_silent = |&mono_ms: &u64| {
+            if let Some(node) = talking {
+                peers.heard(node, mono_ms, options);
+            }
+            peers.tick(mono_ms, options);
+            peers.take_overdue(mono_ms, options);
+            peers.judge_majority("d");
+            peers.is_majority_briefly_silent()
+        };
+        (100..3_000).step_by(100).filter(is_silent).collect()
+    }
+
+    #[test]
+    fn a_majority_is_briefly_silent_for_one_request_timeout() {
+        let options = Options::default();
+        let times = briefly_silent(two_peers(&options), None, &options);
+        assert_eq!(times, (400..=1_400).step_by(100).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn one_silent_peer_or_closed_connections_are_no_reason_to_wait() {
+        let options = Options::default();
+        assert!(briefly_silent(two_peers(&options), Some(NodeId(2)), &options).is_empty());
+        let mut peers = two_peers(&options);
+        peers.down(NodeId(2), 0, &options);
+        peers.down(NodeId(3), 0, &options);
+        assert!(briefly_silent(peers, None, &options).is_empty());
     }
 }

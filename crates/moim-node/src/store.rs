@@ -5,6 +5,7 @@
 //! is bounded by `cache_bytes` and what is not yet durable; every batch carries the Merkle trees' cells that its objects
 //! changed, so that trees and objects on disk are always of one moment. Left out: which writes are right (the replica's business).
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -61,6 +62,8 @@ pub(crate) struct Store {
     written: u64,
     batch: Batch,
     batch_bytes: u64,
+    /// The size of the largest object that was written or loaded since this was last taken.
+    largest_object_bytes: Cell<usize>,
     next_batch: BatchId,
     unsynced: VecDeque<Unsynced>,
     unsynced_bytes: u64,
@@ -88,6 +91,7 @@ impl Store {
             written: 0,
             batch: Batch::new(),
             batch_bytes: 0,
+            largest_object_bytes: Cell::new(0),
             next_batch: BatchId(stored.0 + 1),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
@@ -208,6 +212,9 @@ impl Store {
     /// A key has been read from disk, and nobody has written it meanwhile. Of a large value the header is kept, unless the
     /// value itself was `wanted`.
     pub(crate) fn note_loaded(&mut self, key: &Bytes, stored: Option<Stored>, wanted: bool) {
+        if let Some(stored) = &stored {
+            self.note_size(stored);
+        }
         // Before, so that what was waited for is still there when it is asked for.
         self.evict();
         let object = CachedObject::of(stored);
@@ -230,6 +237,7 @@ impl Store {
     /// Writes an object, whose key must have been looked up in this turn: it is in memory at once and in this turn's
     /// batch. Returns the batch.
     pub(crate) fn put(&mut self, key: Bytes, stored: Stored) -> BatchId {
+        self.note_size(&stored);
         let value = stored.encoded.clone();
         self.written += 1;
         self.replace(&key, Some(stored));
@@ -268,6 +276,16 @@ impl Store {
         if is_used {
             self.cache.note_use(at);
         }
+    }
+
+    fn note_size(&mut self, stored: &Stored) {
+        let largest = self.largest_object_bytes.get_mut();
+        *largest = stored.encoded.len().max(*largest);
+    }
+
+    /// The size of the largest object that was written or loaded since the last call, in bytes.
+    pub(crate) fn take_largest_object_bytes(&self) -> usize {
+        self.largest_object_bytes.take()
     }
 
     /// Adds to this turn's batch. Returns the batch.

@@ -123,6 +123,7 @@ impl Node {
         for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
             self.coordinator.give_up_on(node, &mut self.turn);
         }
+        self.turn.peers.judge_majority(&self.turn.info.member.dc);
         self.judge_members();
         self.replica.read_hints(&mut self.turn);
         self.go_on_founding();

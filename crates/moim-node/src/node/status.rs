@@ -32,6 +32,17 @@ impl Node {
         self.turn.disk_backlog_percent(timeout_ms)
     }
 
+    /// The size of the largest object that its replica has written or loaded since the last call, in bytes.
+    pub fn take_largest_object_bytes(&self) -> usize {
+        self.turn.store.take_largest_object_bytes()
+    }
+
+    /// Whether most nodes of its data centre do not answer, and some of them may only be busy. Requests fail at once
+    /// meanwhile, so a client that has many of them does better to wait. This lasts one request timeout at most.
+    pub fn is_majority_briefly_silent(&self) -> bool {
+        self.turn.peers.is_majority_briefly_silent()
+    }
+
     /// Policies.
     pub fn namespaces(&self) -> &Namespaces {
         self.turn.placement.namespaces()

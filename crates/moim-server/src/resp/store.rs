@@ -117,6 +117,26 @@ impl Store {
         }
     }
 
+    /// The size of the largest object that the node has written or loaded since the last call, in bytes.
+    pub(crate) fn take_largest_object_bytes(&self) -> usize {
+        match self {
+            Self::Node(handle) => handle.view(moim_node::Node::take_largest_object_bytes),
+            Self::Values(_) => 0,
+            #[cfg(test)]
+            Self::Fake(_) => 0,
+        }
+    }
+
+    /// Whether requests would fail now for lack of peers that may only be busy.
+    pub(crate) fn is_majority_briefly_silent(&self) -> bool {
+        match self {
+            Self::Node(handle) => handle.view(moim_node::Node::is_majority_briefly_silent),
+            Self::Values(_) => false,
+            #[cfg(test)]
+            Self::Fake(_) => false,
+        }
+    }
+
     /// How full the queue of the node's disk is, in percent; 0 if a write with this timeout gains nothing by waiting.
     pub(crate) fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
         match self {

@@ -26,6 +26,7 @@ mod stage;
 
 mod abuse;
 mod autoscale;
+mod bulk_load;
 mod cluster_clients;
 mod corrupt_table;
 mod data_centres;
@@ -238,6 +239,11 @@ const SCENARIOS: &[Scenario] = &[
         "slow-disk",
         slow_disk::play,
         "reads from memory keep their p99 while the disks of all nodes are slow",
+    ),
+    Scenario::new(
+        "bulk-load",
+        bulk_load::play,
+        "a client that writes as fast as it can gets no error, even while all disks stall",
     ),
     Scenario::new(
         "hot-key",

@@ -118,7 +118,7 @@ fn evict_tables(cluster: &Cluster<'_>) -> Result<()> {
     run(&mut find, LIMIT)?.successful().map(drop).context("evict tables from the page cache")
 }
 
-fn set_delay(cluster: &Cluster<'_>, delays: &str) -> Result<()> {
+pub(super) fn set_delay(cluster: &Cluster<'_>, delays: &str) -> Result<()> {
     for node in 1..=NODES {
         let answer = http::post(cluster.http_port(node), &format!("/v1/dev/slow-disk?{delays}"))?;
         ensure!(answer.status == 204, "node {node} answers {} to slow-disk", answer.status);

@@ -4,8 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use moim_core::NamespaceId;
+use moim_node::api::{Action, Expiry};
 use moim_node::options::Options;
-use moim_node::{Boot, Node};
+use moim_node::{Boot, Node, Outcome, Request};
 use moim_storage::memory::MemoryEngine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_local;
@@ -253,6 +255,25 @@ fn large_replies_after_small_ones_are_all_sent() {
         }
         assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
         assert_eq!(ports.server.stats().buffers_bytes, 0);
+    });
+}
+
+#[test]
+fn large_values_that_did_not_come_through_this_port_are_expected_too() {
+    with(small(), |ports, _| async move {
+        let action = Action::Put {
+            value: "x".repeat(1_000_000).as_str().into(),
+            expiry: Expiry::Default,
+            context: None,
+        };
+        let (namespace, key) = (NamespaceId(0), "large".into());
+        let put = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
+        assert!(matches!(ports.server.store.request(put).await, Outcome::Written { .. }));
+        let mut client = Client::connect(ports.plain).await;
+        for _ in 0..5 {
+            exchange(&mut client, &encode("GET b").repeat(200), &b"$-1\r\n".repeat(200)).await;
+        }
+        exchange(&mut client, &encode("GET large").repeat(100), &bulk(1_000_000).repeat(100)).await;
     });
 }
 

@@ -286,7 +286,7 @@ impl Worker {
             let limits = self.limits();
             match self.parser.advance(&self.input[self.begin..], &limits) {
                 Ok(Progress::Command)
-                    if self.parser.spoiled().is_none() && self.parser.arguments(&[]).len() == 0 =>
+                    if self.parser.spoiled().is_none() && self.parser.arguments(&[]).is_empty() =>
                 {
                     self.begin += self.parser.finish();
                 }

@@ -2,7 +2,8 @@
 //! down here; it is not refused or disconnected.
 //!
 //! A command waits for the connection's window (`window`), for the node's budget (`throttle`), for the node's disk if it may
-//! write, and for buffer memory if its reply may be large. The socket is not read meanwhile, so TCP slows the client down.
+//! write, and for buffer memory if its reply may be large. A pipeline also waits briefly for peers that have just fallen
+//! silent, if there is no majority without them. The socket is not read meanwhile, so TCP slows the client down.
 //!
 //! A window cannot protect the commands that are already in progress when a disk stalls. So commands in a pipeline, and all
 //! commands on a busy node, get a longer timeout. The node still gives up early on a peer that does not answer pings.
@@ -25,10 +26,10 @@ const TASK_DIVISOR: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     place: Place,
-    /// Whether it waits for the disk or for memory. Nothing signals the end of that wait, so a timer polls for it.
+    /// Whether it waits for the disk, for memory or for peers. Nothing signals the end of that wait, so a timer polls for it.
     pub(super) is_paused: bool,
-    /// When the disk or the memory was first found full, if it has been full at every look since.
-    full_since: Option<Instant>,
+    /// When such a wait began, if its cause has been there at every check since.
+    blocked_since: Option<Instant>,
 }
 
 /// A connection's place in the queue of the throttle.
@@ -87,6 +88,7 @@ impl Worker {
         drop(flow);
 
         // After many small replies, the next reads may all find the largest value. Their replies must fit even then.
+        throttle.note_value(server.store.take_largest_object_bytes());
         let largest = if is_read { throttle.largest_value() } else { 0 };
         if in_progress >= READS_MIN && in_progress * largest > server.settings.output_bytes_max {
             return None;
@@ -96,17 +98,20 @@ impl Worker {
         let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
         let is_pipelined = in_progress > 0 || !is_last;
 
-        let disk_percent = if may_write(found) { server.disk_backlog_percent() } else { 0 };
+        let is_write = may_write(found);
+        let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
         let disk_limit = if is_small_and_alone { DISK_FULL_PERCENT } else { DISK_PAUSE_PERCENT };
-        let is_full =
-            disk_percent >= disk_limit || reply_bytes > SHARE_BYTES && server.is_over_budget();
+        let is_blocked = disk_percent >= disk_limit
+            || reply_bytes > SHARE_BYTES && server.is_over_budget()
+            || is_pipelined && (is_read || is_write) && server.store.is_majority_briefly_silent();
         let is_busy =
             is_pipelined || disk_percent >= DISK_BUSY_PERCENT || throttle.is_busy(self.now);
-        if self.pauses(is_full) || !is_small_and_alone && !self.has_budget() {
+        if self.pauses(is_blocked) || !is_small_and_alone && !self.has_budget() {
             return None;
         }
         self.connection.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
         if bytes > SHARE_BYTES {
+            // This node may not be a replica of the value.
             self.connection.server.throttle.note_value(bytes / keys);
         }
         Some(Load { cost, keys, reply_bytes: likely.max(guess) })
@@ -134,17 +139,17 @@ impl Worker {
         step
     }
 
-    /// Whether to wait for a disk or memory that is full. After the long timeout, commands go on to succeed or fail.
-    fn pauses(&mut self, is_full: bool) -> bool {
-        if !is_full {
-            self.pacing.full_since = None;
+    /// Whether to wait for the disk, for memory or for peers. After the long timeout, commands go on to succeed or fail.
+    fn pauses(&mut self, is_blocked: bool) -> bool {
+        if !is_blocked {
+            self.pacing.blocked_since = None;
             return false;
         }
         let server = &self.connection.server;
-        if self.pacing.full_since.is_none() {
+        if self.pacing.blocked_since.is_none() {
             server.count(|stats| stats.throttled += 1);
         }
-        let since = *self.pacing.full_since.get_or_insert(self.now);
+        let since = *self.pacing.blocked_since.get_or_insert(self.now);
         let limit = Duration::from_millis(server.settings.long_timeout_ms.into());
         self.pacing.is_paused = self.now.duration_since(since) < limit;
         self.connection.seen.active.set(self.now);
