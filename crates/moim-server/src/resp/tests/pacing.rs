@@ -175,6 +175,9 @@ fn a_pipeline_waits_out_a_stall_that_is_longer_than_the_request_timeout() {
         disk.set(0, 250);
         let requests = [sets("a", 5, 10), encode("INCR n"), encode("DEL a0")].concat();
         exchange(&mut client, &requests, &[&oks(5), b":1\r\n:1\r\n".as_slice()].concat()).await;
+        // The last command belongs to the pipeline even if nothing else is in progress when it starts.
+        exchange(&mut client, &[encode("PING"), sets("b", 1, 10)].concat(), b"+PONG\r\n+OK\r\n")
+            .await;
     });
 }
 

@@ -26,6 +26,8 @@ const TASK_DIVISOR: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     place: Place,
+    /// Whether more input had arrived behind the previous command when that started.
+    had_more_input: bool,
     /// Whether it waits for the disk, for memory or for peers. Nothing signals the end of that wait, so a timer polls for it.
     pub(super) is_paused: bool,
     /// When such a wait began, if its cause has been there at every check since.
@@ -96,7 +98,7 @@ impl Worker {
         let reply_bytes = likely.max(guess.min(largest));
         let cost = throttle.cost(bytes, keys, reply_bytes);
         let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
-        let is_pipelined = in_progress > 0 || !is_last;
+        let is_pipelined = in_progress > 0 || !is_last || self.pacing.had_more_input;
 
         let is_write = may_write(found);
         let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
@@ -109,6 +111,7 @@ impl Worker {
         if self.pauses(is_blocked) || !is_small_and_alone && !self.has_budget() {
             return None;
         }
+        self.pacing.had_more_input = !is_last;
         self.connection.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
         if bytes > SHARE_BYTES {
             // This node may not be a replica of the value.
