@@ -121,7 +121,6 @@ impl Store {
     pub(crate) fn take_largest_object_bytes(&self) -> usize {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::take_largest_object_bytes),
-            Self::Values(_) => 0,
             #[cfg(test)]
             Self::Fake(_) => 0,
         }
@@ -131,7 +130,6 @@ impl Store {
     pub(crate) fn is_majority_briefly_silent(&self) -> bool {
         match self {
             Self::Node(handle) => handle.view(moim_node::Node::is_majority_briefly_silent),
-            Self::Values(_) => false,
             #[cfg(test)]
             Self::Fake(_) => false,
         }
