@@ -163,7 +163,10 @@ impl Switches {
         let mut next = Record { version: record.version + 1, ..record.clone() };
         for (namespace, switch) in &self.0 {
             let report = |member: &NodeId| switch.reports.get(member).copied();
-            let cancels = |member: &NodeId| report(member).map_or(!turn.can_ask(*member), |it| !it);
+            let cancels = |member: &NodeId| match report(member) {
+                Some(is_empty) => !is_empty,
+                None => !turn.can_ask(*member),
+            };
             if members.iter().all(|member| report(member) == Some(true)) {
                 next.switching.remove(namespace);
                 next.one_slot.insert(*namespace);

@@ -119,9 +119,6 @@ pub(super) async fn serve(
     let _present = session.shard.enter(shard_handle);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), passed));
-    if session.shard.number() == 0 {
-        spawn_local(one_slot::follow_configuration(session.handle.clone()));
-    }
     if let Some(notes) = notes {
         spawn_local(chores::note_others(session.handle.clone(), session.shard.count(), notes));
     }
@@ -293,6 +290,9 @@ impl NodeSession {
     }
 
     fn start_chores(&self) {
+        if self.shard.number() == 0 {
+            spawn_local(one_slot::follow_configuration(self.handle.clone()));
+        }
         let node = &self.config.node;
         let memory = Memory::of(node);
         let mib = |bytes: u64| bytes >> 20;

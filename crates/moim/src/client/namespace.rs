@@ -156,7 +156,9 @@ fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
     rows.extend(namespaces.iter().map(row));
     // The last column is left out where it says nothing, so scripts that read the table of release 2 go on working.
     if namespaces.iter().all(|namespace| namespace.slots != "one") {
-        rows.iter_mut().for_each(|row| row.truncate(heading.len() - 1));
+        for row in &mut rows {
+            row.pop();
+        }
     }
     print::raw(print::table(&rows).as_bytes()).map(|_reader| ())
 }

@@ -260,7 +260,7 @@ impl Counter {
         match reply {
             None => {}
             Some(&Reply::Integer(now)) if (self.least + 1..=self.most).contains(&now) => {
-                self.least = now
+                self.least = now;
             }
             Some(other) => bail!("an increment of {self:?} returned {other}"),
         }
@@ -314,7 +314,7 @@ impl Client {
         let (twin, counter) = (self.key("1-twin"), self.key("1"));
         match self.write(&[&["MULTI"], &["INCR", &twin], &["INCR", &counter], &["EXEC"]])? {
             Some(Reply::Array(replies)) if replies.len() == 2 => {
-                self.counters[1].add(replies.last())?
+                self.counters[1].add(replies.last())?;
             }
             other => self.counters[1].add(other.as_ref())?,
         }
