@@ -1,29 +1,33 @@
-//! Draining: a server that stops tells its peers, so that nothing that they forward is lost on the way.
+//! Draining: a node that is shutting down tells its peers first, so that no request that they forward to it is lost.
 //!
-//! A forwarded request whose connection ends may have been done or not, and its client has to be told that nobody knows.
-//! So a node that stops says that it drains when the updates that it had taken are done, and goes when its peers have
-//! answered: messages of one peer come in order, so whatever a peer had sent before it heard of it has been answered by
-//! then. Invariant: nothing is said before updates are done, or a peer would have the next owner serialise what is
-//! still being serialised here. How long a peer that does not answer is waited for is the server's business.
+//! If a connection closes while a forwarded request is outstanding, its client has to be told that the outcome is
+//! unknown. To avoid that, a stopping node finishes the updates that it has accepted, announces that it is draining,
+//! and exits once its peers have acknowledged. Messages from one peer arrive in order, so by then the node has answered
+//! everything that the peer sent before it heard the announcement.
+//!
+//! Invariant: the announcement is sent only after the updates have finished. Otherwise a peer could ask the next owner
+//! to serialise updates of a key that this node is still serialising.
+//!
+//! The server decides how long to wait for a peer that does not acknowledge.
 
 use std::collections::BTreeSet;
 
 use moim_core::NodeId;
 
-/// How far a node is with its end.
+/// The stage of a node's shutdown.
 #[derive(Debug, Default)]
 pub(crate) enum Drain {
-    /// It serves.
+    /// The node is serving normally.
     #[default]
     NotYet,
-    /// It stops, and has updates to finish.
+    /// The node is stopping, but still has updates to finish.
     Stopping,
-    /// It has said so; these have not answered.
+    /// The node has announced that it is draining, and these peers have not acknowledged yet.
     Awaits(BTreeSet<NodeId>),
 }
 
 impl Drain {
-    /// The server stops.
+    /// Starts the shutdown, unless it has started already.
     pub(crate) fn begin(&mut self) {
         if !self.is_stopping() {
             *self = Self::Stopping;
@@ -34,25 +38,25 @@ impl Drain {
         !matches!(self, Self::NotYet)
     }
 
-    /// Whether peers are still to be told.
+    /// Whether the node is stopping but has not told its peers yet.
     pub(crate) fn is_unsaid(&self) -> bool {
         matches!(self, Self::Stopping)
     }
 
-    /// These peers have been told.
+    /// Records that the announcement was sent to these peers.
     pub(crate) fn said_to(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         debug_assert!(self.is_unsaid(), "peers are told once that this node stops");
         *self = Self::Awaits(peers.into_iter().collect());
     }
 
-    /// A peer has heard it, or its connection has ended.
+    /// Records that a peer has acknowledged, or that its connection has closed.
     pub(crate) fn heard_by(&mut self, peer: NodeId) {
         if let Self::Awaits(awaited) = self {
             awaited.remove(&peer);
         }
     }
 
-    /// Whether all peers have heard it.
+    /// Whether all peers have acknowledged.
     pub(crate) fn is_complete(&self) -> bool {
         matches!(self, Self::Awaits(awaited) if awaited.is_empty())
     }

@@ -1,4 +1,4 @@
-//! What two replicas ask each other while they compare.
+//! The questions and answers that two replicas send each other during an anti-entropy exchange.
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
@@ -6,101 +6,102 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 
-/// What to compare on demand.
+/// The scope of a repair on demand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repair {
-    /// One partition, or all that this node owns.
+    /// The partition to repair, or `None` for all that this node owns.
     pub partition: Option<Partition>,
-    /// One namespace, or all.
+    /// The namespace to repair, or `None` for all.
     pub namespace: Option<NamespaceId>,
 }
 
-/// On what terms a comparison goes: they come with every question, so that who answers keeps nothing in mind.
+/// The parameters of a comparison. Every question carries them, so the answering node needs no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// The version of the cluster record that says what both own.
+    /// The version of the cluster record, which determines the partitions that both nodes own.
     pub ring: u64,
-    /// When the comparison began by the asking node's clock: what it finds equal was equal then.
+    /// When the comparison began, by the asking node's clock. Data that is found equal is equal as of this time.
     pub since: Hlc,
-    /// The same by the answering node's clock, as it told; zero at first. Each side remembers its own: what it knew
-    /// before a moment can only be told by its own clock.
+    /// When the comparison began by the answering node's clock, or zero until that node has reported it. Each side
+    /// records its own time, because only its own clock can order the comparison against what it knew before.
     pub theirs: Hlc,
-    /// Slices that end here or before are left out, in Unix milliseconds: on one of the two they may have passed.
+    /// Slices that end at or before this time, in Unix milliseconds, are skipped because either node may have dropped
+    /// them.
     pub horizon_ms: u64,
-    /// Only this namespace, or all.
+    /// The namespace to compare, or `None` for all.
     pub namespace: Option<NamespaceId>,
-    /// Whether the asking node has all its partitions.
+    /// Whether the asking node has the data of all its partitions.
     pub filled: bool,
-    /// Whether the asking node has no room for values: it is not to be sent any.
+    /// Whether the asking node's disk is too full for values, so that it should not be sent any.
     pub no_room: bool,
 }
 
-/// A run of partitions, and what its shared trees sum up to.
+/// A range of partitions, with the sum of the trees in it that both nodes own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The first partition.
     pub first: Partition,
-    /// The last one, included.
+    /// The last partition, inclusive.
     pub last: Partition,
-    /// The sum of the roots.
+    /// The sum of the trees' roots.
     pub sum: u64,
 }
 
-/// One slice of a tree.
+/// The sum of one slice of a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SliceSum {
-    /// Whose.
+    /// The tree's namespace.
     pub namespace: NamespaceId,
-    /// Which.
+    /// The slice.
     pub slice: Slice,
     /// The sum of its cells.
     pub sum: u64,
 }
 
-/// One slice of a tree, and its groups.
+/// The sums of the groups in one slice of a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SliceGroups {
-    /// Whose.
+    /// The tree's namespace.
     pub namespace: NamespaceId,
-    /// Which.
+    /// The slice.
     pub slice: Slice,
     /// The sums of its groups.
     pub groups: [u64; GROUPS],
 }
 
-/// A page of what is in some slices of a tree.
+/// A page of the entries in some slices of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageOfEntries {
     /// The tree.
     pub place: Place,
     /// The slices that differ.
     pub slices: Vec<Slice>,
-    /// From this hash of a key on.
+    /// The first key hash that the page covers.
     pub from_hash: u32,
-    /// Hashes below this; `None` for all.
+    /// The exclusive upper bound of the key hashes, or `None` for no bound.
     pub below: Option<u32>,
-    /// The asking node's entries there ([`moim_core::merkle::entry_hash`]).
+    /// The hashes of the asking node's entries in that range ([`moim_core::merkle::entry_hash`]).
     pub entries: Vec<u64>,
 }
 
-/// Runs of partitions that are filled one after the other, and named by one number.
+/// The number of partitions in a *run*. Refill works run by run, and identifies each run by its index.
 pub(crate) const RUN_PARTITIONS: u16 = 256;
 
 const _: () = assert!(RUN_PARTITIONS == 4 * 64, "`BulkPage::empty` has a bit for each of a run");
 
-/// A page of what a node lacks that fills its disk.
+/// A refilling node's request for one page of a bulk transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkPage {
-    /// From this persisted key on.
+    /// The persisted key at which to start.
     pub from: Bytes,
-    /// Up to this partition, included; at most 256 of them.
+    /// The last partition, inclusive. A request covers at most 256 partitions.
     pub last: Partition,
-    /// Partitions of which the asking node holds nothing: bit i for the one i before the last.
+    /// The partitions in which the asking node has no data. Bit `i` stands for partition `last - i`.
     pub empty: [u64; 4],
 }
 
 impl BulkPage {
-    /// Whether the asking node wants everything of a partition.
+    /// Whether the asking node has no data in a partition, and so needs all of it.
     pub(crate) fn is_empty(&self, partition: Partition) -> bool {
         let Some(before) = self.last.get().checked_sub(partition.get()) else { return false };
         let word = self.empty.get(usize::from(before / 64));
@@ -108,73 +109,75 @@ impl BulkPage {
     }
 }
 
-/// A question, or something to be done.
+/// A question or request in an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// A comparison begins: what does your clock say?
+    /// Starts a comparison and asks for the peer's clock.
     Begin,
-    /// Which of these differ?
+    /// Asks which of these spans differ.
     Spans(Vec<Span>),
-    /// Which slices of this partition differ from these, and how do their groups sum up?
+    /// Asks which slices of a partition differ from these sums, and for the sums of their groups.
     Slices(Partition, Vec<SliceSum>),
-    /// Which leaves of these groups of [`Slice::NEVER`] differ?
+    /// Asks which leaves differ in these groups of [`Slice::NEVER`].
     Leaves(Place, Vec<(u8, [u64; GROUPS])>),
-    /// Which of these entries do you have, and which objects have I not?
+    /// Asks which of these entries the peer has, and for the objects that the asking node lacks.
     Entries(PageOfEntries),
-    /// Join this object, and give me yours if it holds more.
+    /// Asks the receiver to join this object, and to return the result if its own copy had more.
     Object {
-        /// Where the key lives.
+        /// The key's namespace.
         namespace: NamespaceId,
         /// The key.
         key: Bytes,
         /// An encoded object.
         object: Bytes,
     },
-    /// What the two of us held of this partition is at both now.
+    /// Reports that both nodes now have everything that either had in this partition.
     Done(Partition),
-    /// What do you hold there that trees do not count, and where I have nothing, what at all?
+    /// Asks for the objects that the trees do not count, and for all objects of partitions that the asking node has no
+    /// data in.
     Bulk(BulkPage),
 }
 
 /// An answer to [`Ask`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// This.
+    /// The time on the answering node's clock.
     Begun(Hlc),
-    /// Indices of the spans that differ, and whether the answering node has all its partitions.
+    /// The indexes of the spans that differ, and whether the answering node has the data of all its partitions.
     Spans(Vec<u16>, bool),
-    /// Slices that differ, with this node's sums.
+    /// The slices that differ, with the answering node's sums.
     Slices(Vec<SliceGroups>),
-    /// Groups with a bit for each leaf that differs.
+    /// For each group, a bit for each leaf that differs.
     Leaves(Vec<(u8, u16)>),
-    /// What the asking node lacks and the answering one lacks.
+    /// The entries that each side lacks.
     Entries {
-        /// A bit for each entry that was named: set if it is here too.
+        /// One bit for each entry in the question, set if the answering node has it too.
         present: Vec<u8>,
-        /// Keys and encoded objects that were not named.
+        /// The keys and encoded objects that the question did not list.
         objects: Vec<(Bytes, Bytes)>,
-        /// All this holds for hashes below this; `None`: for the whole range.
+        /// The answer covers the key hashes below this one, or the whole range if `None`.
         complete_below: Option<u32>,
     },
-    /// The joined object if it holds more than what came.
+    /// The joined object, if it has more than the one that was sent.
     Object(Option<Bytes>),
-    /// Noted.
+    /// Acknowledges [`Ask::Done`].
     Done,
-    /// What trees do not count, and more where the asking node holds nothing.
+    /// One page of a bulk transfer.
     Bulk {
         /// Persisted keys and encoded objects.
         objects: Vec<(Bytes, Bytes)>,
-        /// From where to ask on; `None` after the last.
+        /// The key at which the next page starts, or `None` after the last page.
         next: Option<Bytes>,
     },
-    /// Slices up to this Unix millisecond have passed here: ask with a later horizon.
+    /// The answering node has dropped slices up to this time in Unix milliseconds, so the question needs a later
+    /// horizon.
     Passed(u64),
 }
 
-/// What a message costs beside what it carries, in bytes: frame, operation, terms.
+/// The overhead of a message in bytes: its frame, operation id and terms.
 const MESSAGE_BYTES: u64 = 56;
 
-/// What a question is about, and its answer has to be.
+/// The kind of a question, which its answer must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Begin,
@@ -201,7 +204,7 @@ impl Ask {
         }
     }
 
-    /// Bytes on the wire, about.
+    /// Returns the approximate size on the wire.
     pub(crate) fn bytes(&self) -> u64 {
         MESSAGE_BYTES
             + match self {
@@ -217,7 +220,7 @@ impl Ask {
 }
 
 impl Answer {
-    /// Whether it answers a question about this.
+    /// Whether this is a valid answer to a question of the given kind.
     pub(crate) fn is_to(&self, step: Step) -> bool {
         let own = match self {
             Self::Begun(_) => Step::Begin,
@@ -233,7 +236,7 @@ impl Answer {
         own == step
     }
 
-    /// Bytes on the wire, about.
+    /// Returns the approximate size on the wire.
     pub(crate) fn bytes(&self) -> u64 {
         let object = |(key, object): &(Bytes, Bytes)| (key.len() + object.len()) as u64;
         MESSAGE_BYTES / 2
@@ -251,8 +254,9 @@ impl Answer {
     }
 }
 
-/// The hash of a page's last key: keys below it are all there, keys with it may be cut off. If the whole page has one
-/// hash (keys made to collide), it is passed over rather than listed for ever.
+/// Returns the hash of a page's last key. The page has all keys with lower hashes, but may lack some with this one. If
+/// all its keys have the same hash, which takes crafted collisions, that hash is skipped so that listing makes
+/// progress.
 pub(crate) fn last_whole_hash<T>(keys: &[(u32, T)]) -> Option<u32> {
     let (first, last) = (keys.first()?.0, keys.last()?.0);
     debug_assert!(first <= last, "a page has its keys in the order of their hashes");

@@ -1,8 +1,10 @@
-//! Persisted keys: built and taken apart here and nowhere else. `docs/disk-format.md` describes them.
+//! Builds and parses the keys under which a node stores data. No other module does. `docs/disk-format.md` describes
+//! them.
 //!
-//! Data keys are `partition (u16) | namespace (u32) | hash of the key (u32) | key`, big endian. The hash makes the
-//! order within a partition uniform, whatever users' keys look like: a cursor of a scan is a partition and a hash and
-//! needs no memory in the server, a random key is a seek, and a Merkle bucket will be one contiguous range.
+//! A data key is `partition (u16) | namespace (u32) | hash of the key (u32) | key`, in big-endian order. The hash
+//! spreads keys uniformly within a partition, whatever the users' keys look like. As a result, a scan cursor is just a
+//! partition and a hash and needs no state in the server, picking a random key takes one seek, and a Merkle leaf is one
+//! contiguous range.
 
 use std::collections::BTreeMap;
 
@@ -15,54 +17,57 @@ use moim_core::object::{Object, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
-/// Bytes before the user's key.
+/// The length of the prefix before the user's key.
 pub const PREFIX_BYTES: usize = 2 + 4 + 4;
 
-/// The cluster record, in the meta family.
+/// The meta key of the cluster record.
 pub const META_RECORD: &[u8] = b"record";
 
-/// The bound below which this node's clock may have stamped, in the meta family.
+/// The meta key of the upper bound on the timestamps that this node's clock may have issued.
 pub const META_CLOCK_BOUND: &[u8] = b"clock-bound";
 
-/// Partitions that this node has lost and not yet got back, in the meta family.
+/// The meta key of the partitions that this node has lost and not yet refilled.
 pub const META_REFILL: &[u8] = b"filling";
 
-/// What this node has voted on the next cluster record, in the meta family.
+/// The meta key of this node's votes on the next cluster record.
 pub const META_VOTES: &[u8] = b"votes";
 
-/// The version of the cluster record by which this node held nothing any more that is with others, in the meta family.
+/// The meta key of the record version for which this node has removed all data that now belongs to other nodes.
 pub const META_LEFTOVERS: &[u8] = b"leftovers";
 
-/// How far this node was complete in each partition (`stability`), in the meta family.
+/// The meta key of the time up to which each partition is complete (see `stability`).
 pub const META_COMPLETE: &[u8] = b"complete";
 
-/// Up to when expiry slices have fallen out, in the trees family, whose other keys are longer.
+/// The key of the time up to which expiry slices have been dropped. It is in the trees family, whose other keys are
+/// longer.
 const TREES_PASSED: &[u8] = b"passed";
 
-/// After every key of the trees family.
+/// Sorts after every key of the trees family.
 pub const TREES_END: [u8; 17] = [0xff; 17];
-/// The generation of this node's latest start, in the meta family.
+/// The meta key of the generation of this node's latest start.
 pub const META_GENERATION: &[u8] = b"generation";
 
-/// The number of the latest batch, written with each, in the meta family.
+/// The meta key of the latest batch's number, which every batch updates.
 pub const META_BATCH: &[u8] = b"batch";
 
-/// How many copies each namespace was first served with, in the meta family: ids (u32) and numbers (u8). Kept by the server.
+/// The meta key of the number of copies that each namespace was first served with, as pairs of id (u32) and number
+/// (u8). The server maintains it.
 pub const META_COPIES: &[u8] = b"copies";
 
-/// The hash that orders keys within a partition and a namespace.
+/// Returns the hash that orders keys within a partition and namespace.
 pub fn key_hash(key: &[u8]) -> u32 {
     let [a, b, c, d, ..] = moim_core::fingerprint(key).to_be_bytes();
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// The persisted key of a user's key.
+/// Returns the persisted key for a user's key.
 pub fn data_key(partition: Partition, namespace: NamespaceId, key: &[u8]) -> Bytes {
     let mut room = BytesMut::with_capacity(PREFIX_BYTES + key.len());
     data_key_in(&mut room, (partition, namespace), key)
 }
 
-/// The same in `room`, which is empty before and afterwards: keys of one turn share an allocation while it has room left.
+/// Builds a persisted key in `room`, which is empty before and after the call. The keys of one turn thus share an
+/// allocation for as long as it has capacity.
 pub(crate) fn data_key_in(
     room: &mut BytesMut,
     (partition, namespace): (Partition, NamespaceId),
@@ -73,7 +78,7 @@ pub(crate) fn data_key_in(
     room.split().freeze()
 }
 
-/// The persisted keys of one partition and namespace from a hash on: first key, and end (excluded).
+/// Returns the start and exclusive end of the persisted keys of one partition and namespace, from `from_hash` onwards.
 pub fn data_range(partition: Partition, namespace: NamespaceId, from_hash: u32) -> (Bytes, Bytes) {
     let mut from = BytesMut::with_capacity(PREFIX_BYTES);
     put_prefix(&mut from, partition, namespace, from_hash);
@@ -83,7 +88,7 @@ pub fn data_range(partition: Partition, namespace: NamespaceId, from_hash: u32) 
     (from.freeze(), Bytes::copy_from_slice(&to))
 }
 
-/// The persisted keys of these trees, in as few ranges as they make.
+/// Returns the key ranges of these trees, merging adjacent ranges.
 pub(crate) fn data_ranges(places: impl Iterator<Item = Place>) -> Vec<(Bytes, Bytes)> {
     let mut ranges: Vec<(Bytes, Bytes)> = Vec::new();
     let mut last: Option<Place> = None;
@@ -102,20 +107,20 @@ pub(crate) fn data_ranges(places: impl Iterator<Item = Place>) -> Vec<(Bytes, By
     ranges
 }
 
-/// The persisted keys of a run of partitions: before the first key, and end (excluded).
+/// Returns the start and exclusive end of the persisted keys of a range of partitions.
 pub(crate) fn partitions_range(first: Partition, last: Partition) -> (Bytes, Bytes) {
     assert!(first <= last, "a run has at least one partition");
     let key = |number: u16| Bytes::copy_from_slice(&number.to_be_bytes());
     (key(first.get()), key(last.get() + 1))
 }
 
-/// The end (excluded) of all persisted keys of objects.
+/// Returns the exclusive end of all data keys.
 pub fn data_end() -> Bytes {
     // No cluster has this many partitions.
     Bytes::from_static(&[0xff, 0xff])
 }
 
-/// The first key that can follow a persisted key.
+/// Returns the smallest key that sorts after a persisted key.
 pub fn after(persisted: &Bytes) -> Bytes {
     let mut bytes = BytesMut::with_capacity(persisted.len() + 1);
     bytes.put_slice(persisted);
@@ -123,37 +128,38 @@ pub fn after(persisted: &Bytes) -> Bytes {
     bytes.freeze()
 }
 
-/// The namespace, hash and user's key of a persisted key; `None` if it is none.
+/// Splits a data key into namespace, hash and user's key. Returns `None` if it is malformed.
 pub fn split_data_key(persisted: &Bytes) -> Option<(NamespaceId, u32, Bytes)> {
     let (namespace, hash) = split_prefix(persisted)?;
     Some((namespace, hash, persisted.slice(PREFIX_BYTES..)))
 }
 
-/// The hash in a persisted key that was built here.
+/// Returns the hash in a data key that this module built.
 pub(crate) fn hash_of(persisted: &[u8]) -> u32 {
     split_prefix(persisted).map_or(0, |(_, hash)| hash)
 }
 
-/// Where a persisted key counts: its tree, hash and user's key; `None` if it is none.
+/// Splits a data key into its tree, hash and user's key. Returns `None` if it is malformed.
 pub(crate) fn place_of(persisted: &[u8]) -> Option<(Place, u32, &[u8])> {
     let number = persisted.get(..2)?.try_into().ok().map(u16::from_be_bytes)?;
     let (namespace, hash) = split_prefix(persisted)?;
     Some((Place { partition: partition(number)?, namespace }, hash, &persisted[PREFIX_BYTES..]))
 }
 
-/// The namespace and hash of a persisted key; `None` if it is none.
+/// Returns the namespace and hash of a data key, or `None` if it is malformed.
 fn split_prefix(persisted: &[u8]) -> Option<(NamespaceId, u32)> {
     let namespace = persisted.get(2..6)?.try_into().ok().map(u32::from_be_bytes)?;
     let hash = persisted.get(6..PREFIX_BYTES)?.try_into().ok().map(u32::from_be_bytes)?;
     Some((NamespaceId(namespace), hash))
 }
 
-/// A partition by its number, of a cluster with however many: whoever uses it looks it up in a ring.
+/// Returns the partition with this number, without checking it against the cluster's number of partitions. The caller
+/// must look it up in a ring.
 pub(crate) fn partition(number: u16) -> Option<Partition> {
     PartitionCount::new(u64::from(SLOTS)).ok()?.partition(number)
 }
 
-/// Partitions as they are kept: one bit each.
+/// Encodes a set of partitions as a bitmap.
 pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> Bytes {
     let mut bits = vec![0_u8; usize::from(SLOTS) / 8];
     for partition in partitions {
@@ -164,7 +170,7 @@ pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> 
     bits.into()
 }
 
-/// What keeps, or ends, the list of partitions that are not yet filled.
+/// Returns the write that stores the partitions that still need a refill, or deletes the list if it is empty.
 pub(crate) fn refill_write(pending: Vec<Partition>) -> Write {
     let (family, key) = (Family::Meta, Bytes::from_static(META_REFILL));
     if pending.is_empty() {
@@ -175,7 +181,7 @@ pub(crate) fn refill_write(pending: Vec<Partition>) -> Write {
     Write::Put { family, key, value }
 }
 
-/// The counterpart of [`encode_partitions`].
+/// Decodes the output of [`encode_partitions`].
 pub(crate) fn decode_partitions(bits: &[u8]) -> impl Iterator<Item = Partition> {
     (0..SLOTS).filter_map(partition).filter(|partition| {
         let byte = bits.get(usize::from(partition.get() / 8));
@@ -183,8 +189,8 @@ pub(crate) fn decode_partitions(bits: &[u8]) -> impl Iterator<Item = Partition> 
     })
 }
 
-/// How far a node was complete: the fingerprint of the namespaces that this is about, then runs of partitions in which it
-/// was so up to the same time.
+/// Encodes how far a node is complete: a fingerprint of the namespaces that this applies to, followed by ranges of
+/// partitions that are complete up to the same time.
 pub(crate) fn encode_complete(
     namespaces: u64,
     reached: impl Iterator<Item = (Partition, Hlc)>,
@@ -208,7 +214,7 @@ pub(crate) fn encode_complete(
     bytes.freeze()
 }
 
-/// The counterpart of [`encode_complete`].
+/// Decodes the output of [`encode_complete`].
 pub(crate) fn decode_complete(
     bytes: &Bytes,
 ) -> Result<(u64, BTreeMap<Partition, Hlc>), DecodeError> {
@@ -222,12 +228,12 @@ pub(crate) fn decode_complete(
     Ok((namespaces, reached))
 }
 
-/// The Merkle trees as the disk kept them, put together entry by entry before the node begins.
+/// Rebuilds the Merkle trees from their entries on disk, before the node starts.
 #[derive(Clone, Debug, Default)]
 pub struct StoredTrees(Trees);
 
 impl StoredTrees {
-    /// Takes a page of [`Family::Trees`].
+    /// Adds a page of entries from [`Family::Trees`].
     pub fn add(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), DecodeError> {
         for (key, value) in entries {
             if key == TREES_PASSED {
@@ -246,7 +252,7 @@ impl StoredTrees {
     }
 }
 
-/// What keeps these cells on disk in step.
+/// Returns the writes that update these cells on disk.
 pub(crate) fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     const KEY_BYTES: usize = 8 + 1 + 2 + 4 + 1;
     const VALUE_BYTES: usize = 8 + 8;
@@ -278,7 +284,8 @@ pub(crate) fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     writes
 }
 
-/// What drops the cells of all slices that have passed: one range, because slices are ordered by their ends.
+/// Returns the writes that drop the cells of all passed slices and store `passed_ms`. The cells form one range, because
+/// slices sort by their end time.
 pub(crate) fn passed_writes(passed_ms: u64) -> [Write; 2] {
     let (family, bound) = (Family::Trees, passed_ms.saturating_add(1).to_be_bytes());
     let to = Bytes::copy_from_slice(&bound);
@@ -303,8 +310,9 @@ fn decode_cell(key: &Bytes, value: &Bytes) -> Result<(CellId, Cell), DecodeError
     reader.finish().map(|()| (id, cell))
 }
 
-/// What compaction may give back of a stored object: values whose expiry slice has passed by more than `grace_ms` (the
-/// largest clock error, so that no replica drops what another still serves or compares). The header stays (INV-7).
+/// Decides what compaction may reclaim from a stored object: the values whose expiry slice passed more than `grace_ms`
+/// ago. That is the maximum clock skew, so no replica drops a value that another still serves or compares. The header
+/// stays (INV-7).
 pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
     let due_ms = wall_ms.saturating_sub(grace_ms);
     let expires_ms = expiry_of(encoded);

@@ -1,24 +1,24 @@
-//! Recent latencies in milliseconds, and their quantiles: what hedged reads and the pace of background work steer by.
+//! A histogram of recent latencies in milliseconds. Its quantiles control hedged reads and the rate of background work.
 //!
-//! Buckets are exact up to 15 ms and then four to the doubling, so a quantile is at most a quarter too high; memory is
-//! fixed. Old observations fade: whenever [`FADE_AT`] have come together, all counts are halved, so that the last few
-//! hundred dominate. Left out: anything below a millisecond, which the node's clock does not tell apart.
+//! Buckets are exact up to 15 ms, and above that there are four per doubling. A quantile is therefore at most a quarter
+//! too high, and memory use is fixed. Whenever the total count reaches [`FADE_AT`], all counts are halved, so the last
+//! few hundred observations dominate. There is no resolution below a millisecond, because the node's clock has none.
 
-/// Latencies up to this have a bucket each, in milliseconds.
+/// Each latency below this has its own bucket.
 const EXACT_MS: u32 = 16;
 
-/// Buckets to each doubling beyond.
+/// The number of buckets per doubling above the exact range.
 const STEPS: u32 = 4;
 
-/// Buckets in all: the last begins at 57 seconds and holds everything above as well.
+/// The total number of buckets. The last starts at 57 seconds and has no upper bound.
 const BUCKETS: usize = 64;
 
 const _: () = assert!(EXACT_MS.is_multiple_of(STEPS), "the first doubling is cut into whole steps");
 
-/// Observations after which all counts are halved.
+/// The total count at which all counts are halved.
 pub(crate) const FADE_AT: u32 = 1_024;
 
-/// A fading histogram.
+/// A histogram in which old observations decay.
 #[derive(Clone, Debug)]
 pub(crate) struct Latencies {
     buckets: [u32; BUCKETS],
@@ -32,7 +32,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts one latency.
+    /// Records one latency.
     pub(crate) fn record(&mut self, ms: u64) {
         let at = bucket_of(ms);
         let is_within = at == BUCKETS - 1 || u64::from(upper_ms(at)) >= ms;
@@ -45,7 +45,7 @@ impl Latencies {
         debug_assert!(self.count < FADE_AT, "what is old gives way to what is new");
     }
 
-    /// Halves what has been seen, so that what comes weighs more.
+    /// Halves all counts, so that new observations weigh more.
     pub(crate) fn fade(&mut self) {
         for bucket in &mut self.buckets {
             *bucket /= 2;
@@ -53,17 +53,18 @@ impl Latencies {
         self.count = self.buckets.iter().sum();
     }
 
-    /// Forgets everything.
+    /// Discards all observations.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// How many are remembered; a faded one counts as half.
+    /// Returns the number of observations, after decay.
     pub(crate) fn count(&self) -> u32 {
         self.count
     }
 
-    /// The latency that at least `per_mille` thousandths do not exceed, in milliseconds; `None` before the first.
+    /// Returns the latency that at least `per_mille` thousandths of the observations do not exceed, or `None` if there
+    /// are no observations.
     pub(crate) fn quantile_ms(&self, per_mille: u32) -> Option<u32> {
         assert!(per_mille <= 1_000, "a quantile is a share");
         if self.count == 0 {
@@ -90,7 +91,7 @@ fn bucket_of(ms: u64) -> usize {
     ((EXACT_MS + octave * STEPS + step) as usize).min(BUCKETS - 1)
 }
 
-/// The highest latency of a bucket, in milliseconds.
+/// Returns the highest latency in a bucket.
 fn upper_ms(bucket: usize) -> u32 {
     let bucket = u32::try_from(bucket).expect("there are few buckets");
     if bucket < EXACT_MS {

@@ -1,30 +1,30 @@
-//! The owners of a key, and among which of them a level has to be reached.
+//! The owners of a key, and the subsets of them in which a request must reach its consistency level.
 
 use moim_core::NodeId;
 use moim_core::quorum::{COPIES_MAX, Level};
 use smallvec::SmallVec;
 
-/// The owners of a key, in the order of preference: most namespaces have no more than fit here without an allocation.
+/// The owners of a key in order of preference. For most namespaces they fit inline, without an allocation.
 pub(crate) type Owners = SmallVec<[NodeId; 4]>;
 
-/// The owners of each data centre, a bit for each of all owners; those of this node's own first, even if there are none. Empty where
-/// the namespace does not count copies by data centre.
+/// For each data centre, a bit mask that selects its owners from the list of all owners. This node's data centre comes
+/// first, even if it has no owners. The list is empty if the namespace does not set its copies per data centre.
 pub(crate) type Centres = SmallVec<[u32; 2]>;
 
 const _: () =
     assert!(2 * COPIES_MAX as u32 <= u32::BITS, "owners, and those that come, have a bit each");
 
-/// Which of a key's owners are in force, and which will be: levels have to be reached among both.
+/// A key's current owners and, during a ring change, its future owners. A request must reach its level in both sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OwnerSets {
-    /// So many, the first of all owners.
+    /// The number of current owners, which come first in the list of all owners.
     pub(crate) in_force: u8,
-    /// A bit for each of all owners that will be one; 0 if nothing moves.
+    /// A bit mask of the future owners, or 0 if the key is not moving.
     pub(crate) next: u32,
 }
 
 impl OwnerSets {
-    /// Nothing moves.
+    /// Returns the sets for a key that is not moving.
     pub(crate) fn at_rest(owners: usize) -> Self {
         Self { in_force: u8::try_from(owners).expect("owners are at most COPIES_MAX"), next: 0 }
     }
@@ -33,23 +33,24 @@ impl OwnerSets {
         self.next != 0
     }
 
-    /// Whether the owner at this place of the list is in force.
+    /// Whether the owner at this index is a current owner.
     pub(crate) fn has_in_force(self, at: usize) -> bool {
         at < usize::from(self.in_force)
     }
 
-    /// Whether it still is one when what moves has moved.
+    /// Whether the owner at this index will be an owner after any pending move.
     pub(crate) fn has_next(self, at: usize) -> bool {
         if self.is_moving() { self.next >> at & 1 == 1 } else { self.has_in_force(at) }
     }
 
-    /// Everybody.
+    /// Returns all owners as one group of voters.
     pub(crate) fn voters(self) -> Voters {
         Voters { in_force: (1 << self.in_force) - 1, next: self.next }
     }
 
-    /// Those among whom a level has to be reached, each of several groups by itself: the owners of one data centre or of each, if the
-    /// level says so and there are any.
+    /// Returns the groups in which a level must be reached separately. A local level uses the owners in this node's
+    /// data centre, and `EACH_QUORUM` uses one group per data centre. Other levels, or a data centre without owners,
+    /// use all owners.
     pub(crate) fn voters_for(self, level: Level, centres: &Centres) -> SmallVec<[Voters; 1]> {
         let all = self.voters();
         let among =
@@ -66,7 +67,8 @@ impl OwnerSets {
     }
 }
 
-/// The same owners, in each set those of a `centre` first: a bit for each.
+/// Reorders the owners so that those in the bit mask `centre` come first, among both the current and the incoming
+/// owners.
 pub(crate) fn nearest_first(
     (owners, sets): (Owners, OwnerSets),
     centre: u32,
@@ -79,31 +81,32 @@ pub(crate) fn nearest_first(
     (order.iter().map(|&at| owners[at]).collect(), OwnerSets { next, ..sets })
 }
 
-/// Owners among whom a level has to be reached, a bit for each of all owners.
+/// A group of owners in which a level must be reached, as bit masks over the list of all owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Voters {
     pub(crate) in_force: u32,
-    /// Those that will be owners; 0 if nothing moves.
+    /// The future owners, or 0 if the key is not moving.
     pub(crate) next: u32,
 }
 
 impl Voters {
-    /// How many are in force.
+    /// Returns the number of current owners in the group.
     pub(crate) fn count(self) -> u8 {
         count(self.in_force)
     }
 
-    /// How many will be.
+    /// Returns the number of future owners in the group.
     pub(crate) fn count_next(self) -> u8 {
         count(self.next)
     }
 
-    /// Whether the owner at this place of the list is one of them.
+    /// Whether the owner at this index belongs to the group.
     pub(crate) fn has(self, at: usize) -> bool {
         (self.in_force | self.next) >> at & 1 == 1
     }
 
-    /// How many of all of them together are certain to have as many in each set as is `needed` of so many.
+    /// Returns how many replies from the whole group guarantee enough from both the current and the future owners.
+    /// `needed` gives the replies required from a set of a given size.
     pub(crate) fn threshold(self, needed: impl Fn(u8) -> u8) -> u8 {
         if self.next == 0 {
             return needed(self.count());
@@ -113,13 +116,14 @@ impl Voters {
         of(self.count()).max(of(self.count_next()))
     }
 
-    /// With how many in force a read may have shown a version, where only owners of one data centre are asked.
+    /// Returns the number of current owners that must hold a version before a read can have returned it, if reads ask
+    /// only one data centre.
     pub(crate) fn shown(self) -> u8 {
         majority(self.count())
     }
 }
 
-/// More than half.
+/// Returns the smallest number that is more than half of `copies`.
 pub(crate) fn majority(copies: u8) -> u8 {
     copies / 2 + 1
 }

@@ -1,38 +1,41 @@
-//! The rate limiter of background work: hints, repair, refill and sweeps send only what is granted here, so that they
-//! yield to clients and still always get on.
+//! The rate limiter for background work. Hint delivery, repair, refill and sweeps send only what it grants, so that
+//! they yield to clients but always make progress.
 //!
-//! Watched is the p99 of the requests that this node coordinates. While it stays near what it is when nothing runs in
-//! the background, the rate that clients bear rises; when it exceeds that, the rate is halved, down to a floor, below
-//! which it never falls (as TCP does and as Cassandra's and Riak's fixed throttles cannot). It rises by a quarter in each
-//! window, and near the rate at which clients last suffered by a thirty-second: there it stays for most of the time
-//! (Ha, Rhee, Xu: CUBIC, 2008).
+//! The limiter watches the p99 latency of the requests that this node coordinates, and compares it with the p99 when no
+//! background work runs. While the two are close, the rate rises. When latency exceeds that baseline, the rate is
+//! halved, down to a fixed minimum. It thus adapts as TCP does, unlike the fixed throttles of Cassandra and Riak. The
+//! rate rises by a quarter per window, but only by a thirty-second near the rate that last slowed clients down, so it
+//! spends most of its time there (Ha, Rhee, Xu: CUBIC, 2008).
 //!
-//! Where no client asks anything there is nothing to yield to: the rate doubles, and what clients bear is remembered
-//! meanwhile. The first request brings it back at once, so that nobody pays for what was learnt while nobody asked.
+//! While there are no client requests, the rate doubles in each window, and the rate that clients tolerate is
+//! remembered. The first request restores that rate at once, so clients do not pay for the idle period.
 //!
-//! A node that is being filled serves nobody and sees no latencies: those who give to it are paced as well, by their own.
+//! A refilling node serves no clients and so observes no latencies. The nodes that send it data therefore apply their
+//! own limiters too. Refill also has its own, higher minimum rate, because a missing copy of all the node's data is
+//! worse than slower requests.
 //!
-//! Refill has a floor of its own, above: while one copy of everything is missing, what clients feel of its return
-//! is the lesser evil.
+//! Invariants:
 //!
-//! Invariants: with a grant refused, another follows within [`WAIT_MS_MAX`] (progress); what is granted in any second
-//! is at most the rate (or the floor of refill beside it) and one burst, plus one grant of whatever size (bounded); the same calls give the same answers
-//! (deterministic: time is an argument, and nothing wakes up for it). Left out: who asks for what, in which order, and
-//! how much may be in flight, which each kind of background work bounds by itself.
+//! - Progress: a caller is never told to wait longer than [`WAIT_MS_MAX`].
+//! - Bounded rate: in any second, the limiter grants at most the rate (plus the refill minimum), one burst, and one
+//!   more grant of any size.
+//! - Determinism: the same calls give the same results. Time is an argument, and the limiter sets no timers.
+//!
+//! Each kind of background work decides for itself what to send, in which order, and how much to keep in flight.
 
 use crate::latency::{FADE_AT, Latencies};
 use crate::options::Options;
 
-/// Why something is sent in the background.
+/// The kind of background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// A copy that an owner missed.
+    /// Delivering a write that an owner missed.
     Hint,
-    /// Copies compared, and those that differ exchanged.
+    /// Comparing replicas and transferring their differences.
     Repair,
-    /// A replica without its disk is filled, or a new owner.
+    /// Filling a replica that lost its disk, or a new owner.
     Refill,
-    /// Own data is read through: trees rebuilt, what has expired or is stable dropped.
+    /// Scanning local data to rebuild trees or to drop what is expired or stable.
     Sweep,
 }
 
@@ -40,7 +43,7 @@ pub enum Reason {
 pub const REASONS: [Reason; 4] = [Reason::Hint, Reason::Repair, Reason::Refill, Reason::Sweep];
 
 impl Reason {
-    /// As metrics and status pages name it.
+    /// Returns the name used in metrics and on status pages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Hint => "hint",
@@ -59,8 +62,8 @@ impl Reason {
         }
     }
 
-    /// The part of the rate that it gets while others ask as well. Refill most: until it ends, one copy of everything is
-    /// missing. A sweep can wait.
+    /// Returns its relative share of the rate when several kinds of work compete. Refill gets the most, because a copy
+    /// of all the node's data is missing until it ends. A sweep can wait.
     fn weight(self) -> u64 {
         match self {
             Self::Hint => 4,
@@ -79,110 +82,110 @@ const _: () = {
     }
 };
 
-/// Whether something may be sent.
+/// The limiter's answer to a request to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Grant {
-    /// Now.
+    /// Send now.
     Go,
-    /// Not before so many milliseconds have passed, from 1 to [`WAIT_MS_MAX`]; then ask again.
+    /// Ask again after this many milliseconds, from 1 to [`WAIT_MS_MAX`].
     Wait(u32),
 }
 
-/// The longest that anybody is told to wait, in milliseconds.
+/// The longest wait that the limiter returns.
 pub const WAIT_MS_MAX: u32 = 1_000;
 
-/// Bytes that one message costs beside what it carries: a flood of small ones is work too.
+/// The overhead charged for each message, because a flood of small messages is work too.
 const MESSAGE_BYTES: u64 = 512;
 
-/// Credit that an idle reason saves up, in milliseconds of its rate.
+/// The credit that an idle kind of work can accumulate, in milliseconds at its rate.
 const BURST_MS: u64 = 50;
 
-/// A reason that has not asked for so long, in milliseconds, leaves its part to the others.
+/// A kind of work that has not asked for this long gives up its share to the others.
 const ACTIVE_MS: u64 = 1_000;
 
-/// How long latencies are gathered before they are judged, in milliseconds.
+/// How long latencies are collected before they are evaluated.
 const WINDOW_MS: u64 = 500;
 
-/// With fewer than [`SAMPLES_MIN`] a window goes on for so long, in milliseconds. Must exceed [`WINDOW_MS`].
+/// The length to which a window extends if it has fewer than [`SAMPLES_MIN`] latencies. Must exceed [`WINDOW_MS`].
 const WINDOW_MS_MAX: u64 = 2_000;
 
-/// Latencies that make a p99 worth judging.
+/// The number of latencies needed for a meaningful p99.
 const SAMPLES_MIN: u32 = 50;
 
 const _: () = assert!(SAMPLES_MIN < FADE_AT / 4, "enough are left when latencies fade");
 
-/// The part by which the rate rises in a good window.
+/// After a good window, the rate rises by itself divided by this number.
 const RISE: u64 = 4;
 
-/// The same from [`NEAR_PERCENT`] of the rate on at which clients last suffered.
+/// The divisor used instead of [`RISE`] from [`NEAR_PERCENT`] of the rate that last slowed clients down.
 const RISE_NEAR: u64 = 32;
 const NEAR_PERCENT: u64 = 75;
 
-/// The least rise, as a part of the ceiling.
+/// The smallest increase is the maximum rate divided by this number.
 const RISE_MIN: u64 = 1_024;
 
 const _: () = assert!(WINDOW_MS < WINDOW_MS_MAX, "a window with few samples is a longer one");
 
-/// The controller.
+/// The adaptive rate limiter. See the module's documentation.
 #[derive(Debug)]
 pub struct RateLimiter {
     rate_min: u64,
     rate_max: u64,
-    /// Below this, refill does not go whatever its part of the rate.
+    /// The minimum rate for refill, regardless of its share.
     refill_min: u64,
-    /// Bytes a second over all reasons that clients bear, as far as is known.
+    /// The total rate that clients are known to tolerate, in bytes per second.
     limit: u64,
-    /// The rate instead while nobody asks.
+    /// The rate that applies instead of `limit` while there are no client requests.
     free: Option<u64>,
-    /// Where clients suffered when the rate last was too high. Forgotten once it is exceeded in peace.
+    /// The rate that last slowed clients down. It is cleared once the rate exceeds it without harm.
     suffered: Option<u64>,
     window: Latencies,
     window_since_ms: u64,
     granted_in_window: bool,
-    /// Somebody was told to wait: the rate was what limited the work, so that more of it may be tried.
+    /// Whether a caller had to wait in this window. If so, the rate limited the work, and raising it is worth trying.
     limited_in_window: bool,
     p99_ms: Option<u32>,
     quiet_p99_ms: Option<u32>,
     shares: [Share; REASONS.len()],
 }
 
-/// One reason's share.
+/// The state of one kind of work.
 #[derive(Debug, Default)]
 struct Share {
-    /// Bytes that may be sent; below zero after a grant that exceeded it.
+    /// The bytes that it may send. This is negative after a grant that exceeded the credit.
     credit: i64,
     credited_ms: u64,
     asked_ms: Option<u64>,
     view: ShareView,
 }
 
-/// What one reason was granted since the start.
+/// The totals for one kind of work since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShareView {
     /// Messages granted.
     pub grants: u64,
     /// Bytes granted.
     pub bytes: u64,
-    /// How often the answer was to wait.
+    /// The number of times that it was told to wait.
     pub waits: u64,
 }
 
-/// What the controller does now.
+/// A snapshot of the limiter's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimiterView {
-    /// Bytes a second that background work may send, over all reasons.
+    /// The total rate that background work may use.
     pub rate_bytes_per_second: u64,
     /// The p99 of client requests in the last window, in milliseconds.
     pub p99_ms: Option<u32>,
-    /// The same while nothing ran in the background.
+    /// The p99 of client requests when no background work was running.
     pub quiet_p99_ms: Option<u32>,
-    /// By reason, in the order of [`REASONS`].
+    /// The totals for each kind of work, in the order of [`REASONS`].
     pub shares: [ShareView; REASONS.len()],
 }
 
 impl RateLimiterView {
-    /// Whether clients wait longer than usual; `None` while nobody asks for anything.
+    /// Whether client latency is higher than usual, or `None` if there are no client requests.
     pub fn is_suffered_by_clients(&self) -> Option<bool> {
         let usual_ms = self.quiet_p99_ms;
         self.p99_ms.map(|p99_ms| usual_ms.is_none_or(|usual_ms| p99_ms > tolerated_ms(usual_ms)))
@@ -190,7 +193,7 @@ impl RateLimiterView {
 }
 
 impl RateLimiter {
-    /// Begins with what is always sent: what the clients' usual p99 is has to be seen first.
+    /// Creates a limiter at the minimum rate, because it must first observe the clients' usual p99.
     pub fn new(mono_ms: u64, options: &Options) -> Self {
         let rate_min = options.background_bytes_per_second_min.max(1);
         let rate_max = options.background_bytes_per_second_max.max(rate_min);
@@ -211,12 +214,12 @@ impl RateLimiter {
         }
     }
 
-    /// Time has passed, whether or not anybody asks for anything.
+    /// Advances time, even if there are no requests or grants.
     pub fn pass(&mut self, mono_ms: u64) {
         self.roll(mono_ms);
     }
 
-    /// A client's request was answered after so many milliseconds.
+    /// Records the latency of a client request.
     pub fn observe(&mut self, mono_ms: u64, latency_ms: u64) {
         self.roll(mono_ms);
         if self.free.take().is_some() {
@@ -226,7 +229,7 @@ impl RateLimiter {
         self.window.record(latency_ms);
     }
 
-    /// Whether a message of so many bytes may be sent now for this reason. What is granted counts as sent.
+    /// Decides whether a message of this size may be sent now. Granted bytes count as sent.
     pub fn grant(&mut self, mono_ms: u64, reason: Reason, bytes: u64) -> Grant {
         self.roll(mono_ms);
         self.shares[reason.at()].asked_ms = Some(mono_ms);
@@ -248,7 +251,7 @@ impl RateLimiter {
         Grant::Go
     }
 
-    /// For status pages and metrics.
+    /// Returns the state for status pages and metrics.
     pub fn view(&self) -> RateLimiterView {
         RateLimiterView {
             rate_bytes_per_second: self.rate(),
@@ -262,7 +265,7 @@ impl RateLimiter {
         self.free.unwrap_or(self.limit)
     }
 
-    /// The part of the rate that this reason has, among those that asked lately.
+    /// Returns the share of the rate for one kind of work, among the kinds that have asked recently.
     fn rate_of(&self, mono_ms: u64, reason: Reason) -> u64 {
         let active = |other: &&Reason| {
             self.shares[other.at()].asked_ms.is_some_and(|at| mono_ms < at + ACTIVE_MS)
@@ -273,7 +276,7 @@ impl RateLimiter {
         if reason == Reason::Refill { part.max(self.refill_min) } else { part }
     }
 
-    /// Judges the window that has ended, if one has.
+    /// Evaluates the current window and starts a new one, if the current one has ended.
     fn roll(&mut self, mono_ms: u64) {
         let lasted_ms = mono_ms.saturating_sub(self.window_since_ms);
         let few = (1..SAMPLES_MIN).contains(&self.window.count());
@@ -326,7 +329,7 @@ impl RateLimiter {
     }
 }
 
-/// A tenth above the usual, and the millisecond by which the clock may be off.
+/// Returns the highest acceptable p99: a tenth above the usual one, plus a millisecond for the clock's resolution.
 fn tolerated_ms(quiet_p99_ms: u32) -> u32 {
     quiet_p99_ms + quiet_p99_ms / 10 + 1
 }
@@ -363,8 +366,8 @@ mod tests {
         RateLimiter::new(0, &options)
     }
 
-    /// Asks for all it can get during these milliseconds, with a client's request a millisecond that takes as long as
-    /// `latency_ms` says, given the bytes granted in that millisecond. Returns the bytes granted.
+    /// Requests as much as possible during `ms`, while a client makes one request per millisecond. `latency_ms` gives
+    /// that request's latency from the bytes granted in the same millisecond. Returns the total bytes granted.
     fn run(
         limiter: &mut RateLimiter,
         ms: std::ops::Range<u64>,

@@ -1,10 +1,11 @@
-//! What a replica holds of a key, and what nodes send each other of it: bytes, and what they say at the front.
+//! An encoded object together with its decoded header. Replicas store objects in this form, and nodes send its bytes to
+//! each other.
 
 use bytes::Bytes;
 use moim_core::codec::DecodeError;
 use moim_core::object::{Header, OBJECT_BYTES_MAX, Object, Version};
 
-/// An object as its bytes, with its header at hand; they share one allocation.
+/// An object's encoded bytes and its decoded header. Any values in the header share the allocation of the bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) header: Header,
@@ -25,9 +26,11 @@ impl Stored {
         Self { header, encoded }
     }
 
-    /// The same, if it may be kept and sent: not if it has outgrown what is ever decoded ([`OBJECT_BYTES_MAX`] above all).
-    /// Each side of a split may hold as many siblings as fit, and both together be too many: then each keeps its own, so
-    /// that nothing is lost, until somebody who has read both resolves them.
+    /// Encodes an object, or returns `None` if the result could not be decoded again, usually because it exceeds
+    /// [`OBJECT_BYTES_MAX`].
+    ///
+    /// Each side of a network partition can hold as many siblings as fit, so that their union is too large. Each side
+    /// then keeps its own siblings, and nothing is lost, until a client that has read both resolves them.
     pub(crate) fn readable(object: &Object) -> Option<Self> {
         let values = object.versions().iter().filter_map(Version::value);
         // Known without copying them.
@@ -35,7 +38,7 @@ impl Stored {
         if is_too_large { None } else { Self::decode(object.encode()).ok() }
     }
 
-    /// Whether replicas would take it.
+    /// Whether other replicas could decode the object.
     pub(crate) fn is_readable(&self) -> bool {
         Self::decode(self.encoded.clone()).is_ok()
     }
@@ -51,7 +54,7 @@ impl Stored {
         Ok(Self { header, encoded })
     }
 
-    /// With its value.
+    /// Returns the object with its values.
     pub(crate) fn whole(&self) -> Object {
         match &self.header {
             Header::Lww(version) => Object::Lww(version.whole(&self.encoded)),
@@ -59,7 +62,7 @@ impl Stored {
         }
     }
 
-    /// The versions that a reader may see at `wall_ms`, in Unix milliseconds.
+    /// Returns the versions that are visible to a reader at `wall_ms`, in Unix milliseconds.
     pub(crate) fn live(&self, wall_ms: u64) -> Vec<Version> {
         match &self.header {
             Header::Lww(version) if version.is_live(wall_ms) => vec![version.whole(&self.encoded)],

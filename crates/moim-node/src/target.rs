@@ -1,4 +1,5 @@
-//! Keys, and where they lie; and who asks for them.
+//! Small types that describe a request: the key that it targets, with its namespace and partition, and the node that
+//! sent it.
 
 use bytes::{Bytes, BytesMut};
 use moim_core::merkle::Place;
@@ -8,15 +9,15 @@ use moim_core::{NamespaceId, NodeId};
 use crate::keyspace;
 use crate::message::OpId;
 
-/// Bytes of the allocations that keys of one turn share: some hundred keys.
+/// The size of the buffers that the keys of one turn share. Each holds about a hundred keys.
 const KEYS_BYTES: usize = 4 << 10;
 
-/// A key, and where it lies.
+/// A key with its namespace and partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) namespace: NamespaceId,
     pub(crate) partition: Partition,
-    /// The persisted key, at whose end the user's is.
+    /// The persisted key, which ends with the user's key.
     pub(crate) data_key: Bytes,
 }
 
@@ -25,7 +26,8 @@ impl Target {
         Self { namespace, partition, data_key: keyspace::data_key(partition, namespace, key) }
     }
 
-    /// The same in `room`: see [`keyspace::data_key_in`]. Whoever keeps it beyond a request keeps [`Self::apart`].
+    /// Builds a target in the shared buffer `room`; see [`keyspace::data_key_in`]. Use [`Self::apart`] to keep it
+    /// beyond the request.
     pub(crate) fn new_in(
         room: &mut BytesMut,
         namespace: NamespaceId,
@@ -43,41 +45,41 @@ impl Target {
         }
     }
 
-    /// The same in an allocation of its own, for keeping.
+    /// Returns a copy with its own allocation, which does not keep the shared buffer alive.
     pub(crate) fn apart(&self) -> Self {
         Self { data_key: Bytes::copy_from_slice(&self.data_key), ..self.clone() }
     }
 
-    /// The tree that counts it.
+    /// Returns the Merkle tree that the key belongs to.
     pub(crate) fn place(&self) -> Place {
         Place { partition: self.partition, namespace: self.namespace }
     }
 
-    /// The user's key.
+    /// Returns the user's key.
     pub(crate) fn key(&self) -> &[u8] {
         &self.data_key[keyspace::PREFIX_BYTES..]
     }
 
-    /// The hash of the user's key.
+    /// Returns the hash of the user's key.
     pub(crate) fn hash(&self) -> u32 {
         keyspace::hash_of(&self.data_key)
     }
 
-    /// The user's key, in the allocation of the persisted one.
+    /// Returns the user's key as a slice that shares the persisted key's allocation.
     pub(crate) fn shared_key(&self) -> Bytes {
         self.data_key.slice(keyspace::PREFIX_BYTES..)
     }
 }
 
-/// A key that an input is about.
+/// A key that one of a turn's inputs will access.
 #[derive(Debug)]
 pub(crate) struct Prefetched {
     pub(crate) target: Target,
-    /// Whether it is about to change.
+    /// Whether the input will write the key.
     pub(crate) writes: bool,
 }
 
-/// Who asked this node, under which operation, and how long it waits for the answer.
+/// The node that sent a request, its operation id, and the time until which it waits for the reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asker {
     pub(crate) node: NodeId,

@@ -1,4 +1,4 @@
-//! The side that answers. It keeps nothing in mind between questions.
+//! The responding side of an anti-entropy exchange. It keeps no state between questions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::turn::NOTHING;
 use crate::turn::Turn;
 
 impl AntiEntropy {
-    /// A peer compares what it holds with what this node holds.
+    /// Handles a question from a peer that is comparing its data with this node's.
     pub(crate) fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: Ask, turn: &mut Turn) {
         if let Err(why) = check_terms(terms, turn) {
             return Self::answer_exchange(asker, Err(why), NOTHING, turn);
@@ -143,7 +143,7 @@ impl AntiEntropy {
         self.pages.insert(id, PageRead::Asked(asker, Box::new((*terms, page))));
     }
 
-    /// A page that a peer asked for has been read.
+    /// Answers a peer's question once the page that it needs has been read.
     pub(crate) fn on_asked_page(
         asker: Asker,
         (terms, question): &(Terms, PageOfEntries),
@@ -158,7 +158,7 @@ impl AntiEntropy {
         Self::answer_exchange(asker, result, reveals, turn);
     }
 
-    /// The sum of the roots of all trees of a run of partitions that both own.
+    /// Returns the sum of the roots of all trees that both nodes own in a range of partitions.
     pub(super) fn span_sum(
         peer: NodeId,
         terms: &Terms,
@@ -174,7 +174,7 @@ impl AntiEntropy {
         places.fold(0, |sum, place| u64::wrapping_add(sum, trees.root(place, terms.horizon_ms).sum))
     }
 
-    /// Whether a tree is compared: both own it.
+    /// Whether a tree is part of the comparison: both nodes own it, and the terms do not exclude its namespace.
     pub(super) fn is_compared(peer: NodeId, terms: &Terms, place: Place, turn: &Turn) -> bool {
         if terms.namespace.is_some_and(|only| only != place.namespace) {
             return false;
@@ -182,8 +182,8 @@ impl AntiEntropy {
         turn.placement.both_own(peer, place)
     }
 
-    /// Remembers that both hold the same of a partition, as far as it was compared, `since` a moment of this node's
-    /// clock.
+    /// Records that both nodes had the same data in a partition as of `since`, a time on this node's clock. Comparisons
+    /// of a single namespace are not recorded.
     pub(super) fn note_equal(with: &Compared, partition: Partition, since: Hlc, turn: &mut Turn) {
         let Compared { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
@@ -193,12 +193,12 @@ impl AntiEntropy {
     }
 }
 
-/// The peer that asks, as this node compares with it.
+/// Describes the comparison with the asking peer from this node's side.
 fn asked_by(peer: NodeId, terms: &Terms) -> Compared {
     Compared { peer, is_filled: terms.filled, terms: *terms }
 }
 
-/// Whether a peer's question can be answered: it is about the ring that this node knows.
+/// Checks that this node can answer: its disk works, and the peer uses the same version of the ring.
 pub(crate) fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), Why> {
     if turn.halted.is_some() {
         return Err(Why::Disk);
@@ -207,8 +207,8 @@ pub(crate) fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), Why> {
     if record.version == terms.ring { Ok(()) } else { Err(Why::NotReady) }
 }
 
-/// The roots of all trees that this node owns, less those that are empty: the sums of what expires after
-/// `horizon_ms` (Unix milliseconds) or never. For checkers: owners that hold the same have the same.
+/// Returns the roots of the non-empty trees that this node owns, counting only versions that expire after `horizon_ms`
+/// (Unix milliseconds) or never. Checkers use them, because owners with the same data have the same roots.
 pub(crate) fn tree_roots(horizon_ms: u64, turn: &Turn) -> BTreeMap<Place, u64> {
     let trees = turn.store.trees();
     let horizon_ms = if keeps_passed_slices(turn) { 0 } else { horizon_ms };
@@ -220,8 +220,8 @@ pub(crate) fn tree_roots(horizon_ms: u64, turn: &Turn) -> BTreeMap<Place, u64> {
     roots.filter(|(_, root)| !root.is_empty()).map(|(place, root)| (place, root.sum)).collect()
 }
 
-/// What one side named and the other has, and unless it has `no_room` what there is beside that: up to the last key that
-/// fits.
+/// Reports which of the peer's entries this node also has. Unless the peer has `no_room`, it also returns the objects
+/// that the peer did not list, up to the last key that fits in the page.
 fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> Answer {
     let (entries, mut complete_below) = entries_of(page, question.place, &question.slices);
     let held: BTreeSet<u64> = entries.iter().map(|entry| entry.sum).collect();

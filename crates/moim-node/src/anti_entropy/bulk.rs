@@ -1,15 +1,17 @@
-//! The bulk transfer to a node that fills its disk, before trees are compared: what they do not count (deletions, headers of
-//! expired values, what the contexts of siblings say of them), and of partitions where it holds nothing, all there is.
+//! The bulk transfer that a refilling node requests before it compares Merkle trees.
 //!
-//! Comparing trees brings what lives. That is enough for a replica that missed something, because W others hold what it
-//! missed; it is not for one that lost its disk, because it was one of those W. Where it had a deletion that another
-//! owner never got, that owner would bring the deleted value back into it, and the two would be a quorum. So whoever
-//! fills takes this first, and a comparison counts only with a peer of which it has it (INV-7).
+//! The transfer carries the data that the trees do not count: tombstones, headers of expired values, and the deletions
+//! recorded in sibling contexts. For partitions in which the node has no data, it carries everything.
 //!
-//! Live values of `lww` namespaces are left to the trees where this node has some, as after a restored backup: only what
-//! differs travels. Where it has none, all of them differ, and they come in the order in which they lie on the peer's
-//! disk, a page a question; then the trees agree but for what was written meanwhile. Objects with siblings always come
-//! whole, live ones too: a context without the values that it covers would delete them.
+//! Comparing trees finds only live values. That is enough for a replica that missed a write, because W other owners
+//! have it. It is not enough for a replica that lost its disk, because it was one of those W. If it held a deletion
+//! that another owner never received, that owner would give it the deleted value back, and the two would form a quorum.
+//! A comparison therefore counts towards a refill only after the bulk transfer from the same peer (INV-7).
+//!
+//! If the node has some data in a partition, for example after a restored backup, live `lww` values are left to the
+//! tree comparison, so that only differences are sent. If it has none, they are sent in the peer's disk order, one page
+//! per question, and the trees then differ only by the writes made in the meantime. Objects with siblings are always
+//! sent whole, including their live values, because a context without the values that it covers would delete them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,38 +32,39 @@ use crate::target::Asker;
 use crate::turn::Turn;
 use crate::turn::{NOTHING, Timer};
 
-/// Entries read for one answer where most of them are sent: as many as make a page, by the size that objects have here
-/// on average, within these bounds.
+/// Bounds on the entries read for one answer when most of them will be sent. Within these bounds, the node reads enough
+/// entries of average size to fill a page.
 const WHOLE_ENTRIES_MIN: usize = 16;
 const WHOLE_ENTRIES_MAX: usize = 256;
 
 const _: () = assert!(WHOLE_ENTRIES_MIN <= WHOLE_ENTRIES_MAX, "some number of entries is a page");
 const _: () = assert!(WHOLE_ENTRIES_MAX <= PAGE_ENTRIES_MAX, "what is sent whole is read in less");
 
-/// Questions of peers that wait until the rate limiter of this node lets them be answered; beyond it they are refused.
+/// The most bulk questions that may wait for this node's rate limiter. Further ones are rejected.
 const DEFERRED_MAX: usize = 16;
 
-/// What this node gives to peers that fill their disks. It yields to clients as well: the node that is filled serves
-/// none, and does not see what they feel.
+/// The state of this node's answers to refilling peers. The sender limits its own rate too, because the refilling node
+/// serves no clients and cannot see the effect on their latency.
 #[derive(Debug, Default)]
 pub(super) struct BulkAnswers {
-    /// Bytes of answers that the rate limiter has not granted yet: how many they are is known only after reading.
+    /// Bytes already sent that the rate limiter has not granted yet. An answer's size is known only after it has been
+    /// read.
     unpaid_bytes: u64,
     deferred: BTreeMap<u64, (Asker, Box<(Terms, BulkPage)>)>,
     next: u64,
 }
 
-/// What is still to be taken of a peer in bulk.
+/// The progress of a bulk transfer from one peer.
 #[derive(Debug)]
 pub(super) struct BulkTransfer {
-    /// The page to ask for next; `None` when all has been asked for.
+    /// The next page to request, or `None` once all have been requested.
     next: Option<BulkPage>,
     todo: VecDeque<(ObjectTransfer, Bytes)>,
     in_flight: usize,
 }
 
 impl BulkTransfer {
-    /// All of it in a run of partitions, where this node holds nothing of those in `empty`.
+    /// Starts a transfer of a range of partitions. `empty` marks those in which this node has no data.
     pub(super) fn new(first: Partition, last: Partition, empty: [u64; 4]) -> Self {
         let is_one_run = last.get() - first.get() < RUN_PARTITIONS;
         assert!(is_one_run, "a page says of each partition whether this node has any of it");
@@ -72,7 +75,7 @@ impl BulkTransfer {
 }
 
 impl AntiEntropy {
-    /// Asks a peer for the next page, or goes on to the trees after the last.
+    /// Requests the next page from a peer. After the last page, starts comparing trees.
     pub(super) fn ask_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(bulk) = &mut exchange.bulk else { return };
@@ -88,7 +91,7 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// A page has come: what is in it is joined like any other object.
+    /// Handles a received page by joining its objects into the local replica.
     pub(super) fn on_bulk(
         &mut self,
         peer: NodeId,
@@ -107,7 +110,7 @@ impl AntiEntropy {
         self.join_bulk(peer, turn);
     }
 
-    /// An object of a page has been joined.
+    /// Continues after one object of a page has been joined.
     pub(super) fn joined_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         if let Some(bulk) = self.bulk(peer) {
             bulk.in_flight -= 1;
@@ -134,7 +137,7 @@ impl AntiEntropy {
         }
     }
 
-    /// A peer that fills its disk wants a page of this node: now, or when the rate limiter allows.
+    /// Handles a refilling peer's request for a page, either now or when the rate limiter allows.
     pub(super) fn begin_asked_bulk(
         &mut self,
         asker: Asker,
@@ -159,15 +162,15 @@ impl AntiEntropy {
         turn.timers.set(turn.now.mono_ms + u64::from(wait_ms), Timer::BulkAnswer(number));
     }
 
-    /// Bytes that one question pays for at the most while so many others wait, or some would have to wait for longer than
-    /// their askers do. The rest of a large object is paid for by those that follow.
+    /// Returns the most bytes to charge to one question while `waiting` others are queued, so that none is delayed past
+    /// its sender's timeout. The rest of a large object is charged to later questions.
     fn payment_max(waiting: usize, turn: &Turn) -> u64 {
         let second = turn.options.refill_bytes_per_second_min;
         let half = second.saturating_mul(u64::from(turn.options.exchange_answer_ms)) / 2_000;
         half / (waiting as u64 + 1)
     }
 
-    /// The rate limiter said to wait, and the time is over.
+    /// Retries a question that the rate limiter had deferred.
     pub(crate) fn on_bulk_answer_due(&mut self, number: u64, turn: &mut Turn) {
         let Some((asker, question)) = self.exchanges.bulk_answers.deferred.remove(&number) else {
             return;
@@ -194,14 +197,14 @@ impl AntiEntropy {
         self.pages.insert(id, PageRead::Bulk(asker, Box::new((*terms, page))));
     }
 
-    /// Entries that make a page, if they are like those in memory.
+    /// Estimates the number of entries that fill a page, from the average size of cached objects.
     fn whole_entries(turn: &Turn) -> usize {
         let each = turn.store.bytes().checked_div(turn.store.objects()).unwrap_or(0);
         let each = usize::try_from(each).unwrap_or(usize::MAX).max(1);
         (PAGE_BYTES_MAX / each).clamp(WHOLE_ENTRIES_MIN, WHOLE_ENTRIES_MAX)
     }
 
-    /// A page of this node's data has been read for a peer that wants it in bulk.
+    /// Answers a bulk question once its page has been read.
     pub(crate) fn on_asked_bulk(
         &mut self,
         asker: Asker,
@@ -248,11 +251,12 @@ impl AntiEntropy {
     }
 }
 
-/// What expires within so many milliseconds is sent as well: it may have left the trees before they are compared.
+/// Values that expire within this time are sent too, because they may leave the trees before those are compared.
 const SOON_MS: u64 = 60_000;
 
-/// Whether trees say too little of an object, or will soon: what has expired and is not yet given back is in no
-/// comparison, and still outranks an older version without a deadline. What cannot be read is not held; reads report it.
+/// Whether the trees miss some of an object's state, or soon will. An expired value that has not been reclaimed is in
+/// no comparison, but still supersedes an older version without expiry. An object that cannot be decoded is treated as
+/// absent; reads report it.
 fn is_uncounted(encoded: &Bytes, horizon_ms: u64) -> bool {
     let soon_ms = horizon_ms.saturating_add(SOON_MS);
     match Object::decode(encoded.clone()) {

@@ -1,4 +1,5 @@
-//! The side that asks: from the sums of large runs of partitions down to the leaves that differ.
+//! The asking side of an anti-entropy exchange. It descends the Merkle trees, from the sums of large ranges of
+//! partitions to the leaves that differ.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,50 +21,52 @@ use crate::message::{Message, OpId};
 use crate::status::{ExchangeReason, ExchangeView};
 use crate::turn::{NOTHING, Turn};
 
-/// One exchange that this node asks in.
+/// An exchange that this node has started with one peer.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     pub(super) id: u64,
     pub(super) reason: ExchangeReason,
     pub(super) terms: Terms,
-    /// The partitions that it is about: first and last.
+    /// The first and last partition that it covers.
     pub(super) span: (u16, u16),
-    /// Runs of partitions still to be compared: first and last.
+    /// The ranges of partitions that remain to be compared, as first and last partition.
     frontier: VecDeque<(u16, u16)>,
-    /// Those asked about now.
+    /// The ranges in the outstanding question.
     asked: Vec<(u16, u16)>,
     differing: VecDeque<Partition>,
     pub(super) work: Option<PartitionWork>,
-    /// What is to be taken before trees are compared, by a node that fills its disk.
+    /// The bulk transfer that a refilling node must finish before comparing trees.
     pub(super) bulk: Option<BulkTransfer>,
-    /// The peer has all its partitions.
+    /// Whether the peer has the data of all its partitions.
     pub(super) peer_filled: bool,
-    /// The peer's disk has no room for values.
+    /// Whether the peer's disk is too full to accept values.
     pub(super) peer_full: bool,
-    /// Partitions of which something was not taken in bulk: the peer has not filled them.
+    /// Partitions in which an object of the bulk transfer was rejected. This peer does not count as having refilled
+    /// them.
     pub(super) lacking: BTreeSet<Partition>,
     pub(super) view: ExchangeView,
-    /// Bytes of it that the rate limiter has granted.
+    /// The bytes of this exchange that the rate limiter has granted.
     pub(super) paid_bytes: u64,
 }
 
-/// The partition that is being repaired.
+/// The state of the partition that is being repaired.
 #[derive(Debug)]
 pub(super) struct PartitionWork {
     partition: Partition,
-    /// Namespaces whose groups of lasting values differ, with the groups: their leaves are still to be compared.
+    /// For each namespace, the groups of non-expiring values that differ and whose leaves remain to be compared.
     leaves: BTreeMap<NamespaceId, Vec<u8>>,
     pub(super) ranges: VecDeque<HashRange>,
     pub(super) page: Option<Page>,
-    /// Since when a page is being read or sent.
+    /// When reading began for the page that is being read or sent.
     pub(super) reading_since: Option<Hlc>,
-    /// Whose leaves are being asked about.
+    /// The namespace whose leaves are in the outstanding question.
     asking: Option<NamespaceId>,
-    /// Namespaces whose slices are still to be compared by themselves.
+    /// Namespaces whose slices remain to be compared separately.
     apart: Vec<NamespaceId>,
-    /// There were more slices than one message names: the next exchange goes on.
+    /// Whether the repair is incomplete, for example because the slices did not fit in one message. The next exchange
+    /// continues it.
     pub(super) partial: bool,
-    /// What the peer holds is here, but not the other way round: it has no room.
+    /// Whether this node received the peer's data but could not send its own, because the peer's disk is full.
     pub(super) taken_only: bool,
     done: bool,
 }
@@ -116,7 +119,7 @@ impl Exchange {
         }
     }
 
-    /// Since when objects that were read for this may still be sent.
+    /// Returns the read time of the oldest object that this exchange may still send.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.work.as_ref()?.reading_since
     }
@@ -126,13 +129,13 @@ impl Exchange {
     }
 }
 
-/// The same partitions in runs of so many.
+/// Splits a range of partitions into ranges of at most `width` partitions.
 fn parts((first, last): (u16, u16), width: u16) -> impl Iterator<Item = (u16, u16)> {
     let firsts = (first..=last).step_by(usize::from(width));
     firsts.map(move |from| (from, last.min(from + (width - 1))))
 }
 
-/// What to do next.
+/// The next step of an exchange.
 enum ExchangeStep {
     Bulk,
     Spans,
@@ -175,7 +178,7 @@ impl Exchange {
 }
 
 impl AntiEntropy {
-    /// Asks the next question, or ends.
+    /// Sends the next question, or ends the exchange if none is left.
     pub(super) fn go_on(&mut self, peer: NodeId, turn: &mut Turn) {
         let horizon_ms = self.horizon_ms(peer, turn);
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
@@ -194,7 +197,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Puts a question to the peer. It reveals everything held here, so it leaves when that is durable.
+    /// Sends a question to the peer. A question reveals this node's data, so it is held back until that data is
+    /// durable.
     pub(super) fn question(&mut self, peer: NodeId, ask: Ask, turn: &mut Turn) {
         self.put_question(peer, ask, None, turn);
     }
@@ -211,7 +215,7 @@ impl AntiEntropy {
         self.put_question_on((peer, terms), ask, transfer, turn);
     }
 
-    /// The same on other terms than those of the whole exchange.
+    /// Sends a question with terms that differ from those of the exchange as a whole.
     fn put_question_on(
         &mut self,
         (peer, terms): (NodeId, Terms),
@@ -283,7 +287,7 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// All that either of the two held of a partition when the comparison began is at both.
+    /// Records that both nodes now have everything that either had in a partition when the comparison began.
     fn found_equal(&mut self, with: &Compared, partition: Partition, turn: &mut Turn) {
         let peer = with.peer;
         let lacks = |exchange: &mut Exchange| exchange.lacking.contains(&partition);
@@ -312,7 +316,7 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// Compares the slices of one namespace.
+    /// Compares the slices of a single namespace.
     fn ask_slices_of(
         &mut self,
         peer: NodeId,
@@ -347,7 +351,7 @@ impl AntiEntropy {
         }
     }
 
-    /// The slices of all shared trees of a partition.
+    /// Returns the slice sums of all trees in a partition that both nodes own.
     pub(super) fn slice_sums(
         peer: NodeId,
         terms: &Terms,
@@ -370,8 +374,8 @@ impl AntiEntropy {
         sums
     }
 
-    /// What differs, by namespace: small trees are looked at as they are; of others the groups in which only lasting
-    /// values differ have their leaves compared.
+    /// Handles the slices that differ. A small tree is compared entry by entry as a whole. In larger trees, a group is
+    /// narrowed down to its leaves if only non-expiring values differ, and is otherwise compared entry by entry.
     fn on_slices(&mut self, peer: NodeId, theirs: &[SliceGroups], turn: &mut Turn) {
         let Some(work) = self.exchanges.get_mut(peer).and_then(|exchange| exchange.work.as_mut())
         else {
@@ -445,7 +449,7 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// The peer (or for objects this node's own replica) has answered.
+    /// Handles an answer from the peer, or from the local replica if an object was sent there.
     pub(crate) fn on_exchange_reply(
         &mut self,
         from: NodeId,

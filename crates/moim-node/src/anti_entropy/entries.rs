@@ -1,8 +1,9 @@
-//! The side that asks, at the bottom: pages of entries, and objects both ways.
+//! The last stage of an exchange on the asking side: comparing pages of entries and transferring the objects that
+//! differ.
 //!
-//! An object goes to one of the two replicas, is joined there like any other, and comes back if that one held more;
-//! then it goes to the other, until neither has more. So it does not matter who held what: a tombstone that meets an
-//! old value ends up at both.
+//! An object is sent to one of the two replicas and joined there like any other write. If that replica had more, the
+//! result is sent to the other one, and so on until neither has anything to add. It therefore does not matter which
+//! side held what. For example, a tombstone that meets an old value ends up on both.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -22,29 +23,29 @@ use crate::rate_limiter::{Grant, Reason};
 use crate::turn::Timer;
 use crate::turn::Turn;
 
-/// A contiguous range of keys of one tree that holds something different.
+/// A contiguous range of key hashes in one tree where the two replicas differ.
 #[derive(Debug)]
 pub(super) struct HashRange {
     place: Place,
     slices: Vec<Slice>,
     from_hash: u32,
-    /// `None` for the last.
+    /// The exclusive end, or `None` if the range extends to the end of the tree.
     below: Option<u32>,
 }
 
 impl HashRange {
-    /// All keys of a tree.
+    /// Returns the range of all keys in a tree.
     pub(super) fn of_tree(place: Place, slices: Vec<Slice>) -> Self {
         Self { place, slices, from_hash: 0, below: None }
     }
 
-    /// All keys whose hashes begin with the four bits of a group.
+    /// Returns the range of keys whose hashes start with the four bits of `group`.
     pub(super) fn of_group(place: Place, group: u8, slices: Vec<Slice>) -> Self {
         let from_hash = u32::from(group & 0x0f) << 28;
         Self { place, slices, from_hash, below: from_hash.checked_add(1 << 28) }
     }
 
-    /// Runs of leaves of lasting values, one bit each.
+    /// Returns the ranges for the non-expiring leaves whose bits are set in `leaves`. Adjacent leaves share a range.
     pub(super) fn of_leaves(place: Place, group: u8, leaves: u16) -> Vec<Self> {
         let mut ranges: Vec<Self> = Vec::new();
         for leaf in (0..16_u32).filter(|leaf| leaves & (1 << leaf) != 0) {
@@ -59,17 +60,17 @@ impl HashRange {
     }
 }
 
-/// A page under way.
+/// A page of entries that is being reconciled.
 #[derive(Debug, Default)]
 pub(super) struct Page {
-    /// Complete for hashes below this; `None` for the whole range.
+    /// The page covers the hashes below this one, or the whole range if `None`.
     end: Option<u32>,
     entries: Vec<PageEntry>,
     todo: VecDeque<(ObjectTransfer, Bytes)>,
     in_flight: usize,
 }
 
-/// Something that counts in a tree.
+/// A version that a tree counts, with its key and encoded object.
 #[derive(Debug)]
 pub(super) struct PageEntry {
     pub(super) sum: u64,
@@ -78,17 +79,17 @@ pub(super) struct PageEntry {
     pub(super) encoded: Bytes,
 }
 
-/// An object on its way to one of the two.
+/// An object that is being sent to one of the two replicas.
 #[derive(Clone, Debug)]
 pub(crate) struct ObjectTransfer {
-    /// To this node's own replica.
+    /// Whether it goes to the local replica instead of the peer.
     pub(super) is_here: bool,
     namespace: NamespaceId,
     key: Bytes,
 }
 
 impl ObjectTransfer {
-    /// To this node's own replica.
+    /// Creates a transfer to the local replica.
     pub(super) fn here(namespace: NamespaceId, key: Bytes) -> Self {
         Self { is_here: true, namespace, key }
     }
@@ -98,7 +99,7 @@ impl ObjectTransfer {
     }
 }
 
-/// What of a page read from disk counts in some slices, and up to where the page is complete.
+/// Returns the entries of a page that belong to `slices`, and the hash below which the page is complete.
 pub(super) fn entries_of(
     page: ListedPage,
     place: Place,
@@ -124,7 +125,7 @@ pub(super) fn entries_of(
 }
 
 impl AntiEntropy {
-    /// Begins with the next page of the range at hand, as soon as the rate limiter allows.
+    /// Starts the next page of the current range, as soon as the rate limiter allows.
     pub(super) fn begin_page(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let reason = if exchange.fills() { Reason::Refill } else { Reason::Repair };
@@ -160,7 +161,7 @@ impl AntiEntropy {
         self.pages.insert(read, PageRead::Own(peer, id));
     }
 
-    /// The rate limiter said to wait, and the time is over.
+    /// Continues an exchange that the rate limiter had paused.
     pub(crate) fn on_page_due(&mut self, peer: NodeId, exchange: u64, turn: &mut Turn) {
         if self.exchanges.get_mut(peer).is_some_and(|running| running.id == exchange) {
             self.go_on(peer, turn);
@@ -175,7 +176,7 @@ impl AntiEntropy {
         self.exchanges.get_mut(peer)?.work.as_mut()?.page.as_mut()
     }
 
-    /// This node's part of a page has been read: ask for the peer's.
+    /// Sends the peer this node's entries for a page, once they have been read.
     pub(crate) fn on_own_page(
         &mut self,
         peer: NodeId,
@@ -199,7 +200,7 @@ impl AntiEntropy {
         self.question(peer, Ask::Entries(question), turn);
     }
 
-    /// The peer has told what it lacks and what this node lacks.
+    /// Handles the peer's answer about which entries each side lacks, and queues the transfers.
     pub(super) fn on_entries(
         &mut self,
         peer: NodeId,
@@ -236,7 +237,7 @@ impl AntiEntropy {
         self.run_transfers(peer, turn);
     }
 
-    /// Sends objects, as many as may be on their way, and ends the page after the last.
+    /// Sends queued objects up to the in-flight limit, and ends the page after the last one.
     fn run_transfers(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let is_full = exchange.peer_full;
@@ -261,7 +262,7 @@ impl AntiEntropy {
         }
     }
 
-    /// One of the two has joined an object; if it held more, the other gets that.
+    /// Handles the result of joining an object at one replica. If that replica had more, sends its object to the other.
     pub(super) fn on_object(
         &mut self,
         peer: NodeId,

@@ -1,29 +1,41 @@
-//! Anti-entropy: every pair of owners compares the Merkle trees of what both hold ([`moim_core::merkle`]) and exchanges
-//! only what differs (Dynamo, section 4.7). Read repair mends what is read; this mends the rest, and fills a node whose
-//! disk was lost.
+//! Anti-entropy: every pair of owners compares the Merkle trees of their shared data ([`moim_core::merkle`]) and
+//! transfers only the differences (Dynamo, section 4.7). Read repair fixes the keys that clients read. Anti-entropy
+//! fixes the rest, and refills a node that has lost its disk.
 //!
-//! One of a pair asks, the other answers and keeps nothing in mind: every question brings its [`Terms`], every answer
-//! can be had again. The descent: sums over runs of partitions, sixteen parts a step; the slices of a partition that
-//! differ, with their groups; leaves; then entries of the leaves that differ, page by page, and last objects, which are
-//! joined on both sides like any other. So bytes are in proportion to what differs. A lost answer ends the exchange, and the
-//! next one begins with what still differs.
+//! In an *exchange*, one node asks and the other answers. The answering node keeps no state, because every question
+//! carries its [`Terms`] and can safely be repeated. The asking node narrows down the differences in these steps:
 //!
-//! Invariants: one exchange at a time with a peer asks, and every page, list and number in flight has a limit; nothing
-//! is said about what is not yet durable (a message reveals the last batch there is), so that "equal" stays true across
-//! crashes; slices that may have passed on one of the two are left out by the horizon; what is recorded as equal since
-//! T was held by both when a comparison ran that began at T ([`crate::copies`]).
+//! 1. Compare sums over ranges of partitions, and split each range that differs into sixteen parts.
+//! 2. In a partition that differs, compare the slices and their groups.
+//! 3. Compare the leaves of the groups that differ.
+//! 4. Compare the entries of the leaves that differ, page by page.
+//! 5. Transfer the objects, which both sides join like any other write.
 //!
-//! | file | what |
+//! The traffic is therefore proportional to the differences. A lost answer ends the exchange, and the next exchange
+//! finds whatever still differs.
+//!
+//! Invariants:
+//!
+//! - A node runs at most one exchange with each peer, and the size of every page, list and set of outstanding questions
+//!   is limited.
+//! - A message that reveals data is sent only once the latest batch is durable, so a result of "equal" survives a
+//!   crash.
+//! - Slices that may have passed on either node are excluded by the *horizon*, a time in the terms.
+//! - If a partition is recorded as equal since T, both nodes held its data during a comparison that began at T
+//!   ([`crate::copies`]).
+//!
+//! | file | contents |
 //! |---|---|
-//! | `schedule` | when to compare with whom, and on demand |
-//! | `descent` | the side that asks: from the root to differing leaves |
-//! | `entries` | the side that asks: pages of entries, and objects both ways |
-//! | `skipped` | the side that asks: what one of the two does not take |
-//! | `answer` | the side that answers |
-//! | `refill` | what a node takes next that lost its disk, and from whom |
-//! | `bulk` | what such a node takes before it compares |
+//! | `schedule` | when to compare with which peer, and repairs on demand |
+//! | `descent` | the asking side: from the root to the leaves that differ |
+//! | `entries` | the asking side: comparing entries and transferring objects |
+//! | `skipped` | the asking side: objects that a replica rejects |
+//! | `answer` | the answering side |
+//! | `refill` | which partitions a refilling node fetches next, and from which peer |
+//! | `bulk` | the transfer that a refilling node needs before it compares |
 //!
-//! What is asked and answered stands in [`crate::exchange`]. Left out: what may be forgotten once all are equal (`stability`), and how fast background work may go (`rate_limiter`).
+//! [`crate::exchange`] defines the questions and answers. `stability` decides what can be forgotten once all owners are
+//! equal, and `rate_limiter` paces the work.
 
 mod answer;
 mod bulk;
@@ -50,88 +62,88 @@ use descent::Exchange;
 use entries::ObjectTransfer;
 use schedule::Exchanges;
 
-/// Comparisons with other owners.
+/// The state of this node's comparisons with other owners.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
     exchanges: Exchanges,
-    /// Questions that have not been answered.
+    /// Questions that are waiting for an answer.
     questions: BTreeMap<OpId, Question>,
-    /// Pages of data that are being read, and what for.
+    /// Outstanding disk reads, and the purpose of each.
     pages: BTreeMap<ReadId, PageRead>,
 }
 
-/// What a page of data is being read for.
+/// The purpose of reading a page of data.
 #[derive(Debug)]
 enum PageRead {
-    /// This node compares what it holds with a peer, in the exchange of this number.
+    /// This node is comparing with a peer, in the exchange with this id.
     Own(NodeId, u64),
-    /// A peer compares what it holds with this node.
+    /// A peer is comparing with this node.
     Asked(Asker, Box<(Terms, PageOfEntries)>),
-    /// A peer fills its disk from this node's.
+    /// A peer is refilling from this node.
     Bulk(Asker, Box<(Terms, BulkPage)>),
 }
 
-/// Spans in one question.
+/// The most spans in one question.
 const SPANS_MAX: usize = 256;
 
 const _: () = assert!(SPANS_MAX <= u16::MAX as usize, "answers name spans by sixteen bits");
 
-/// Partitions whose trees are summed up at once: clients wait meanwhile, at both.
+/// The most partitions whose trees are summed in one step. Clients of both nodes wait while that runs.
 const PARTITIONS_AT_ONCE: u16 = 512;
 
-/// Parts that a span is cut into.
+/// The number of parts into which a differing span is split.
 const SPAN_PARTS: u16 = 16;
 
-/// Slices of one partition in one message; the rest differs the next time.
+/// The most slices of one partition in a message. The rest are left to the next exchange.
 const SLICES_MAX: usize = 512;
 
-/// Entries of its own that a node looks at for one page.
+/// The most local entries that a node reads for one page.
 const PAGE_ENTRIES_MAX: usize = 1_024;
 
-/// Bytes of objects in one page, unless the first one alone is larger. Whoever gets it joins them in a turn or two, and
-/// clients wait meanwhile.
+/// The limit on the object bytes in one page, which a single large object may exceed. The receiver joins a page in one
+/// or two turns, during which its clients wait.
 const PAGE_BYTES_MAX: usize = 128 << 10;
 
-/// Entries that a tree of this node may have and still be compared as one range, without its leaves: naming so many costs
-/// no more than the sums of 256 leaves.
+/// A local tree with at most this many entries is compared as one range, without comparing leaves. Listing that many
+/// entries costs no more than sending the sums of 256 leaves.
 const SMALL_TREE_ENTRIES: u64 = 256;
 
 const _: () = assert!(SMALL_TREE_ENTRIES < PAGE_ENTRIES_MAX as u64, "a small tree is one page");
 
-/// Objects on their way at once in one exchange; in one that fills a lost disk.
+/// The most objects in flight in one exchange. The next constant is the limit for a refill.
 const OBJECTS_IN_FLIGHT_MAX: usize = 64;
 const OBJECTS_IN_FLIGHT_FILL_MAX: usize = 256;
 
-/// Exchanges at once that fill a lost disk, with different peers.
+/// The most concurrent refill exchanges, each with a different peer.
 const FILLS_MAX: usize = 2;
 
-/// Exchanges that one node asks in at once, beside those that fill it.
+/// The most concurrent exchanges that a node starts, not counting refills.
 const EXCHANGES_MAX: usize = 2;
 
-/// With whom a partition was compared and found equal, or made so.
+/// The peer with which a partition was found or made equal, and the terms of the comparison.
 #[derive(Clone, Copy, Debug)]
 struct Compared {
     peer: NodeId,
-    /// Whether it has all its partitions.
+    /// Whether the peer has the data of all its partitions.
     is_filled: bool,
     terms: Terms,
 }
 
-/// An exchange's question under way.
+/// A question that is waiting for its answer.
 #[derive(Debug)]
 pub(crate) struct Question {
     pub(crate) peer: NodeId,
-    /// Which exchange asks: an answer to an earlier one means nothing to a later.
+    /// The id of the exchange that asked, so that late answers to an earlier exchange are ignored.
     exchange: u64,
-    /// When the object that it carries was read.
+    /// When the object that it carries was read from disk.
     pub(crate) begun: Option<Hlc>,
     step: Step,
-    /// What an object is about; `None` for a step of the descent.
+    /// The object being transferred, or `None` for a step of the descent.
     transfer: Option<ObjectTransfer>,
 }
 
 impl Question {
-    /// Whether `from` may answer: this node, where the object goes to its own replica.
+    /// Whether the answer is expected from `from`. For an object sent to the local replica, that is this node.
     fn is_put_to(&self, from: NodeId, own: NodeId) -> bool {
         match &self.transfer {
             Some(transfer) if transfer.is_here => from == own,
@@ -141,14 +153,14 @@ impl Question {
 }
 
 impl AntiEntropy {
-    /// How many questions wait for their answers.
+    /// Returns the number of unanswered questions.
     pub(crate) fn load(&self) -> usize {
         self.questions.len()
     }
 }
 
 impl AntiEntropy {
-    /// Puts a question that is answered within a while, or never.
+    /// Registers a question and starts its timeout.
     fn register(&mut self, question: Question, turn: &mut Turn) -> OpId {
         let id = turn.next_op();
         let replaced = self.questions.insert(id, question);
@@ -158,14 +170,14 @@ impl AntiEntropy {
         id
     }
 
-    /// Takes a question that `from` may answer.
+    /// Removes and returns a question if `from` is the node that should answer it.
     fn take_question(&mut self, from: NodeId, id: OpId, turn: &mut Turn) -> Option<Question> {
         let own = turn.own();
         let is_put = |question: &Question| question.is_put_to(from, own);
         if self.questions.get(&id).is_some_and(is_put) { self.questions.remove(&id) } else { None }
     }
 
-    /// A question will not be answered. Returns whether it was one of these.
+    /// Fails a question that will get no answer. Returns whether `id` belonged to anti-entropy.
     pub(crate) fn question_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
         let Some(question) = self.questions.remove(&id) else { return false };
         if self.is_asked(&question) {
@@ -174,7 +186,7 @@ impl AntiEntropy {
         true
     }
 
-    /// Nothing more will come from `node`.
+    /// Fails all questions of the exchange with `node`, which will send no more answers.
     pub(crate) fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
         let given_up = self.questions.iter().filter(|(_, question)| question.peer == node);
         for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
@@ -182,7 +194,7 @@ impl AntiEntropy {
         }
     }
 
-    /// A page has been read from disk, for a comparison if this part asked for it.
+    /// Handles a page read from disk, if anti-entropy requested it.
     pub(crate) fn on_listed(
         &mut self,
         id: ReadId,
@@ -201,14 +213,14 @@ impl AntiEntropy {
         }
     }
 
-    /// Nothing that is under way will end well: the disk failed.
+    /// Fails all outstanding questions after a disk failure.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
         for id in self.questions.keys().copied().collect::<Vec<_>>() {
             self.question_failed(id, turn);
         }
     }
 
-    /// Since when objects that were read for a comparison may still be sent.
+    /// Returns the read time of the oldest object that a comparison may still send.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         let asked = self.questions.values().filter_map(|question| question.begun).min();
         [asked, self.exchanges.oldest()].into_iter().flatten().min()

@@ -1,4 +1,5 @@
-//! What a node takes next that lost its disk, and from whom ([`crate::copies`] knows what it lacks).
+//! Chooses which partitions a refilling node fetches next, and from which peer. [`crate::copies`] tracks which
+//! partitions are missing.
 
 use moim_core::NodeId;
 use moim_core::merkle::Trees;
@@ -11,11 +12,11 @@ use crate::keyspace;
 use crate::status::ExchangeReason;
 use crate::turn::Turn;
 
-/// After a fill failed at one peer, others are tried for so long, in milliseconds.
+/// How long a peer is skipped after a refill from it has failed.
 const RETRY_MS: u64 = 1_000;
 
 impl AntiEntropy {
-    /// A partition was compared with one of its other owners, and what that one held is here.
+    /// Records that this node has received another owner's data for a partition.
     pub(super) fn filled_from(
         (peer, peer_filled): (NodeId, bool),
         partition: Partition,
@@ -24,9 +25,11 @@ impl AntiEntropy {
         turn.copies.compared((peer, peer_filled), partition, &turn.placement);
     }
 
-    /// Whom to compare which run of partitions with next: the first run that is not filled, with an owner that has not
-    /// been met there. Run by run and not peer by peer, so that what is filled is served while the rest still fills; two
-    /// peers at once, but not in one run, so that what one gives need not come from the other.
+    /// Returns the next run of partitions to refill and the peer to ask: the first unfilled run, and an owner that has
+    /// not supplied it yet.
+    ///
+    /// Refill goes run by run instead of peer by peer, so that finished runs can serve clients while the rest is still
+    /// filling. Two peers are used at a time, but for different runs, so that the same data is not fetched from both.
     pub(super) fn next_to_fill(&self, turn: &Turn) -> Option<(NodeId, (u16, u16))> {
         let lost = turn.copies.refill.as_ref().and_then(|refill| self.next_of(refill, turn));
         lost.or_else(|| self.next_of(turn.copies.moving.as_ref()?, turn))
@@ -48,7 +51,7 @@ impl AntiEntropy {
         Some((peer, run))
     }
 
-    /// The next partition to take from a peer, of runs that nobody gives just now.
+    /// Returns the next partition to fetch from a peer, skipping runs that are being fetched already.
     fn next_to_take(&self, refill: &Refill, peer: NodeId, turn: &Turn) -> Option<u16> {
         let filled = self.exchanges.filled_now();
         let is_free = |partition: Partition| {
@@ -58,7 +61,8 @@ impl AntiEntropy {
         refill.next_from(peer, is_free).map(Partition::get)
     }
 
-    /// Partitions of a run of which this node holds nothing, as [`crate::exchange::BulkPage::empty`] names them.
+    /// Returns the partitions of a run in which this node has no data, encoded as in
+    /// [`crate::exchange::BulkPage::empty`].
     pub(super) fn empty_of((first, last): (u16, u16), trees: &Trees) -> [u64; 4] {
         let is_empty = |at: &u16| {
             keyspace::partition(*at).is_some_and(|at| trees.places(at..=at).next().is_none())
@@ -72,7 +76,7 @@ impl AntiEntropy {
         bits
     }
 
-    /// An exchange that fills has ended.
+    /// Updates the refill state after a refill exchange has ended.
     pub(super) fn fill_ended(peer: NodeId, exchange: &Exchange, turn: &mut Turn) {
         let (first, last) = exchange.span;
         let run = keyspace::partition(first).zip(keyspace::partition(last));
@@ -87,7 +91,7 @@ impl AntiEntropy {
 }
 
 impl Exchange {
-    /// Whether it fills this node.
+    /// Whether the exchange is refilling this node.
     pub(super) fn fills(&self) -> bool {
         self.reason == ExchangeReason::Fill
     }

@@ -1,4 +1,7 @@
-//! When to compare with whom: on a schedule, one of each pair asks; on demand and to fill a lost disk, whoever needs it.
+//! Decides when to start an exchange with which peer.
+//!
+//! For periodic exchanges, one node of each pair always asks. For a repair on demand or a refill, the node that needs
+//! it asks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,13 +20,13 @@ use crate::status::{ExchangeReason, ExchangeView, RepairView};
 use crate::turn::Timer;
 use crate::turn::Turn;
 
-/// Repairs on demand that are remembered, finished ones included; so many may run at once.
+/// The most repairs on demand that are remembered, including finished ones. It also limits how many can run at once.
 const REPAIRS_KEPT_MAX: usize = 16;
 
-/// Between two looks at the schedule, in milliseconds.
+/// The interval between checks of the schedule.
 const TICK_MS: u64 = 500;
 
-/// While a lost disk is filled, in milliseconds: the next peer begins soon after the last one ended.
+/// The shorter interval during a refill, so that the next exchange starts soon after the last one ends.
 const TICK_FILL_MS: u64 = 50;
 
 /// A repair on demand.
@@ -31,26 +34,26 @@ const TICK_FILL_MS: u64 = 50;
 struct Demand {
     id: u64,
     repair: Repair,
-    /// Peers still to be compared with.
+    /// The peers that remain to be compared with.
     waiting: BTreeSet<NodeId>,
     view: RepairView,
 }
 
-/// Exchanges that this node asks in, and what leads to them.
+/// The exchanges that this node has started, and the schedule and repair requests that trigger them.
 #[derive(Debug, Default)]
 pub(crate) struct Exchanges {
     running: BTreeMap<NodeId, Exchange>,
     due_mono_ms: BTreeMap<NodeId, u64>,
-    /// Up to when slices have passed at a peer whose clock is ahead, in Unix milliseconds.
+    /// For each peer whose clock is ahead, the time up to which it has dropped slices, in Unix milliseconds.
     passed_there_ms: BTreeMap<NodeId, u64>,
     demands: VecDeque<Demand>,
-    /// What peers that fill their disks are given.
+    /// The state of this node's answers to refilling peers.
     pub(super) bulk_answers: BulkAnswers,
     drawn: u64,
 }
 
 impl Demand {
-    /// Others are no members any more.
+    /// Stops waiting for nodes that are no longer among `peers`.
     fn wait_only_for(&mut self, peers: &[NodeId], mono_ms: u64) {
         let before = self.waiting.len();
         self.waiting.retain(|peer| peers.contains(peer));
@@ -71,29 +74,30 @@ impl Exchanges {
         self.passed_there_ms.insert(peer, passed_ms);
     }
 
-    /// Since when objects that were read for an exchange may still be sent.
+    /// Returns the read time of the oldest object that an exchange may still send.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.running.values().filter_map(Exchange::oldest).min()
     }
 
-    /// A fresh number: names an exchange, and with the seed makes random numbers.
+    /// Returns a new number, which serves as an exchange id or, combined with the run's seed, as a source of
+    /// randomness.
     fn draw(&mut self) -> u64 {
         self.drawn += 1;
         self.drawn
     }
 
-    /// Whether this node asks in an exchange with a peer.
+    /// Whether this node is running an exchange with the peer.
     pub(super) fn runs_with(&self, peer: NodeId) -> bool {
         self.running.contains_key(&peer)
     }
 
-    /// Runs of partitions that are being filled.
+    /// Returns the runs of partitions that are being refilled right now.
     pub(super) fn filled_now(&self) -> Vec<u16> {
         let fills = self.running.values().filter(|exchange| exchange.fills());
         fills.map(|exchange| exchange.span.0 / RUN_PARTITIONS).collect()
     }
 
-    /// Takes a demand, and forgets the oldest that has ended if there are too many.
+    /// Adds a repair. If the list is full, drops the oldest finished one first.
     fn remember(&mut self, demand: Demand) {
         if self.demands.len() >= REPAIRS_KEPT_MAX {
             let ended = self.demands.iter().position(|demand| demand.view.ended_mono_ms.is_some());
@@ -105,7 +109,7 @@ impl Exchanges {
         assert!(self.demands.len() <= REPAIRS_KEPT_MAX, "more repairs run than may");
     }
 
-    /// What is left to do on demand with a peer.
+    /// Returns the first repair on demand that is still waiting for this peer.
     fn demanded(&self, peer: NodeId) -> Option<(u64, Repair)> {
         let demand = self.demands.iter().find(|demand| demand.waiting.contains(&peer))?;
         Some((demand.id, demand.repair))
@@ -113,7 +117,7 @@ impl Exchanges {
 }
 
 impl AntiEntropy {
-    /// Looks at the schedule.
+    /// Drops passed slices and starts the exchanges that are due.
     pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
         let grace_ms = turn.options.max_clock_skew_ms;
         let passed_ms = turn.now.wall_ms.saturating_sub(grace_ms);
@@ -129,14 +133,14 @@ impl AntiEntropy {
         turn.timers.set(turn.now.mono_ms + wait_ms, Timer::ExchangeTick);
     }
 
-    /// Each expired value is counted once in the cluster: by the first of its owners.
+    /// Counts expired values. Only a partition's first owner counts them, so each is counted once in the cluster.
     fn count_expired(fallen: &[(Place, u64)], turn: &mut Turn) {
         let is_first = |place: &Place| turn.placement.is_first_of(place.partition);
         let counted = fallen.iter().filter(|(place, _)| is_first(place));
         turn.stats.expired_values += counted.map(|(_, count)| count).sum::<u64>();
     }
 
-    /// Begins what is due.
+    /// Starts all exchanges that are due.
     fn consider_all(&mut self, turn: &mut Turn) {
         if turn.admission().is_err() {
             return;
@@ -147,7 +151,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Begins with the next runs of partitions to be filled, as many as may be under way.
+    /// Starts refilling the next runs of partitions, up to the concurrency limit.
     fn fill_next(&mut self, turn: &mut Turn) {
         if turn.admission().is_err() {
             return;
@@ -178,7 +182,8 @@ impl AntiEntropy {
         }
     }
 
-    /// One of each pair asks: a coin that both know, so that no node asks in all its pairs.
+    /// Whether this node starts the periodic exchanges with the peer. A hash of both ids decides, so the two agree and
+    /// the work of asking is spread over all nodes.
     fn asks_on_schedule(peer: NodeId, turn: &Turn) -> bool {
         let own = turn.own();
         let (low, high) = (own.min(peer), own.max(peer));
@@ -186,7 +191,8 @@ impl AntiEntropy {
         (coin == 0) == (own == low)
     }
 
-    /// Whether the time has come; the first is at a random moment of the interval.
+    /// Whether the periodic exchange with the peer is due. The first one is scheduled at a random point in the
+    /// interval.
     fn is_due(&mut self, peer: NodeId, turn: &mut Turn) -> bool {
         let interval_ms = u64::from(turn.options.exchange_interval_ms);
         if let Some(&at) = self.exchanges.due_mono_ms.get(&peer) {
@@ -197,7 +203,7 @@ impl AntiEntropy {
         false
     }
 
-    /// A random part of a time.
+    /// Returns a random duration shorter than `of_ms`.
     fn jitter(&mut self, of_ms: u64, turn: &mut Turn) -> u64 {
         let text = format!("{:x} {}", turn.run, self.exchanges.draw());
         moim_core::fingerprint(text.as_bytes()) % of_ms.max(1)
@@ -240,14 +246,14 @@ impl AntiEntropy {
         self.question(peer, Ask::Begin, turn);
     }
 
-    /// The moment of a comparison that begins now. Not the wall clock's, which hybrid time may be behind: what is learnt
-    /// after this must not seem to have been known before.
+    /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may
+    /// be ahead of that, and facts learnt after the start must not appear to have been known before it.
     pub(super) fn comparison_start(turn: &Turn) -> Hlc {
         turn.clock.last()
     }
 
-    /// Slices that end after this have passed nowhere: not where a clock is ahead by what is allowed, nor, with the
-    /// same again, while the answer is under way.
+    /// Returns the horizon: slices that end after it have not passed on either node. It allows for the maximum clock
+    /// skew, and the same amount again for the time that the answer takes.
     pub(super) fn horizon_ms(&self, peer: NodeId, turn: &Turn) -> u64 {
         if keeps_passed_slices(turn) {
             return 0;
@@ -257,7 +263,8 @@ impl AntiEntropy {
         own_ms.max(there_ms).max(turn.store.trees().passed_ms())
     }
 
-    /// An exchange is over, well or not: what is still to be done with that peer comes with the next.
+    /// Ends an exchange, successful or not, and schedules the next one with that peer, which picks up any remaining
+    /// work.
     pub(super) fn end_exchange(&mut self, peer: NodeId, failed: Option<&str>, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.running.remove(&peer) else { return };
         let interval_ms = u64::from(turn.options.exchange_interval_ms);
@@ -302,15 +309,15 @@ impl AntiEntropy {
         }
     }
 
-    /// The limit of repairs on demand, if as many run: another one is not begun.
+    /// Returns the limit on concurrent repairs if it has been reached, in which case no further repair starts.
     pub(crate) fn repairs_exhausted(&self) -> Option<usize> {
         let runs = |demand: &&Demand| demand.view.ended_mono_ms.is_none();
         let running = self.exchanges.demands.iter().filter(runs).count();
         (running >= REPAIRS_KEPT_MAX).then_some(REPAIRS_KEPT_MAX)
     }
 
-    /// Compares all (or one partition, or one namespace) with every other owner, soon. Whoever asks has looked whether
-    /// another repair may run.
+    /// Starts a repair that compares all data, or one partition or namespace, with every other owner. The caller should
+    /// check `repairs_exhausted` first.
     pub(crate) fn on_repair(&mut self, repair: Repair, turn: &mut Turn) {
         if self.repairs_exhausted().is_some() {
             return;
@@ -351,7 +358,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Exchanges that run, and repairs on demand, running or not long ended.
+    /// Returns the running exchanges, and the running and recently finished repairs on demand.
     pub(crate) fn repairs(&self) -> (Vec<ExchangeView>, Vec<RepairView>) {
         let running = self.exchanges.running.iter();
         let exchanges: Vec<_> = running.map(|(&peer, exchange)| exchange.shown(peer)).collect();
@@ -369,7 +376,7 @@ impl AntiEntropy {
         (exchanges, demands)
     }
 
-    /// Other nodes own things from now on: what was compared by the ring before is compared anew, and soon where something moves.
+    /// Abandons the exchanges that used the previous ring. If partitions are moving, schedules new exchanges at once.
     pub(crate) fn ring_changed(&mut self, turn: &Turn) {
         self.exchanges.running.clear();
         self.questions.clear();
@@ -383,13 +390,13 @@ impl AntiEntropy {
         }
     }
 
-    /// The server is stopping: nothing waits for comparisons, and none begins.
+    /// Abandons all exchanges, because the server is stopping and must not wait for them.
     pub(crate) fn stop(&mut self) {
         self.exchanges.running.clear();
         self.questions.clear();
     }
 
-    /// Whether the exchange that asked still runs.
+    /// Whether the exchange that sent the question is still running.
     pub(super) fn is_asked(&self, question: &Question) -> bool {
         let running = self.exchanges.running.get(&question.peer);
         running.is_some_and(|exchange| exchange.id == question.exchange)
@@ -402,7 +409,7 @@ impl AntiEntropy {
     }
 }
 
-/// Whether the fault is planted that lets expired values count for ever.
+/// Whether the simulator has switched on the deliberate bug that keeps expired values in the trees.
 pub(super) fn keeps_passed_slices(turn: &Turn) -> bool {
     turn.options.mutation == Some(Mutation::ExpiryStaysInTrees)
 }

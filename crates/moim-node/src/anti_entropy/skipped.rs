@@ -1,5 +1,5 @@
-//! The side that asks, where one of the two does not take an object: what goes on without it, and what its partition counts
-//! for then.
+//! Handles objects that one of the two replicas rejects during an exchange. The asking side decides whether the
+//! exchange continues, and whether the partition still counts as compared.
 
 use moim_core::NodeId;
 use moim_core::ring::Partition;
@@ -10,7 +10,8 @@ use crate::api::Why;
 use crate::turn::Turn;
 
 impl AntiEntropy {
-    /// Whatever a peer without room holds of a partition is here. That fills it, and no more.
+    /// Records that this node has received a partition from a peer whose disk is full. That counts towards the refill,
+    /// but does not make the two replicas equal.
     pub(super) fn has_taken(&mut self, peer: NodeId, partition: Partition, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let filled = exchange.peer_filled;
@@ -21,7 +22,7 @@ impl AntiEntropy {
         self.go_on(peer, turn);
     }
 
-    /// The peer has no room for something that this node holds.
+    /// Records that the peer's disk is too full for an object that this node holds.
     pub(super) fn is_not_given(&mut self, peer: NodeId) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.peer_full = true;
@@ -32,8 +33,9 @@ impl AntiEntropy {
         }
     }
 
-    /// Whether an object that one of the two does not take leaves the others to be exchanged. A node without room still
-    /// takes deletions, which make some; but one that is being filled would be sent all its values in vain.
+    /// Whether the exchange continues after a replica has rejected an object. A node with a full disk still accepts
+    /// deletions, which free space. But a refilling node with a full disk stops, because it would be sent all its
+    /// values in vain.
     pub(super) fn goes_on_without(
         &mut self,
         (peer, transfer): (NodeId, &ObjectTransfer),
@@ -50,7 +52,7 @@ impl AntiEntropy {
         }
     }
 
-    /// An object was not taken: its partition is not equal, and the next comparison tries again.
+    /// Skips a rejected object. Its partition does not count as equal, so the next exchange tries again.
     pub(super) fn skip(
         &mut self,
         peer: NodeId,

@@ -1,21 +1,21 @@
-//! From a key's hash to its place: eight bytes an entry and one cache line a look. What is found is a candidate: different
-//! keys may share a hash, and whoever looks compares.
+//! The cache's hash index, which maps a key's hash to the position of its entry. It takes eight bytes per entry, and a
+//! lookup touches one cache line. Different keys can share a hash, so the caller must compare the key.
 
 use moim_storage::hash_table::IncrementalHashTable;
 
-/// Part of a key's hash: where the search begins, and what tells entries apart without looking at their keys.
+/// Part of a key's hash. It determines where probing starts, and tells most entries apart without reading their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(pub(super) u32);
 
-/// Places of entries, by the tags of their keys: a tag, and the place plus one.
+/// Maps tags to entry positions. Each cell holds a tag and the position plus one.
 #[derive(Debug, Default)]
 pub(super) struct Index(IncrementalHashTable<u64>);
 
 impl Index {
-    /// Bytes an entry takes on average: cells are between three eighths and three quarters full.
+    /// The average size per entry, given that the table is between three eighths and three quarters full.
     pub(super) const ENTRY_BYTES: usize = 2 * size_of::<u64>();
 
-    /// The place with this tag for which `is_it` holds.
+    /// Returns the position with this tag for which `is_it` returns true.
     pub(super) fn find(&self, tag: Tag, is_it: impl Fn(u32) -> bool) -> Option<u32> {
         self.0.find(home(tag), |cell, _| {
             let place = place_of(cell);
@@ -23,18 +23,18 @@ impl Index {
         })
     }
 
-    /// This tag is about to be looked for.
+    /// Prefetches the cell where a lookup of this tag starts.
     pub(super) fn prefetch(&self, tag: Tag) {
         self.0.prefetch(home(tag));
     }
 
-    /// Adds a place that is not there.
+    /// Adds a position, which must not be in the index yet.
     pub(super) fn insert(&mut self, tag: Tag, place: u32) {
         let widened = |cell, _| (home(tag_of(cell)), cell);
         self.0.insert(home(tag), |_| cell(tag, place), widened);
     }
 
-    /// Removes a place that is there.
+    /// Removes a position, which must be in the index.
     pub(super) fn remove(&mut self, tag: Tag, place: u32) {
         let gone = cell(tag, place);
         self.0.remove(home(tag), |cell, _| cell == gone, |cell, _| home(tag_of(cell)));

@@ -1,14 +1,16 @@
-//! The table of objects in memory: by key, bounded by whoever uses it, with a hand that chooses what goes.
+//! The in-memory cache of objects, indexed by key. Its user enforces the size limit by advancing a CLOCK hand, which
+//! picks the entries to evict.
 //!
-//! A busy node looks up far more keys than the processor's caches hold, so a look costs what it waits for memory. Hence an
-//! entry stands in one place with its key, if that is short; the index is eight bytes an entry, so that a look meets one
-//! line of it; and [`Cache::prefetch`] looks for many keys at once, so that the waits for all of them are one.
+//! A busy node looks up far more keys than fit in the CPU caches, so cache misses dominate the cost of a lookup. Three
+//! things reduce them. Short keys are stored inside their entries. The index takes only eight bytes per entry, so a
+//! lookup touches one cache line of it. And [`Cache::prefetch`] looks up many keys together, so that their misses
+//! overlap.
 //!
-//! A full table admits a large value from disk when it is loaded for the second time in a round of the hand (the doorkeeper of
-//! Einziger, Friedman and Manes, *`TinyLFU`*, 2017). So what is read once pushes out nothing that is read often, and costs no
-//! eviction.
+//! When the cache is full, it keeps a large value from disk only if that is loaded twice within one round of the hand.
+//! This is the doorkeeper of Einziger, Friedman and Manes, *`TinyLFU`*, 2017. A value that is read once thus causes no
+//! eviction and cannot displace frequently read ones.
 //!
-//! Entries stay where they are: a table that has grown is never copied, only its index.
+//! Entries never move. When the cache grows, only its index is copied.
 
 mod index;
 mod object;
@@ -24,17 +26,17 @@ pub(crate) use self::object::CachedObject;
 use crate::api::BatchId;
 use std::hash::{BuildHasher as _, Hasher as _};
 
-/// Entries that are allocated together.
+/// The number of entries that are allocated together.
 const CHUNK_ENTRIES: usize = 512;
 
-/// How many rounds of the hand a header stays in memory alone after it was used: it takes a tenth of what it took with its
-/// value, and more of them fit.
+/// The number of rounds of the hand for which an unused header stays cached without its value. It can stay longer than
+/// a whole object because it takes a tenth of the memory.
 const HEADER_ROUNDS: u8 = 8;
 
-/// The longest key that stands in its entry.
+/// The longest key that is stored inside its entry.
 const SHORT_BYTES_MAX: usize = 38;
 
-/// A key as an entry keeps it.
+/// A key as stored in an entry: inline if it is short, and otherwise on the heap.
 #[derive(Debug)]
 enum Key {
     Short(u8, [u8; SHORT_BYTES_MAX]),
@@ -71,17 +73,17 @@ impl Key {
     }
 }
 
-/// A key's state in memory.
+/// The cached state of one key.
 #[derive(Debug)]
 pub(crate) struct CacheEntry {
     key: Key,
     tag: Tag,
     pub(crate) object: CachedObject,
-    /// The last batch that touched it: what an answer about it reveals.
+    /// The last batch that changed the key. A reply about the key must wait until this batch is durable.
     pub(crate) batch: BatchId,
-    /// Rounds of the hand that it stays as it is without being used.
+    /// The number of further rounds of the hand that the entry survives without being used.
     rounds: u8,
-    /// Its value was loaded since the hand came by.
+    /// Whether its value has been loaded from disk since the hand last passed.
     was_missed: bool,
 }
 
@@ -90,20 +92,20 @@ impl CacheEntry {
         self.rounds = if self.object.is_header() { HEADER_ROUNDS } else { 1 };
     }
 
-    /// Bytes it takes, its share of the table included.
+    /// Returns the memory that the entry takes, including its share of the index.
     pub(crate) fn bytes(&self) -> u64 {
         (ENTRY_BYTES + self.key.heap_bytes()) as u64 + self.object.heap_bytes()
     }
 }
 
-/// Bytes that an entry costs beside what it points to.
+/// The fixed size of an entry, without the heap memory that it points to.
 const ENTRY_BYTES: usize = size_of::<Option<CacheEntry>>() + Index::ENTRY_BYTES;
 
-/// Where an entry stands, until it is removed.
+/// The position of an entry, which is valid until the entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct At(u32);
 
-/// See the module's documentation.
+/// The object cache. See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct Cache {
     index: Index,
@@ -113,10 +115,10 @@ pub(crate) struct Cache {
     bytes: u64,
     hand: u32,
     used_last: At,
-    /// The header whose value was loaded last, until it is known whether that stays.
+    /// The header of the most recently loaded value, kept until it is decided whether the value stays.
     set_aside: Option<CachedObject>,
     hasher: FixedState,
-    /// Values of this size leave memory before their headers.
+    /// Values of at least this size are evicted before their headers.
     large_bytes: usize,
 }
 
@@ -140,7 +142,7 @@ impl Cache {
         self.len
     }
 
-    /// Bytes that the entries take.
+    /// Returns the memory that the entries take.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -162,15 +164,15 @@ impl Cache {
         self.chunks.get_mut(chunk)?.get_mut(place)
     }
 
-    /// Where a key is, which is likely to be the one that was loaded last, or whose header was used last: what is written was
-    /// looked up just before.
+    /// Finds a key, and first tries the entry that was last loaded or had its header used. That usually matches,
+    /// because a write looks its key up just before storing it.
     pub(crate) fn find_again(&self, key: &[u8]) -> Option<At> {
         let at = self.used_last;
         let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
         if is_it { Some(at) } else { self.find(key) }
     }
 
-    /// Where a key is.
+    /// Returns the position of a key's entry.
     pub(crate) fn find(&self, key: &[u8]) -> Option<At> {
         let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
         self.index.find(self.tag(key), is_it).map(At)
@@ -185,12 +187,12 @@ impl Cache {
         entry.expect("an entry stands where it was found until it is removed")
     }
 
-    /// An entry was used as a whole.
+    /// Records that the whole entry was used.
     pub(crate) fn note_use(&mut self, at: At) {
         self.get_mut(at).note_use();
     }
 
-    /// Its header was used, which does not keep a value that may go without it.
+    /// Records that only the header was used. This does not protect a large value from eviction.
     pub(crate) fn note_header_use(&mut self, at: At) {
         self.used_last = at;
         let large_bytes = self.large_bytes;
@@ -200,7 +202,7 @@ impl Cache {
         }
     }
 
-    /// Puts an object in the place of one, as if nobody had used it. Returns that one.
+    /// Replaces an entry's object, marks the entry as unused, and returns the old object.
     pub(crate) fn replace(&mut self, at: At, object: CachedObject) -> CachedObject {
         let new = object.heap_bytes();
         let entry = self.get_mut(at);
@@ -210,7 +212,7 @@ impl Cache {
         old
     }
 
-    /// Puts what was loaded in the place of its header, until [`Self::admit`] has decided.
+    /// Replaces a cached header with the loaded object, until [`Self::admit`] decides whether to keep the value.
     pub(crate) fn fill(&mut self, at: At, object: CachedObject) {
         let header = self.replace(at, object);
         assert!(header.is_header(), "a key was written while it was being read");
@@ -218,12 +220,13 @@ impl Cache {
         self.note_use(at);
     }
 
-    /// What is left of an object whose value nobody has asked for.
+    /// Returns the form in which to cache an object whose value was not requested: just the header if the value is
+    /// large.
     pub(crate) fn header_of(&self, object: CachedObject) -> CachedObject {
         object.without_value(self.large_bytes).unwrap_or(object)
     }
 
-    /// Adds a key that is not there.
+    /// Adds a key, which must not be in the cache yet.
     pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
         assert!(self.find(key).is_none(), "the hand would visit a key twice");
         let tag = self.tag(key);
@@ -255,8 +258,8 @@ impl Cache {
         u32::try_from(chunk * CHUNK_ENTRIES + place).expect("what memory holds has 32-bit numbers")
     }
 
-    /// Removes what is of no use any more of the entries of a chunk; returns the next chunk, if there is one. So many are looked at
-    /// that a turn stays short.
+    /// Removes the stale entries of one chunk, and returns the next chunk if there is one. Working one chunk at a time
+    /// keeps a turn short.
     pub(crate) fn purge(
         &mut self,
         chunk: usize,
@@ -290,8 +293,8 @@ impl Cache {
         debug_assert!(self.len > 0 || self.bytes == 0, "what nobody takes would evict others");
     }
 
-    /// Second chance (CLOCK): moves the hand on by one place. What it meets goes if it is durable and was not used for its
-    /// rounds, a large value before its header. Returns whether there was anything to meet.
+    /// Advances the CLOCK hand by one position. The entry there is evicted if it is durable and has gone unused for its
+    /// number of rounds; a large value is evicted before its header. Returns false if the cache is empty.
     pub(crate) fn step(&mut self, durable: BatchId, is_pinned: impl Fn(&[u8]) -> bool) -> bool {
         if self.len == 0 {
             return false;
@@ -312,8 +315,8 @@ impl Cache {
         true
     }
 
-    /// What was loaded has been used. A large value that is durable, and was not missed before, goes now if the table `is_full`, and
-    /// otherwise when the hand comes.
+    /// Decides whether to keep a loaded value after it has been used. A large, durable value that was loaded for the
+    /// first time in this round is evicted at once if the cache `is_full`, and otherwise when the hand next reaches it.
     pub(crate) fn admit(&mut self, at: At, durable: BatchId, is_full: bool) {
         let (large_bytes, header) = (self.large_bytes, self.set_aside.take());
         let entry = self.get_mut(at);
@@ -326,8 +329,8 @@ impl Cache {
         }
     }
 
-    /// Leaves the header alone of an entry whose value is large, and returns whether it was. A `spare` copy of the header spares
-    /// making one.
+    /// Evicts a large value but keeps its header, and returns whether it did. Passing a `spare` copy of the header
+    /// avoids an allocation.
     fn evict_value(&mut self, at: At, spare: Option<CachedObject>) -> bool {
         let object = &self.get(at).object;
         let spare = spare.filter(|spare| spare.is_header_of(object));
@@ -339,9 +342,9 @@ impl Cache {
         true
     }
 
-    /// Brings what is held of these keys into the processor's cache, all at once: first their lines of the index, then the
-    /// entries with the ends of their keys, then the beginnings of what they keep. Changes nothing. `met` is told the times of each write that is
-    /// held: when, and its expiry.
+    /// Loads the cached data for these keys into the CPU cache, without changing anything. It works in three passes:
+    /// the index cells, the entries with the ends of their keys, and the start of each object. For each object found,
+    /// `met` receives the key's number, the write time and the expiry.
     pub(crate) fn prefetch<'key>(
         &self,
         keys: impl Iterator<Item = &'key Bytes>,

@@ -1,27 +1,27 @@
-//! An object at rest: what memory keeps of a key between two uses.
+//! The form in which the cache stores an object.
 //!
-//! A last-writer-wins object is kept as its bytes alone, the same allocation that the log and the memory table refer to:
-//! its fields are read off the front of them in no more time than copying them takes. Siblings, which take several
-//! allocations to decode, are kept decoded.
+//! A last-writer-wins object is stored only as its encoded bytes, in the same allocation that the log and the memory
+//! table use. Reading its fields from the start of those bytes is as fast as copying them. Siblings are stored decoded,
+//! because decoding them takes several allocations.
 //!
-//! The header of a large value is worth keeping without it. It takes a tenth of the room, and is all that a write has to
-//! know, and a read whose value another replica tells.
+//! The header of a large value is worth caching on its own. It takes a tenth of the memory, and it is all that a write
+//! needs, or a read whose value comes from another replica.
 
 use moim_core::object::{Header, OBJECT_BYTES_MAX};
 use moim_storage::heap::{SHARED_BYTES, block_bytes};
 
 use crate::stored::Stored;
 
-/// See the module's documentation.
+/// A cached object. See the module's documentation.
 #[derive(Debug)]
 pub(crate) enum CachedObject {
-    /// There is no such key.
+    /// The key does not exist.
     Nothing,
-    /// As bytes.
+    /// The whole encoded object.
     Encoded(bytes::Bytes),
-    /// The front of its bytes. The value is on disk alone.
+    /// Only the encoded header. The value is on disk.
     Header(bytes::Bytes),
-    /// As it was.
+    /// The decoded object, together with its bytes.
     Decoded(Box<Stored>),
 }
 
@@ -41,29 +41,29 @@ impl CachedObject {
         }
     }
 
-    /// Whether its value has to be read from disk, should it be asked for.
+    /// Whether only the header is cached, so that the value would have to be read from disk.
     pub(crate) fn is_header(&self) -> bool {
         matches!(self, Self::Header(_))
     }
 
-    /// Whether it is the front of another.
+    /// Whether this is the header of `whole`.
     pub(crate) fn is_header_of(&self, whole: &Self) -> bool {
         matches!((self, whole), (Self::Header(front), Self::Encoded(all)) if all.starts_with(front))
     }
 
-    /// Whether it has a value without which it takes much less: one of so many bytes.
+    /// Whether this is an encoded object of at least `large_bytes`, whose value is worth evicting separately.
     pub(crate) fn is_large(&self, large_bytes: usize) -> bool {
         matches!(self, Self::Encoded(encoded) if encoded.len() >= large_bytes)
     }
 
-    /// The same without its value, if that is large.
+    /// Returns just the header if the value is large, and `None` otherwise.
     pub(crate) fn without_value(&self, large_bytes: usize) -> Option<Self> {
         let Self::Encoded(encoded) = self else { return None };
         let front = Header::front(encoded).filter(|_| self.is_large(large_bytes))?;
         Some(Self::Header(bytes::Bytes::copy_from_slice(front)))
     }
 
-    /// All of it. It has to be here.
+    /// Returns the whole object, or `None` if the key does not exist. Panics if only the header is cached.
     pub(crate) fn stored(&self) -> Option<Stored> {
         match self {
             Self::Nothing => None,
@@ -83,7 +83,7 @@ impl CachedObject {
         }
     }
 
-    /// What it takes in memory beside its place in the table.
+    /// Returns the heap memory that it takes in addition to its cache entry.
     pub(crate) fn heap_bytes(&self) -> u64 {
         let bytes = match self {
             Self::Nothing => 0,
@@ -102,12 +102,12 @@ fn header(encoded: &[u8]) -> Header {
     Header::of(encoded).expect("plain objects are of this kind, and were decoded before")
 }
 
-/// Whether its bytes alone will do. Not for what is longer than may be read back.
+/// Whether the object can be cached as bytes alone. That excludes siblings, and objects too large to be decoded again.
 fn is_plain(stored: &Stored) -> bool {
     matches!(stored.header, Header::Lww(_)) && stored.encoded.len() <= OBJECT_BYTES_MAX
 }
 
-/// Versions, and the pairs of their context with their ages, roughly.
+/// Estimates the memory taken by decoded siblings: their versions, and their context pairs with ages.
 fn decoded_bytes(header: &Header) -> usize {
     const VERSION_BYTES: usize = 96;
     const PAIR_BYTES: usize = 48;

@@ -1,31 +1,33 @@
-//! Who was equal since when: what makes things stable.
+//! Records, for each partition and peer, when anti-entropy last found the two replicas equal. `stability` uses these
+//! records to decide what can be forgotten.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::ring::Partition;
 use smallvec::SmallVec;
 
-/// Comparisons kept for one peer and partition: the last that counts, the next that will, and the newest.
+/// The number of comparisons kept per peer and partition: the latest that counts, the next that will, and the newest.
 const KEPT_MAX: usize = 3;
 
-/// A comparison that found both equal, or made them so. Times are of this node's clock.
+/// A comparison that found or made both replicas equal. Its times are from this node's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Equal {
     since: Hlc,
-    /// Slices that end here or before were left out.
+    /// Slices that end at or before this time were not compared.
     horizon_ms: u64,
 }
 
-/// Records of comparisons, in memory only: after a restart everything is compared anew.
+/// The records of comparisons. They are not persisted, so everything is compared again after a restart.
 #[derive(Debug, Default)]
 pub(crate) struct Comparisons {
-    /// By partition, as all of them are looked at every second; a partition has few owners.
+    /// Indexed by partition, because all partitions are visited every second and each has few owners.
     by_partition: Vec<Vec<(NodeId, SmallVec<[Equal; KEPT_MAX]>)>>,
     passed_ms: u64,
 }
 
 impl Comparisons {
-    /// A comparison that began at `since` is over, and all that either held then is at both.
+    /// Records that a comparison that began at `since` has finished, so both nodes have everything that either had
+    /// then.
     pub(crate) fn note(&mut self, peer: NodeId, partition: Partition, since: Hlc, horizon_ms: u64) {
         let passed_ms = self.passed_ms;
         let at = usize::from(partition.get());
@@ -47,21 +49,21 @@ impl Comparisons {
         assert!(kept.len() <= KEPT_MAX, "records of one pair grow");
     }
 
-    /// Other nodes own a partition from now on.
+    /// Discards a partition's records, because its owners have changed.
     pub(crate) fn forget(&mut self, partition: Partition) {
         if let Some(peers) = self.by_partition.get_mut(usize::from(partition.get())) {
             peers.clear();
         }
     }
 
-    /// Slices that end here have passed at this node by more than the clock error.
+    /// Records that slices ending up to this time have passed on this node by more than the maximum clock skew.
     pub(crate) fn pass(&mut self, passed_ms: u64) {
         self.passed_ms = self.passed_ms.max(passed_ms);
     }
 
-    /// The start of the latest comparison with that owner that found both equal, or made them so. It counts once the
-    /// slices that it left out have passed as well: until then one of the two may hold a value there that the other has
-    /// deleted.
+    /// Returns the start of the latest comparison that found or made this node equal with the peer. A comparison counts
+    /// only once the slices that it skipped have passed. Until then, one node may hold a value in them that the other
+    /// has deleted.
     pub(crate) fn equal_since(&self, peer: NodeId, partition: Partition) -> Option<Hlc> {
         let peers = self.by_partition.get(usize::from(partition.get()))?;
         let (_, kept) = peers.iter().find(|&&(of, _)| of == peer)?;

@@ -1,14 +1,15 @@
-//! What this node knows of its own copies, partition by partition: whether any may be missing, since when others hold
-//! the same, and how far they are complete and stable.
+//! Tracks the state of this node's replicas, per partition: whether data may be missing, when other owners were last
+//! known to have the same data, and up to what time the partition is complete and stable.
 //!
-//! Comparing brings it about (`anti_entropy`), and `stability` draws its conclusions; whoever answers for a copy asks here.
+//! `anti_entropy` supplies the facts, and `stability` draws conclusions from them. Code that serves a replica's data
+//! checks here whether it may.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `comparisons` | who was equal since when |
-//! | `progress` | how far a partition is complete, and stable |
-//! | `refill` | what is missing after a disk was lost |
-//! | `rejoin` | a node that starts: is its disk an old one? |
+//! | `comparisons` | when each peer was last found equal |
+//! | `progress` | up to what time a partition is complete and stable |
+//! | `refill` | which partitions are missing after a disk was lost |
+//! | `rejoin` | the check at startup for an outdated disk |
 
 mod comparisons;
 mod progress;
@@ -30,37 +31,37 @@ pub(crate) use rejoin::RejoinCheck;
 use crate::keyspace;
 use crate::placement::Placement;
 
-/// See the module's documentation.
+/// The state of this node's replicas. See the module's documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     pub(crate) comparisons: Comparisons,
     pub(crate) progress: BTreeMap<Partition, Progress>,
-    /// What is missing after a disk was lost; `None` when nothing is.
+    /// The partitions that are missing after a disk was lost, or `None` if there are none.
     pub(crate) refill: Option<Refill>,
-    /// What has to be compared before all that moves to this node is here; `None` when nothing moves to it.
+    /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
     pub(crate) moving: Option<Refill>,
-    /// Who is to say whether this node's disk is an old one; `None` when all have.
+    /// The peers that have yet to confirm that this node's disk is current, or `None` once the check is over.
     pub(crate) rejoin_check: Option<RejoinCheck>,
 }
 
 impl Copies {
-    /// Whether this node has just started and waits for what the others remember of it.
+    /// Whether this node has just started and is waiting for its peers to confirm that its disk is current.
     pub(crate) fn is_rejoining(&self) -> bool {
         self.rejoin_check.is_some()
     }
 
-    /// Whether this node has what was acknowledged of a partition.
+    /// Whether this node has the acknowledged writes of a partition.
     pub(crate) fn is_filled(&self, partition: Partition) -> bool {
         !self.is_rejoining() && !self.lacks(partition)
     }
 
-    /// Whether this node has everything that was acknowledged of the partitions that it owns by the ring in force, as far as it
-    /// knows: others may rely on having compared with it.
+    /// Whether, as far as it knows, this node has the acknowledged writes of all partitions that it owns in the current
+    /// ring. If so, peers can rely on a comparison with it.
     pub(crate) fn has_all(&self) -> bool {
         self.refill.is_none() && !self.is_rejoining()
     }
 
-    /// A partition was compared with one of its other owners, and what that one held is here.
+    /// Records that this node has received another owner's data for a partition.
     pub(crate) fn compared(
         &mut self,
         with: (NodeId, bool),
@@ -72,7 +73,7 @@ impl Copies {
         }
     }
 
-    /// Other nodes own things from now on.
+    /// Updates the refill state after ownership has changed.
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
         self.moving = Refill::of_move(placement);
         if let Some(refill) = &mut self.refill {
@@ -85,17 +86,17 @@ impl Copies {
         self.refill.as_ref().is_some_and(|refill| refill.lacks(partition))
     }
 
-    /// Up to when this node holds everything of a partition.
+    /// Returns the time up to which this node has all writes of a partition.
     pub(crate) fn complete_until(&self, partition: Partition) -> Hlc {
         self.progress.get(&partition).map_or(Hlc::ZERO, |progress| progress.complete)
     }
 
-    /// Up to when nothing that was replaced in this partition can come back (see `stability`).
+    /// Returns the time up to which replaced versions in a partition cannot come back (see `stability`).
     pub(crate) fn stable_until(&self, partition: Partition) -> Hlc {
         self.progress.get(&partition).map_or(Hlc::ZERO, |progress| progress.stable)
     }
 
-    /// Begins as far as this node was complete when its disk was written, where it lacks nothing.
+    /// Restores from disk how far each partition was complete, except for partitions that need a refill.
     pub(crate) fn resume(&mut self, stored: Option<&Bytes>, placement: &Placement) {
         debug_assert!(self.progress.is_empty(), "what the disk kept is older than what is known");
         let Some(Ok((namespaces, reached))) = stored.map(keyspace::decode_complete) else { return };
@@ -106,15 +107,16 @@ impl Copies {
         self.progress = held.map(|(at, until)| (at, Progress::complete_up_to(until))).collect();
     }
 
-    /// The disk was lost, all of it or what was written last: everything that this node owns is to be filled. Returns whether
-    /// anybody else holds any of it.
+    /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns
+    /// whether any other node has data to refill from.
     pub(crate) fn begin_refill(&mut self, placement: &Placement) -> bool {
         let is_shared = |&partition: &Partition| placement.owners_in_any(partition).len() > 1;
         self.refill = Refill::new(placement.owned().filter(is_shared));
         self.refill.is_some()
     }
 
-    /// The disk turned out to be an old copy: what was known of the copies on it says nothing any more.
+    /// Discards all knowledge about this node's replicas and starts a refill, because the disk turned out to be an old
+    /// copy.
     pub(crate) fn begin_anew(&mut self, placement: &Placement) -> bool {
         (self.comparisons, self.progress) = (Comparisons::default(), BTreeMap::new());
         self.begin_refill(placement)

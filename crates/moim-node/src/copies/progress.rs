@@ -1,22 +1,25 @@
-//! The sums behind *complete* and *stable*, apart from where their inputs come from.
+//! Computes up to what time a partition is *complete* and *stable*. `stability` defines these terms and supplies the
+//! inputs.
 
 use std::collections::VecDeque;
 
 use moim_core::clock::Hlc;
 
-/// Points that a [`Track`] remembers. At one a second this is two minutes; comparisons that take longer count from an
-/// older point, which is always safe.
+/// The most points that a [`Track`] keeps. At one per second, they cover two minutes. A longer comparison uses an older
+/// point, which is always safe.
 const POINTS_MAX: usize = 128;
 
-/// A time that grows, and when it was known to have grown. Both are hybrid times of the same clock or safely below it.
+/// The history of a growing timestamp: each value with the time at which it became known. Both are hybrid times from
+/// the same clock, or safely below it.
 #[derive(Debug, Default)]
 pub(crate) struct Track {
-    /// (when, how far), both growing.
+    /// Pairs of (time known, value), both increasing.
     points: VecDeque<(Hlc, Hlc)>,
 }
 
 impl Track {
-    /// At `at` it is known to have reached `value`. Returns whether it had not been further before.
+    /// Records that the timestamp had reached `value` at time `at`. Returns false if `value` is lower than the last
+    /// one.
     pub(crate) fn grow(&mut self, at: Hlc, value: Hlc) -> bool {
         let last = self.last();
         if value <= last {
@@ -37,51 +40,54 @@ impl Track {
         true
     }
 
-    /// How far it is known to have reached.
+    /// Returns the latest value.
     pub(crate) fn last(&self) -> Hlc {
         self.points.back().map_or(Hlc::ZERO, |&(_, reached)| reached)
     }
 
-    /// How far it was known to have reached strictly before `moment`. Strictly, because what happens within one tick of
-    /// the clock has no order.
+    /// Returns the value that was known strictly before `moment`. The bound is strict because events within one clock
+    /// tick are not ordered.
     pub(crate) fn before(&self, moment: Hlc) -> Hlc {
         let after = self.points.partition_point(|&(at, _)| at < moment);
         after.checked_sub(1).map_or(Hlc::ZERO, |last| self.points[last].1)
     }
 }
 
-/// How far one partition has come.
+/// The progress of one partition towards stability.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Everything up to here that was live at any owner is here.
+    /// This node has every version up to this time that was live at any owner.
     pub(crate) complete: Hlc,
-    /// What the disk keeps of that.
+    /// The value of `complete` that has been written to disk.
     kept: Hlc,
-    /// What will be stable (first) once every low watermark has passed a moment (second).
+    /// The first time becomes stable once every low watermark has passed the second.
     candidate: Option<(Hlc, Hlc)>,
-    /// Nothing replaced up to here can come back.
+    /// No version that was replaced up to this time can come back.
     pub(crate) stable: Hlc,
 }
 
 impl Progress {
-    /// What is known when a node begins with what it held when it was complete up to here.
+    /// Returns the initial state of a node whose disk says that it was complete up to `until`.
     pub(crate) fn complete_up_to(until: Hlc) -> Self {
         Self { complete: until, kept: until, ..Self::default() }
     }
 
-    /// Whether the disk keeps how far this is complete.
+    /// Whether the current value of `complete` has been written to disk.
     pub(crate) fn is_kept(&self) -> bool {
         self.kept == self.complete
     }
 
-    /// The disk keeps this from now on.
+    /// Marks the current value of `complete` as written to disk, and returns it.
     pub(crate) fn keep(&mut self) -> Hlc {
         self.kept = self.complete;
         self.kept
     }
 
-    /// Takes in what is known now: the time and the least low watermark of all members; what that low watermark was,
-    /// and how far all other owners were known to be complete, when the oldest of the last comparisons with them began.
+    /// Advances the state, given the current time and the lowest low watermark of all members.
+    ///
+    /// The other two arguments describe the moment when the oldest of the latest comparisons with the other owners
+    /// began. `watermark_compared` is the low watermark at that moment, and `everywhere_compared` is how far all other
+    /// owners were known to be complete.
     pub(crate) fn advance(
         &mut self,
         (now, low_watermark): (Hlc, Hlc),
@@ -103,7 +109,7 @@ impl Progress {
         assert!(self.kept <= self.complete, "the disk keeps more than is known");
     }
 
-    /// An owner may have forgotten how far it was complete.
+    /// Discards the candidate, because an owner may have forgotten how far it was complete.
     pub(crate) fn begin_again(&mut self) {
         self.candidate = None;
     }
@@ -166,7 +172,8 @@ mod tests {
         assert_eq!(progress.stable, at(3));
     }
 
-    /// After a crash this node would take what was forgotten for the sake of what it only had in memory.
+    /// If completeness counted while it was only in memory, the node could accept forgotten versions again after a
+    /// crash.
     #[test]
     fn what_the_disk_does_not_keep_is_not_stable() {
         let mut progress = Progress::default();

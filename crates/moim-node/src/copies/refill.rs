@@ -1,14 +1,17 @@
-//! What a node lacks whose disk was lost while its identity survived: it is not ready until it has compared with enough
-//! other owners (INV-6).
+//! Tracks the partitions that a node must refill after it has lost its data but kept its identity. The node is not
+//! ready for a partition until it has compared it with enough other owners (INV-6).
 //!
-//! An acknowledged write is held by W of N owners. So whoever has compared with N−W+1 owners that have all their
-//! partitions, or with all others there are, has met every one of them. Partition by partition: reads and writes of the
-//! others are answered while the rest still fills. Until then an owner joins what comes, so that nothing new is missed,
-//! but neither answers reads (it would say *not found*) nor acknowledges writes (it does not know what outranks them).
+//! An acknowledged write is on W of the N owners. A node has therefore seen every such write once it has compared with
+//! N−W+1 owners that have all their data, or with all other owners. Readiness is tracked per partition, so finished
+//! partitions serve reads and writes while the rest are still filling.
 //!
-//! Likewise what a node has to compare before partitions may move to it, or stay with it while others come: with enough owners in
-//! force that no write that was acknowledged by an older ring is missing ([`Refill::of_move`]). It answers meanwhile, because the
-//! owners in force are asked as well.
+//! Until a partition is ready, the node stores incoming writes so that it misses nothing new. It does not answer reads,
+//! because it would wrongly report *not found*. It does not acknowledge writes either, because it cannot know whether a
+//! newer version supersedes them.
+//!
+//! The same type tracks a ring change ([`Refill::of_move`]). Before a partition moves to this node, or stays here while
+//! other owners change, the node must compare with enough current owners to have every write that was acknowledged
+//! under an older ring. It keeps answering during a move, because the current owners are asked too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -25,26 +28,26 @@ use crate::owners::Owners;
 use crate::placement::Placement;
 use crate::status::RefillView;
 
-/// What is not yet refilled.
+/// The progress of a refill.
 #[derive(Debug)]
 pub(crate) struct Refill {
-    /// Peers compared with since, and whether they had all their partitions.
+    /// For each unfinished partition, the peers compared with so far, and whether each had all its data.
     pending: BTreeMap<Partition, BTreeMap<NodeId, bool>>,
-    /// What has been taken of peers in bulk, before trees were compared, by run of partitions.
+    /// The peers and runs of partitions whose bulk transfer has finished.
     bulk_taken: BTreeSet<(NodeId, u16)>,
-    /// Partitions of these runs of which something was not taken, such as a deletion with a stamp from the future.
+    /// Partitions in those runs in which an object was rejected, such as a deletion with a timestamp in the future.
     lacking: BTreeSet<(NodeId, Partition)>,
     partitions: u64,
-    /// Whether it was kept on disk by an earlier run of this node. On an old copy of that disk, what is missing here was
-    /// filled before the copy was made, and has missed what was written since.
+    /// Whether the refill was loaded from disk. If the disk is an old copy, the partitions that it does not list were
+    /// filled before the copy was made, and lack the writes since then.
     is_stored: bool,
-    /// Bytes that ended exchanges have moved, about.
+    /// The approximate number of bytes that finished exchanges have transferred.
     bytes: u64,
     changed: bool,
-    /// Peers that could not give all of a run: not to be asked before this moment of the monotonic clock, and then for what
-    /// follows that run first, so that what cannot be had now keeps nothing else waiting.
+    /// Peers that could not supply a whole run. Each is skipped until the given monotonic time and then resumes after
+    /// the given partition, so that an unavailable run does not hold up the others.
     paused: BTreeMap<NodeId, (u64, Partition)>,
-    /// Partitions that move, and that this node owns already: nothing has to be taken in bulk. `None` where a disk was lost.
+    /// Moving partitions that this node already owns, which need no bulk transfer. `None` for a refill after data loss.
     held: Option<BTreeSet<Partition>>,
 }
 
@@ -67,7 +70,7 @@ impl Refill {
         (partitions > 0).then_some(refill)
     }
 
-    /// What this node has to compare before all that moves to it is here; `None` if nothing does.
+    /// Returns the comparisons that this node needs for a ring change, or `None` if it needs none.
     pub(crate) fn of_move(placement: &Placement) -> Option<Self> {
         let due = placement.owned().filter(|&partition| placement.is_due(partition));
         let refill = Self::new(due)?;
@@ -76,7 +79,7 @@ impl Refill {
         Some(Self { held: Some(held), ..refill })
     }
 
-    /// Whether something is still to be taken that this node does not own yet.
+    /// Whether any unfinished partition is new to this node.
     pub(crate) fn is_receiving(&self) -> bool {
         self.pending.keys().any(|at| !self.is_held(*at))
     }
@@ -85,13 +88,13 @@ impl Refill {
         self.held.as_ref().is_some_and(|held| held.contains(&partition))
     }
 
-    /// What the disk kept.
+    /// Restores a refill from its persisted form.
     pub(crate) fn stored(bits: Option<&Bytes>) -> Option<Self> {
         let refill = Self::new(keyspace::decode_partitions(bits?))?;
         Some(Self { is_stored: true, ..refill })
     }
 
-    /// Only these partitions are this node's from now on.
+    /// Drops the partitions that this node no longer owns.
     pub(crate) fn keep(&mut self, is_owned: impl Fn(Partition) -> bool) {
         let before = self.pending.len();
         self.pending.retain(|&partition, _| is_owned(partition));
@@ -100,22 +103,23 @@ impl Refill {
         self.changed |= others > 0;
     }
 
-    /// Whether an earlier run of this node began it.
+    /// Whether an earlier run of this node started the refill.
     pub(crate) fn is_stored(&self) -> bool {
         self.is_stored
     }
 
-    /// Whether what was acknowledged of a partition may be missing.
+    /// Whether acknowledged writes of a partition may be missing.
     pub(crate) fn lacks(&self, partition: Partition) -> bool {
         self.pending.contains_key(&partition)
     }
 
-    /// What is missing, for the disk to keep, if that has changed since it was asked last. Nothing: all is filled.
+    /// Returns the unfinished partitions for persisting, if they have changed since the last call. An empty list means
+    /// that the refill is complete.
     pub(crate) fn take_change(&mut self) -> Option<Vec<Partition>> {
         std::mem::take(&mut self.changed).then(|| self.pending.keys().copied().collect())
     }
 
-    /// Bytes that ended exchanges have moved, about.
+    /// Returns the approximate number of bytes that finished exchanges have transferred.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -126,8 +130,8 @@ impl Refill {
         RefillView { partitions: self.partitions, filled: self.partitions - left }
     }
 
-    /// Everything that trees do not count has come from a peer, for the run that begins with this partition, but for what
-    /// was not taken.
+    /// Records that the bulk transfer from a peer has finished for the run that starts at `first`, apart from the
+    /// `lacking` partitions.
     pub(crate) fn took_bulk(&mut self, peer: NodeId, first: u16, lacking: &BTreeSet<Partition>) {
         let run = first / RUN_PARTITIONS;
         self.bulk_taken.insert((peer, run));
@@ -135,7 +139,7 @@ impl Refill {
         self.lacking.extend(lacking.iter().map(|&at| (peer, at)));
     }
 
-    /// A partition was compared with one of its other owners, and what that one held is here.
+    /// Records that this node has received another owner's data for a partition.
     pub(crate) fn compared(
         &mut self,
         (peer, peer_filled): (NodeId, bool),
@@ -157,7 +161,7 @@ impl Refill {
         }
     }
 
-    /// The next partition that `peer` may give: one that it has not filled, and that `is_given` by it and nobody else now.
+    /// Returns the next unfinished partition that `peer` has not supplied yet and for which `is_given` returns true.
     pub(crate) fn next_from(
         &self,
         peer: NodeId,
@@ -172,13 +176,14 @@ impl Refill {
         after.chain(&self.pending).find(lacks).map(|(&partition, _)| partition)
     }
 
-    /// Whether a peer is not asked to fill just now.
+    /// Whether the peer is being skipped at the moment.
     pub(crate) fn is_paused(&self, peer: NodeId, mono_ms: u64) -> bool {
         self.paused.get(&peer).is_some_and(|&(until, _)| until > mono_ms)
     }
 
-    /// An exchange that fills has ended and moved so much. A peer that could not give all of its run, as far as `is_shared`
-    /// with it, is left alone until then, so that others are asked.
+    /// Records the end of a refill exchange and the bytes that it transferred. If the peer did not supply every
+    /// partition of the run that it shares with this node, it is skipped until `until_mono_ms` so that other peers are
+    /// tried.
     pub(crate) fn exchange_ended(
         &mut self,
         (peer, bytes): (NodeId, u64),
@@ -196,8 +201,8 @@ impl Refill {
     }
 }
 
-/// Whether comparing with these means having met every acknowledged write, in every namespace. Where a partition moves, writes are
-/// to be met that were acknowledged by a ring that some coordinator still goes by, and reads that were answered by it.
+/// Whether the comparisons with these peers cover every acknowledged write in every namespace. For a moving partition,
+/// they must also cover the writes acknowledged and the reads answered under any ring that a coordinator still uses.
 fn is_enough(
     placement: &Placement,
     partition: Partition,

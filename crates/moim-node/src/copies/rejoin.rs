@@ -1,11 +1,14 @@
-//! A node that starts asks its memory's keepers first: does its disk hold what they heard it call durable?
+//! The check at startup for an outdated disk, such as a restored backup or a machine snapshot.
 //!
-//! A disk may be an old copy (a restored backup, a snapshot of the machine). The node itself cannot tell; the others
-//! remember its highest durable batch and say so in the first gossip on a connection. Until all of them have spoken it
-//! says *not ready* of its own copies: what it would say otherwise, or vote, could contradict what was acknowledged
-//! (INV-6). It coordinates meanwhile, except that it serialises no updates, and joins what comes. Members that cannot be
-//! reached are waited for [`REJOIN_CHECK_MS`], so that a lone survivor serves; where all start together they connect at
-//! once and nobody remembers anything. Left out: a cluster whose every disk is old, which is what was wanted.
+//! A node cannot tell by itself that its disk is an old copy. Its peers remember the highest batch that it reported as
+//! durable, and include that in the first gossip message on each connection.
+//!
+//! Until all peers have reported, the node answers *not ready* for its own replicas, because its answers or votes could
+//! contradict acknowledged writes (INV-6). Meanwhile it stores incoming writes and coordinates requests, but does not
+//! serialise updates. It waits at most [`REJOIN_CHECK_MS`] for unreachable members, so that a lone survivor can serve.
+//! When a whole cluster starts together, the nodes connect at once and have nothing to report.
+//!
+//! The check does not detect a cluster in which every disk is old, since that is a deliberate restore.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +16,10 @@ use moim_core::NodeId;
 
 use crate::membership::Record;
 
-/// How long members are waited for that say nothing, in milliseconds.
+/// How long to wait for members that do not report.
 const REJOIN_CHECK_MS: u64 = 1_000;
 
-/// Members that have not said what they remember.
+/// The members that have not yet reported what they remember about this node.
 #[derive(Debug)]
 pub(crate) struct RejoinCheck {
     awaited: BTreeSet<NodeId>,
@@ -24,24 +27,24 @@ pub(crate) struct RejoinCheck {
 }
 
 impl RejoinCheck {
-    /// At the start of a member; `None` if it is alone.
+    /// Starts the check. Returns `None` if the node has no peers.
     pub(crate) fn new(own: NodeId, record: Option<&Record>, mono_ms: u64) -> Option<Self> {
         let members = record?.members.iter().map(|info| info.member.node);
         let awaited: BTreeSet<_> = members.filter(|&node| node != own).collect();
         (!awaited.is_empty()).then_some(Self { awaited, until_mono_ms: mono_ms + REJOIN_CHECK_MS })
     }
 
-    /// A member has told what it remembers of this node, as of every other.
+    /// Records that a member has sent its gossip, which includes what it remembers about this node.
     pub(crate) fn answered(&mut self, from: NodeId) {
         self.awaited.remove(&from);
     }
 
-    /// Whether all have spoken, or the time for it is over.
+    /// Whether all members have reported or the timeout has passed.
     pub(crate) fn is_over(&self, mono_ms: u64) -> bool {
         self.awaited.is_empty() || self.until_mono_ms <= mono_ms
     }
 
-    /// Members that have not said what they remember.
+    /// Returns the number of members that have not reported yet.
     pub(crate) fn awaited(&self) -> usize {
         self.awaited.len()
     }

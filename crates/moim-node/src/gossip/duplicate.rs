@@ -1,32 +1,32 @@
-//! Two live processes with one node id: a data directory was copied. Found out also when the copies never meet, because
-//! each hears of states of its own id that it did not publish.
+//! Detects two live processes with the same node id, which happens when a data directory is copied. The two need not
+//! connect to each other, because each hears gossip about its own id that it did not publish.
 //!
-//! A state with a generation not below the own may be left over from an earlier run whose clock was ahead; raising the
-//! own generation above it puts that right. A left-over state does not answer, a live process does: it raises its own.
-//! After [`ANSWERS`] of them the one that began later gives way.
+//! Such a state, with a generation at least as high as the node's own, may also be left over from an earlier run whose
+//! clock was ahead. The node therefore raises its own generation above it. A leftover state does not react, but a live
+//! process raises its generation in turn. After [`ANSWERS`] such reactions, the process that started later gives way.
 
 use moim_core::NodeId;
 
 use super::entry::{GossipEntry, Heartbeat};
 use super::{Gossip, News};
 
-/// Answers of one foreign run that prove it alive. More than one, because several generations of a dead run may still
-/// be about.
+/// The number of reactions from another run that prove that it is alive. One is not enough, because several generations
+/// of a dead run may still be circulating.
 const ANSWERS: u32 = 3;
 
-/// Another run that spoke under this node's id.
+/// Another run that has published states under this node's id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OtherRun {
     run: u32,
     answers: u32,
 }
 
-/// Another process runs with this node's id.
+/// The error that another process is running with this node's id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Duplicate {
-    /// The id.
+    /// The duplicated id.
     pub node: NodeId,
-    /// Where the other one listens, if it said.
+    /// The other process's peer address, if known.
     pub peer_address: Option<String>,
 }
 
@@ -43,7 +43,7 @@ impl std::fmt::Display for Duplicate {
 }
 
 impl Gossip {
-    /// Somebody passes on what this node said, or what another process said in its name.
+    /// Handles gossip about this node's own id, published either by this process or by another one.
     pub(super) fn hear_of_self(&mut self, entry: &GossipEntry, news: &mut News) {
         if entry.durable > self.durable {
             self.heard_durable = self.heard_durable.max(Some(entry.durable));
@@ -73,7 +73,7 @@ impl Gossip {
         }
     }
 
-    /// Whether another process was seen alive under this node's id.
+    /// Whether another live process has been detected with this node's id.
     pub fn has_duplicate(&self) -> bool {
         self.other_run.is_some_and(|other| other.answers >= ANSWERS)
     }

@@ -1,9 +1,10 @@
-//! What is said of a member: the latest state that it published itself, passed on by others unchanged.
+//! A gossip entry: the latest state that a member has published about itself, which other members relay unchanged.
 //!
-//! Only the member itself changes its state, so the later one of two tells all that the earlier one told: a list of states
-//! joins member by member, and the order and number of arrivals do not matter (INV-4). One thing is joined apart from
-//! it: the highest durable batch, which survives the generation that reached it, so that a node which lost its
-//! disk can be told what it once had.
+//! Only the member changes its own state, so a later state always supersedes an earlier one. Lists of states can
+//! therefore be joined member by member, in any order and any number of times (INV-4).
+//!
+//! The member's highest durable batch is joined separately and outlives the generation that reached it. This lets peers
+//! tell a node that has lost its disk how much data it once had.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -11,69 +12,69 @@ use moim_core::clock::Hlc;
 use crate::api::BatchId;
 use crate::membership::MemberInfo;
 
-/// A heartbeat of a member: its generation, and the counter within.
+/// A member's heartbeat: a generation, and a counter within that generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Heartbeat {
-    /// Grows with every start of the member; persisted. 0: nothing was ever heard.
+    /// Increases each time the member starts, and is persisted. It is 0 if the member has never been heard from.
     pub generation: u64,
-    /// Grows every `gossip_period_ms`.
+    /// Increases every `gossip_period_ms`.
     pub counter: u64,
 }
 
-/// A member is suspected since this heartbeat; its next one makes the suspicion void.
+/// A report that a member has been silent since a given heartbeat. The member's next heartbeat cancels it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Suspicion {
-    /// Who is suspected.
+    /// The suspected member.
     pub member: NodeId,
-    /// Its last heartbeat.
+    /// The last heartbeat received from it.
     pub heartbeat: Heartbeat,
 }
 
-/// What a member says of itself in one heartbeat. The order of two states of one member is that of their heartbeats;
-/// what follows is compared only so that the order is total whatever arrives.
+/// The state that a member publishes with one heartbeat. A member's states are ordered by heartbeat. The other fields
+/// take part in the comparison only to make the order total for any input.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublishedState {
-    /// Which heartbeat this is.
+    /// The heartbeat that this state belongs to.
     pub heartbeat: Heartbeat,
-    /// A part of the run's random number: tells two live processes with one id apart.
+    /// Part of the run's random number, which distinguishes two live processes with the same id.
     pub run: u32,
-    /// How much the generation was raised since the start, over what another process with this id had.
+    /// How much the member has raised its generation since it started, to exceed that of another process with its id.
     pub raised: u64,
-    /// It takes no new requests and will be gone soon.
+    /// Whether the member is shutting down and accepts no new requests.
     pub stopping: bool,
-    /// Requests that it coordinates now.
+    /// The number of requests that it is coordinating.
     pub load: u32,
-    /// It will send nothing stamped earlier than this.
+    /// The member will send nothing with a timestamp earlier than this.
     pub low_watermark: Hlc,
-    /// Whom it suspects; at most `gossip_suspects_max`.
+    /// The members that it suspects, at most `gossip_suspects_max`.
     pub suspects: Vec<Suspicion>,
 }
 
-/// An entry of the list that members send each other.
+/// One entry in the list that members gossip to each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipEntry {
-    /// Of whom.
+    /// The member that the entry describes.
     pub member: NodeId,
     /// Its latest state.
     pub published: PublishedState,
     /// The highest batch that it has ever reported as durable.
     pub durable: BatchId,
-    /// Where it listens and what it is like, in the generation of the state; left out most of the time, because it
-    /// changes only with a restart.
+    /// The member's addresses and attributes in this generation. They change only on restart, so they are usually
+    /// omitted.
     pub profile: Option<Box<MemberInfo>>,
 }
 
-/// Bytes of an entry without texts and suspicions, rounded up.
+/// The size of an entry without its strings and suspicions, rounded up.
 const ENTRY_BYTES: usize = 56;
 
-/// Bytes of one suspicion, rounded up.
+/// The size of one suspicion, rounded up.
 const SUSPICION_BYTES: usize = 24;
 
-/// Bytes of a profile without its texts, rounded up.
+/// The size of a profile without its strings, rounded up.
 const PROFILE_BYTES: usize = 40;
 
 impl GossipEntry {
-    /// Bytes that this takes in a message, not less than it really does.
+    /// Returns an upper bound on the entry's size in a message.
     pub fn bytes(&self) -> usize {
         let profile = self.profile.as_ref().map_or(0, |info| {
             let texts = [

@@ -1,4 +1,4 @@
-//! What this node knows of one other member: the latest state that reached it, and when.
+//! This node's view of one other member: the latest state received from it, and when that arrived.
 
 use super::entry::{GossipEntry, PublishedState, Suspicion};
 use super::phi::{Intervals, Thresholds};
@@ -6,33 +6,33 @@ use crate::api::BatchId;
 use crate::membership::MemberInfo;
 use crate::status::MemberState;
 
-/// One other member.
+/// The gossip state of one other member.
 #[derive(Debug)]
 pub(super) struct Member {
-    /// As the record has it, or as its latest profile says.
+    /// The member's description, from the cluster record or from its latest profile.
     pub(super) info: MemberInfo,
-    /// The generation that said so; 0 for the record.
+    /// The generation that `info` came from, or 0 if it came from the record.
     pub(super) profile_generation: u64,
-    /// For so many more of this node's heartbeats the profile is passed on.
+    /// The number of further local heartbeats that will relay the profile.
     pub(super) profile_news: u32,
     pub(super) published: PublishedState,
-    /// The highest batch that any of its states called durable; `None`: none was heard.
+    /// The highest batch that it has reported as durable, or `None` if no state has been received.
     pub(super) durable: Option<BatchId>,
-    /// When its heartbeat last grew here; before the first, since when it is waited for.
+    /// When its latest heartbeat arrived, or, before the first, when this node began to wait for one.
     pub(super) grown_mono_ms: u64,
     intervals: Intervals,
     suspect_after_ms: u64,
     lost_after_ms: u64,
-    /// This node suspects its present heartbeat.
+    /// Whether this node suspects it at its current heartbeat.
     pub(super) suspected: bool,
-    /// Enough live reporters suspected its present heartbeat.
+    /// Whether enough live reporters have suspected it at its current heartbeat.
     pub(super) down: bool,
     pub(super) state: MemberState,
     pub(super) since_mono_ms: u64,
 }
 
 impl Member {
-    /// Nothing has been heard of it.
+    /// Creates a member that has not been heard from yet.
     pub(super) fn new(info: &MemberInfo, thresholds: &Thresholds, mono_ms: u64) -> Self {
         let intervals = Intervals::default();
         Self {
@@ -52,7 +52,7 @@ impl Member {
         }
     }
 
-    /// Joins what is said of it (INV-4). A later heartbeat makes every suspicion void.
+    /// Joins a gossip entry about the member (INV-4). A newer heartbeat cancels all suspicions.
     pub(super) fn join(&mut self, entry: &GossipEntry, thresholds: &Thresholds, mono_ms: u64) {
         self.durable = self.durable.max(Some(entry.durable));
         if entry.published <= self.published {
@@ -76,7 +76,7 @@ impl Member {
         self.published = entry.published.clone();
     }
 
-    /// Takes the profile of a later generation; answers whether it says other addresses than before.
+    /// Adopts a profile if it is from a later generation. Returns whether the member's addresses changed.
     pub(super) fn take_profile(&mut self, info: &MemberInfo, generation: u64, news: u32) -> bool {
         if generation <= self.profile_generation {
             return false;
@@ -88,23 +88,23 @@ impl Member {
         moved
     }
 
-    /// Whether its silence has become suspicious; `lost`: there is no connection to it.
+    /// Whether the member has been silent long enough to be suspected. `lost` means that there is no connection to it.
     pub(super) fn is_suspicious(&self, mono_ms: u64, lost: bool) -> bool {
         let after_ms = if lost { self.lost_after_ms } else { self.suspect_after_ms };
         mono_ms.saturating_sub(self.grown_mono_ms) >= after_ms
     }
 
-    /// When its silence becomes suspicious, if there is a connection to it.
+    /// Returns when the member will become suspect if it stays connected but silent.
     pub(super) fn suspicious_mono_ms(&self) -> u64 {
         self.grown_mono_ms + self.suspect_after_ms
     }
 
-    /// Whether a suspicion is known of it: of it by this node, or of others by it.
+    /// Whether this node suspects the member, or the member suspects any other.
     pub(super) fn is_doubtful(&self) -> bool {
         self.suspected || !self.published.suspects.is_empty()
     }
 
-    /// Takes the state that follows when so many report it.
+    /// Updates the member's state, given the number of reporters that suspect it.
     pub(super) fn settle(&mut self, reporters: usize, mono_ms: u64) {
         let state = match () {
             () if self.down => MemberState::Down,
@@ -123,12 +123,12 @@ impl Member {
         self.intervals.phi(mono_ms.saturating_sub(self.grown_mono_ms), thresholds)
     }
 
-    /// The present heartbeat, as a suspicion names it.
+    /// Returns a suspicion of the member at its current heartbeat.
     pub(super) fn suspicion(&self) -> Suspicion {
         Suspicion { member: self.info.member.node, heartbeat: self.published.heartbeat }
     }
 
-    /// Whether its reports count: it was heard, and lives as far as this node can tell.
+    /// Whether the member's suspicions count: it has been heard from and appears to be alive.
     pub(super) fn is_witness(&self) -> bool {
         self.published.heartbeat.generation > 0
             && !self.suspected
@@ -136,7 +136,7 @@ impl Member {
             && !self.published.stopping
     }
 
-    /// What is passed on of it.
+    /// Returns the entry that this node relays about the member.
     pub(super) fn entry(&self, with_profile: bool) -> GossipEntry {
         GossipEntry {
             member: self.info.member.node,
@@ -147,7 +147,7 @@ impl Member {
     }
 }
 
-/// Whether two descriptions of a member say the same of where to reach it.
+/// Whether two descriptions of a member have the same addresses.
 pub(super) fn same_addresses(a: &MemberInfo, b: &MemberInfo) -> bool {
     let addresses = |info: &MemberInfo| {
         [

@@ -1,28 +1,38 @@
-//! Who lives, as members agree: heartbeats that everybody passes on, and verdicts that two must share.
+//! Failure detection by gossip. Members relay each other's heartbeats, and a member is declared down when two others
+//! suspect it.
 //!
-//! Every member raises a heartbeat counter each `gossip_period_ms` and sends its list of all members' latest states to
-//! `gossip_fanout` peers drawn at random, sometimes to one that it believes dead; a peer that connects is greeted with a
-//! list, so that healed partitions find each other (Demers et al., 1987; van Renesse, Minsky and Hayden, 1998). A
-//! member whose counter stops growing becomes suspect here by [`phi`] accrual. Its suspicions are part of a member's own
-//! state, so that a report travels, ages and dies with the heartbeat of its reporter.
+//! Every `gossip_period_ms`, each member increments its heartbeat counter and sends the latest states of all members to
+//! `gossip_fanout` random peers. Occasionally it also sends them to a member that it believes is dead. A newly
+//! connected peer is greeted with such a list, so that both sides of a healed network partition catch up (Demers et
+//! al., 1987; van Renesse, Minsky and Hayden, 1998).
 //!
-//! Invariants: lists are joined member by member, in any order and number (INV-4); only a member changes its own state; a
-//! suspicion names one heartbeat and is void at the next; *down* takes two live reporters on distinct machines that
-//! suspect the same heartbeat (one, when no other witness lives) and stays until that heartbeat is outdone; the node's
-//! own pauses are taken out of every silence and freeze verdicts for a period; down never moves ownership. Messages are
-//! bounded: in bytes, in suspicions, in profiles (INV-8).
+//! When a member's counter stops increasing, the [`phi`] accrual detector makes this node suspect it. A node publishes
+//! its suspicions as part of its own state, so they spread and expire together with its heartbeat.
 //!
-//! Left out: dialing (the server dials every member that is not connected for as long as it takes, and that is how dead
-//! members and seeds are met again), and whom to skip right now, which is local and quicker (`peers`).
+//! Invariants:
 //!
-//! | module | concept |
+//! - Lists are joined member by member, in any order and any number of times (INV-4).
+//! - Only a member changes its own state.
+//! - A suspicion refers to one heartbeat, and the next heartbeat cancels it.
+//! - A member is *down* when two live reporters on different machines suspect the same heartbeat, or one if no other
+//!   witness is alive. It stays down until a newer heartbeat arrives.
+//! - If this node itself pauses, the pause does not count as anyone's silence, and verdicts are suspended for one
+//!   period.
+//! - Marking a member down never changes ownership.
+//! - The bytes, suspicions and profiles in a message are limited (INV-8).
+//!
+//! This module does not open connections. The server keeps dialling every disconnected member, which is how dead
+//! members and seeds are found again. Nor does it decide which peers a request should skip; `peers` does that locally
+//! and faster.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`entry`] | what is said of a member |
-//! | `member` | what is known of one |
-//! | [`phi`] | when silence is suspicious |
-//! | `spread` | whom to tell what |
-//! | `verdict` | suspicion, reporters, down |
-//! | `duplicate` | two live processes with one id |
+//! | [`entry`] | the state that members gossip |
+//! | `member` | this node's view of one member |
+//! | [`phi`] | how long a silence must be to raise suspicion |
+//! | `spread` | which entries to send to which peers |
+//! | `verdict` | counting suspicions and declaring members down |
+//! | `duplicate` | detecting two live processes with one id |
 
 mod duplicate;
 pub mod entry;
@@ -52,42 +62,42 @@ use crate::options::{Mutation, Options};
 pub use self::duplicate::Duplicate;
 pub use self::spread::GossipMessage;
 
-/// Each hop that news travels adds this part of a period to the smallest deviation that phi reckons with. Measured: with
-/// less, one heartbeat in some ten thousand is late enough for a suspicion.
+/// Each gossip hop adds the period divided by this number to the minimum deviation of the phi detector. In measurements
+/// with less, about one heartbeat in ten thousand was late enough to raise a suspicion.
 const SPREAD_PER_PERIOD: u32 = 10;
 
-/// How a member can be reached from here, which is local knowledge.
+/// The state of this node's own connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Connected and talking.
+    /// The member is connected and responding.
     Talking,
-    /// Connected, but it does not answer.
+    /// The member is connected but not responding.
     Doubtful,
-    /// Not connected.
+    /// The member is not connected.
     Lost,
 }
 
-/// What a node puts into the next state that it publishes.
+/// The values that this node publishes with its next heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Own {
-    /// It will send nothing stamped earlier than this.
+    /// The node will send nothing with a timestamp earlier than this.
     pub low_watermark: Hlc,
     /// Its highest durable batch.
     pub durable: BatchId,
-    /// Requests that it coordinates now.
+    /// The number of requests that it is coordinating.
     pub load: u32,
-    /// It takes no new requests.
+    /// Whether it has stopped accepting new requests.
     pub stopping: bool,
 }
 
-/// What hearing a list changed beyond the list.
+/// The consequences of a received list that the caller must act on.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct News {
-    /// Members that are at other addresses than before.
+    /// Members whose addresses have changed.
     pub moved: Vec<MemberInfo>,
-    /// The own generation had to be raised: keep it before the next state leaves.
+    /// Whether this node raised its generation. It must be persisted before the next state is sent.
     pub raised: bool,
-    /// Another process lives under this node's id, and this one has to give way.
+    /// Set if another process is running with this node's id and this one must give way.
     pub duplicate: Option<Duplicate>,
 }
 
@@ -95,35 +105,37 @@ pub struct News {
 #[derive(Debug)]
 pub struct Gossip {
     info: MemberInfo,
-    /// The generation with which this run began.
+    /// The generation with which this run started.
     first_generation: u64,
     published: PublishedState,
     durable: BatchId,
-    /// What others remember of this node's durable batches beyond what this run had said itself when it heard it.
+    /// The highest durable batch that peers remember for this node, if it exceeded what this run had published at the
+    /// time.
     heard_durable: Option<BatchId>,
     profile_news: u32,
     other_run: Option<OtherRun>,
     /// All other members.
     members: BTreeMap<NodeId, Member>,
-    /// Members that this node suspects, and those whose states suspect somebody: without them nobody's state depends on
-    /// what another says, and who lives is all that has to be looked at.
+    /// The members that this node suspects or that suspect another member. While this is empty, no member's state
+    /// depends on reports from others, so counting reporters can be skipped.
     doubts: BTreeSet<NodeId>,
-    /// Nobody who is connected and not suspected yet becomes suspicious before this moment.
+    /// No connected, unsuspected member can become suspect before this time.
     quiet_until_mono_ms: u64,
     thresholds: Thresholds,
     fanout: usize,
     random: SplitMix64,
-    /// Where the rotation of old entries and profiles stands.
+    /// The position in the rotation through old entries and profiles.
     rotation: usize,
-    /// No verdicts: this node stood still a moment ago.
+    /// Whether verdicts are suspended because this node has just been paused.
     is_frozen: bool,
     frozen_until_mono_ms: u64,
-    /// Switched on by the simulator only: one reporter is enough, at whatever heartbeat.
+    /// A deliberate bug for the simulator: one reporter is enough, whichever heartbeat it suspects.
     is_credulous: bool,
 }
 
 impl Gossip {
-    /// Knows nobody. `generation` is larger than that of any earlier run; `run` is random, `seed` decides what is random.
+    /// Creates a view without other members. `generation` must exceed that of every earlier run, `run` is this run's
+    /// random number, and `seed` drives the random choices.
     pub fn new(info: MemberInfo, generation: u64, run: u64, seed: u64, options: &Options) -> Self {
         let [a, b, c, d, ..] = run.to_be_bytes();
         let published = PublishedState {
@@ -157,14 +169,14 @@ impl Gossip {
         }
     }
 
-    /// What the disk kept of earlier runs is durable before the first state is published.
+    /// Sets the durable batch that earlier runs left on disk, before the first state is published.
     #[must_use]
     pub fn with_durable(mut self, durable: BatchId) -> Self {
         self.durable = durable;
         self
     }
 
-    /// These are the members from now on, as the record has them; the own one may be among them.
+    /// Replaces the set of members with those of the cluster record. The list may include this node.
     pub fn set_members(&mut self, members: &[MemberInfo], mono_ms: u64) {
         let own = self.info.member.node;
         self.members.retain(|node, _| members.iter().any(|info| info.member.node == *node));
@@ -182,7 +194,7 @@ impl Gossip {
         self.assess(mono_ms);
     }
 
-    /// Joins a list that a peer sent.
+    /// Joins a list of entries received from a peer.
     pub fn hear(&mut self, entries: &[GossipEntry], mono_ms: u64) -> News {
         let mut news = News::default();
         let rounds = self.news_rounds();
@@ -218,7 +230,8 @@ impl Gossip {
         news
     }
 
-    /// A member said hello itself: what it says of itself is true now. Answers whether it is at other addresses.
+    /// Adopts the description that a member sent in its hello, which is always current. Returns whether its addresses
+    /// changed.
     pub fn meet(&mut self, info: &MemberInfo) -> bool {
         let rounds = self.news_rounds();
         let Some(member) = self.members.get_mut(&info.member.node) else { return false };
@@ -232,8 +245,8 @@ impl Gossip {
         moved
     }
 
-    /// This node stood still for so long (a stopped process, a suspended machine): nobody else was silent because of
-    /// it, and until its inbox has been read nobody is judged.
+    /// Accounts for a pause of this node, such as a stopped process or a suspended machine. The gap does not count as
+    /// silence of other members, and verdicts are suspended until the node has had time to read its messages.
     pub fn pause(&mut self, gap_ms: u64, mono_ms: u64) {
         for member in self.members.values_mut() {
             member.grown_mono_ms = (member.grown_mono_ms + gap_ms).min(mono_ms);
@@ -242,18 +255,19 @@ impl Gossip {
         self.frozen_until_mono_ms = mono_ms + u64::from(self.thresholds.period_ms);
     }
 
-    /// The own heartbeat as it was last spoken.
+    /// Returns the heartbeat that this node last published.
     pub fn heartbeat(&self) -> Heartbeat {
         self.published.heartbeat
     }
 
-    /// The latest heartbeat of a member that has reached this node.
+    /// Returns the latest heartbeat received for a member.
     pub fn heartbeat_of(&self, node: NodeId) -> Option<Heartbeat> {
         self.members.get(&node).map(|member| member.published.heartbeat)
     }
 
-    /// Nothing stamped earlier than this is still to be sent by any of these members, as far as they have said. The
-    /// last state of a member that is down counts; one that was never heard makes it zero.
+    /// Returns the lowest low watermark that these members have published: none of them will send anything with an
+    /// earlier timestamp. A member that is down counts with its last state. A member that was never heard from makes
+    /// the result zero.
     pub fn low_watermark(&self, members: impl IntoIterator<Item = NodeId>) -> Hlc {
         let low_watermark = |node: NodeId| match self.members.get(&node) {
             Some(member) => member.published.low_watermark,
@@ -263,9 +277,10 @@ impl Gossip {
         members.into_iter().map(low_watermark).min().unwrap_or_default()
     }
 
-    /// The highest batch of a node that anybody heard it call durable, in this or an earlier generation. Asked for this
-    /// node itself: what others remember beyond all that this run had called durable when it heard of it. So anything
-    /// but `None` means that its disk has lost batches that it had acknowledged.
+    /// Returns the highest batch that a node is known to have reported as durable, in any generation.
+    ///
+    /// For this node itself, it returns a batch only if peers remember a higher one than this run had published at the
+    /// time. Any result other than `None` then means that the disk has lost acknowledged batches.
     pub fn heard_durable(&self, node: NodeId) -> Option<BatchId> {
         if node == self.info.member.node {
             return self.heard_durable;
@@ -273,19 +288,19 @@ impl Gossip {
         self.members.get(&node).and_then(|member| member.durable)
     }
 
-    /// For how many heartbeats something new is passed on: enough that by then everybody has it.
+    /// Returns the number of heartbeats for which new information is relayed, which is enough to reach all members.
     fn news_rounds(&self) -> u32 {
         2 * (self.members.len() + 1).ilog2() + 4
     }
 }
 
-/// The first generation of a run: above what the disk kept, and above that of runs whose disk was lost, if the clock is
-/// right. If not, gossip raises it.
+/// Returns the first generation of a run. It exceeds the stored one and, if the clock is right, those of runs whose
+/// disk was lost. If the clock is wrong, gossip raises it later.
 pub(crate) fn first_generation(stored: u64, wall_ms: u64) -> u64 {
     wall_ms.max(stored.saturating_add(1))
 }
 
-/// A profile is the member's own, and its id, machine and weight are such as a ring has.
+/// Whether a profile describes the member whose entry carries it.
 fn fits(node: NodeId, info: &MemberInfo) -> bool {
     info.member.node == node
 }

@@ -1,21 +1,23 @@
-//! The phi accrual failure detector (Hayashibara et al., 2004): silence is measured against the intervals at which
-//! heartbeats came before, instead of against a fixed time.
+//! The phi accrual failure detector (Hayashibara et al., 2004). It compares a member's silence with the intervals
+//! between its earlier heartbeats, instead of with a fixed timeout.
 //!
-//! Phi of a silence is -log10 of the chance that a heartbeat comes even later. The moment at which a given phi is
-//! reached is computed when a heartbeat arrives, in whole numbers, so that watching a thousand members costs a
-//! comparison each; phi itself is computed only for people. Floors keep a quiet network from making the detector
-//! nervous: a smallest deviation, a larger one while few intervals are known, and an interval is never counted as longer
-//! than it took to become suspicious, so that an outage does not teach patience.
+//! Phi is -log10 of the probability that a heartbeat arrives even later than now. When a heartbeat arrives, the
+//! detector uses integer arithmetic to compute when phi will reach its threshold. Watching a thousand members then
+//! costs one comparison each. Phi itself is computed only for display.
+//!
+//! A minimum deviation keeps a very regular network from making the detector oversensitive, and a larger minimum
+//! applies while few intervals are known. Each recorded interval is capped at the suspicion timeout, so that an outage
+//! does not make the detector slow to react afterwards.
 
 use std::collections::VecDeque;
 
-/// Intervals that are remembered.
+/// The number of intervals that are remembered.
 const WINDOW: usize = 64;
 
-/// Below this many intervals the period itself is the smallest deviation.
+/// With fewer intervals than this, the minimum deviation is the gossip period.
 const TRUSTED: usize = 16;
 
-/// No interval is counted as longer than this, in milliseconds (about four hours), so that squares can be added up.
+/// The cap on one interval (about four hours), which keeps the sum of squares from overflowing.
 const INTERVAL_MS_MAX: u64 = 1 << 24;
 
 const _: () = {
@@ -23,24 +25,25 @@ const _: () = {
     assert!(squares.is_some(), "the deviation is computed in 64 bits");
 };
 
-/// Phi is not shown larger than this; the logistic approximation says nothing beyond.
+/// The largest phi that is shown. The logistic approximation is meaningless beyond it.
 const PHI_MAX: f64 = 99.0;
 
-/// When silence becomes suspicious. In units of the deviation, in thousandths, above the mean.
+/// The parameters that determine when silence raises suspicion. The two thresholds are in thousandths of a standard
+/// deviation above the mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
-    /// The expected interval, in milliseconds; also the smallest deviation until enough intervals are known.
+    /// The expected interval. It is also the minimum deviation until enough intervals are known.
     pub period_ms: u32,
-    /// The smallest deviation, in milliseconds.
+    /// The minimum deviation.
     pub deviation_min_ms: u32,
-    /// Is added to the smallest deviation, in milliseconds: what relaying heartbeats adds to it.
+    /// An addition to the minimum deviation, for the jitter that relaying heartbeats causes.
     pub spread_ms: u32,
     suspect_milli: u64,
     lost_milli: u64,
 }
 
 impl Thresholds {
-    /// `suspect`: the phi at which a member is suspected; `lost`: the phi for members whose connection is gone.
+    /// Creates thresholds. A connected member is suspected at a phi of `suspect`, and a disconnected one at `lost`.
     pub fn new(period_ms: u32, deviation_min_ms: u32, suspect: u32, lost: u32) -> Self {
         Self {
             period_ms,
@@ -52,18 +55,18 @@ impl Thresholds {
     }
 }
 
-/// Intervals between the heartbeats of one member, as they came here.
+/// The intervals between the arrivals of one member's heartbeats.
 #[derive(Clone, Debug, Default)]
 pub struct Intervals {
     ms: VecDeque<u32>,
-    /// Of those.
+    /// The sum of the intervals.
     sum: u64,
-    /// Of their squares.
+    /// The sum of their squares.
     squares: u64,
 }
 
 impl Intervals {
-    /// A heartbeat came after so many milliseconds.
+    /// Records the interval since the previous heartbeat.
     pub fn add(&mut self, interval_ms: u64, thresholds: &Thresholds) {
         // Two heartbeats in quick succession (a report is sent at once) say nothing about the usual interval.
         if interval_ms < u64::from(thresholds.period_ms / 4) {
@@ -83,19 +86,20 @@ impl Intervals {
         debug_assert_eq!(self.sum, sum(), "the mean is that of the intervals remembered");
     }
 
-    /// The silence, in milliseconds, after which a member is suspected.
+    /// Returns the length of silence after which a connected member is suspected.
     pub fn suspect_after_ms(&self, thresholds: &Thresholds) -> u64 {
         let late_milli = self.deviation_ms(thresholds) * thresholds.suspect_milli;
         self.mean_ms(thresholds) + late_milli.div_ceil(1_000)
     }
 
-    /// The same for a member whose connection is gone: that is evidence, and less silence is needed.
+    /// Returns the shorter silence after which a disconnected member is suspected. The lost connection is evidence
+    /// itself.
     pub fn lost_after_ms(&self, thresholds: &Thresholds) -> u64 {
         let late_milli = self.deviation_ms(thresholds) * thresholds.lost_milli;
         self.mean_ms(thresholds) + late_milli.div_ceil(1_000)
     }
 
-    /// Phi of a silence, from 0 to 99.
+    /// Returns phi for a silence of this length, from 0 to 99.
     pub fn phi(&self, silence_ms: u64, thresholds: &Thresholds) -> f64 {
         let mean_ms = self.mean_ms(thresholds);
         let late_ms = float(silence_ms.saturating_sub(mean_ms));
@@ -119,7 +123,7 @@ impl Intervals {
     }
 }
 
-/// Phi so many deviations after the mean: the logistic approximation of the normal distribution's tail.
+/// Returns phi at this many deviations above the mean, using the logistic approximation of the normal distribution.
 fn phi(deviations: f64) -> f64 {
     let tail = (-deviations * (1.5976 + 0.070_566 * deviations * deviations)).exp();
     // For large silences 1 + tail is 1; for small ones tail / (1 + tail) tends to 1 and phi to 0.
@@ -128,7 +132,7 @@ fn phi(deviations: f64) -> f64 {
     (-chance.log10()).clamp(0.0, PHI_MAX) + 0.0
 }
 
-/// The deviations, in thousandths, at which phi reaches a threshold.
+/// Returns the number of deviations, in thousandths, at which phi reaches a threshold.
 fn deviations_milli(threshold: u32) -> u64 {
     let (mut below, mut above) = (0, 30_000);
     while below < above {

@@ -1,6 +1,6 @@
-//! Random numbers from the node's seed: whom to tell next. `SplitMix64` (Steele, Lea and Flood, 2014).
+//! A seeded random number generator for choosing gossip targets: `SplitMix64` (Steele, Lea and Flood, 2014).
 
-/// A stream of numbers that depends on its seed alone.
+/// A sequence of pseudo-random numbers that depends only on its seed.
 #[derive(Clone, Debug)]
 pub(super) struct SplitMix64(u64);
 
@@ -17,13 +17,13 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is not 0. The bias of the remainder is far below what gossip could notice.
+    /// Returns a number below `bound`, which must not be 0. The modulo bias is too small to matter for gossip.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         assert!(bound > 0, "nothing to choose from");
         usize::try_from(self.bits() % bound as u64).expect("below a usize")
     }
 
-    /// Takes up to `count` of these out, at random.
+    /// Removes and returns up to `count` random elements.
     pub(super) fn draw<T>(&mut self, among: &mut Vec<T>, count: usize) -> Vec<T> {
         let count = count.min(among.len());
         (0..count)

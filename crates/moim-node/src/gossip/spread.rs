@@ -1,4 +1,5 @@
-//! Whom to tell what: a few peers at random, what has grown lately, in messages of bounded size.
+//! Chooses what to gossip and to which peers. Recently changed entries go to a few random peers, in messages of limited
+//! size.
 
 use moim_core::NodeId;
 
@@ -7,29 +8,30 @@ use super::{Gossip, Own, Reach};
 use crate::options::Options;
 use crate::status::MemberState;
 
-/// Entries of members that have not grown for long, in each list: so that whoever missed them learns of them at last.
+/// The number of long-unchanged entries in each list, so that members that missed them eventually receive them.
 const OLD_ENTRIES: usize = 4;
 
-/// Profiles that are not new, in each list.
+/// The number of older profiles in each list.
 const OLD_PROFILES: usize = 2;
 
-/// One in so many heartbeats also goes to a member that does not answer or is believed dead.
+/// One heartbeat in this many is also sent to a member that is unresponsive or believed dead.
 const DEAD_ONE_IN: usize = 4;
 
-/// About so many of all members greet one that connects with their whole list; the others say only what concerns it.
+/// About this many members greet a newly connected peer with their full list. The others send only their own entry and
+/// the peer's.
 const FULL_GREETINGS: usize = 8;
 
-/// A list for a peer.
+/// A list of entries to send to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipMessage {
-    /// For whom.
+    /// The recipient.
     pub to: NodeId,
-    /// What is said.
+    /// The entries.
     pub entries: Vec<GossipEntry>,
 }
 
 impl Gossip {
-    /// Raises the own heartbeat and tells a few.
+    /// Increments this node's heartbeat and returns the messages for this round.
     pub fn beat(
         &mut self,
         own: Own,
@@ -46,7 +48,7 @@ impl Gossip {
         targets.into_iter().flat_map(|to| messages(to, &entries, options)).collect()
     }
 
-    /// Raises the own heartbeat at once, because this node suspects somebody anew, and tells a few just that.
+    /// Increments this node's heartbeat early because it has a new suspicion, and sends just that news to a few peers.
     pub fn report(
         &mut self,
         own: Own,
@@ -62,8 +64,8 @@ impl Gossip {
         targets.into_iter().flat_map(|to| messages(to, &entries, options)).collect()
     }
 
-    /// What a peer that connects is told: who this node is, what it remembers of the peer itself, and if chance will
-    /// have it, everything.
+    /// Returns the greeting for a newly connected peer: this node's entry, the peer's own entry, and, by random choice,
+    /// all others.
     pub fn greet(&mut self, to: NodeId, options: &Options) -> Vec<GossipMessage> {
         let everything = self.random.below(self.members.len().max(1)) < FULL_GREETINGS;
         let mut entries = vec![self.own_entry(true)];
@@ -74,7 +76,7 @@ impl Gossip {
         messages(to, &entries, options)
     }
 
-    /// The next state of this node.
+    /// Advances this node's published state to the next heartbeat.
     fn speak(&mut self, own: Own, options: &Options) {
         self.published.heartbeat.counter = self.published.heartbeat.counter.saturating_add(1);
         self.published.low_watermark = own.low_watermark;
@@ -90,8 +92,8 @@ impl Gossip {
         self.rotation = self.rotation.wrapping_add(1);
     }
 
-    /// Whom this node suspects. Beyond the limit those go first on whom there is no verdict yet, the others by turns;
-    /// and every reporter leaves out different ones, so that two are found for each.
+    /// Returns the suspicions to publish. If there are more than `limit`, members that are not down yet come first, and
+    /// the rest rotate. Each reporter omits different members, so that every suspect still gets two reporters.
     fn suspects(&self, limit: usize) -> Vec<Suspicion> {
         let suspected = self.members.values().filter(|member| member.suspected);
         let own = self.info.member.node.0;
@@ -111,9 +113,11 @@ impl Gossip {
         ranked.into_iter().map(|(_, _, suspicion)| suspicion).collect()
     }
 
-    /// The next living member in the order of ids, peers drawn for this round, and now and then a dead one. The first
-    /// makes sure that everybody is told something every period: if all were drawn, one in twenty would hear nothing for
-    /// a period and some for several, and silence would say little.
+    /// Returns the recipients for this round: the next live member in id order, some random peers, and occasionally a
+    /// dead member.
+    ///
+    /// The fixed successor ensures that every member receives gossip in every period. With only random targets, one
+    /// member in twenty would hear nothing for a period, and some for several, so silence would be weak evidence.
     fn targets(&mut self, reach: &impl Fn(NodeId) -> Reach, options: &Options) -> Vec<NodeId> {
         let (mut living, mut dead) = (Vec::new(), Vec::new());
         for (&node, member) in &self.members {
@@ -139,7 +143,7 @@ impl Gossip {
         targets
     }
 
-    /// This node's entry and those that grew while they were news, and by turns a few of the others.
+    /// Returns this node's entry, the recently updated entries, and a few of the others in rotation.
     fn fresh_entries(&self, mono_ms: u64, options: &Options) -> Vec<GossipEntry> {
         let news_ms = u64::from(self.news_rounds()) * u64::from(options.gossip_period_ms);
         let is_fresh = |grown_mono_ms: u64| mono_ms.saturating_sub(grown_mono_ms) <= news_ms;
@@ -166,20 +170,20 @@ impl Gossip {
     }
 }
 
-/// `count` of these, going round.
+/// Returns `count` elements, starting further along with each `turn` and wrapping around.
 fn by_turns<T>(all: &[T], turn: usize, count: usize) -> impl Iterator<Item = &T> {
     let start = turn.wrapping_mul(count) % all.len().max(1);
     all.iter().cycle().skip(start).take(count.min(all.len()))
 }
 
-/// Leaves profiles out beyond a limit; they come by turns later.
+/// Removes the profiles beyond `limit`. The rotation sends them later.
 fn trim_profiles(entries: &mut [GossipEntry], limit: usize) {
     for entry in entries.iter_mut().filter(|entry| entry.profile.is_some()).skip(limit) {
         entry.profile = None;
     }
 }
 
-/// One list in as many messages as the bound on their bytes makes of it. A message has at least one entry.
+/// Splits a list into messages within the size limit. Every message has at least one entry.
 fn messages(to: NodeId, entries: &[GossipEntry], options: &Options) -> Vec<GossipMessage> {
     let mut messages: Vec<GossipMessage> = Vec::new();
     let mut bytes = usize::MAX;

@@ -8,7 +8,7 @@ use crate::status::MemberState;
 
 const START_MS: u64 = 1_000_000;
 
-/// Node n is on machine n, but that of 10 and above on machine n - 10.
+/// Node n runs on machine n % 10, so nodes 1 and 11 share a machine.
 fn info(node: u64) -> MemberInfo {
     let member = Placed {
         node: NodeId(node),
@@ -51,7 +51,7 @@ fn talking(_node: NodeId) -> Reach {
     Reach::Talking
 }
 
-/// Everybody in `nodes` beats each second until `from_s + seconds`, and then nobody judges yet.
+/// Delivers a heartbeat from each of `nodes` for every second in `seconds`.
 fn beat(gossip: &mut Gossip, nodes: &[u64], seconds: std::ops::Range<u64>) {
     for second in seconds {
         let entries: Vec<_> = nodes.iter().map(|&node| entry(node, second, &[])).collect();
@@ -300,7 +300,7 @@ fn any_entry() -> impl Strategy<Value = GossipEntry> {
     )
 }
 
-/// What a node knows after hearing these lists, without when it heard them.
+/// Returns a node's entries after it has received these lists, without their arrival times.
 fn known(lists: &[&[GossipEntry]]) -> Vec<GossipEntry> {
     let mut gossip = gossip(1, &[1, 2, 3, 4, 5]);
     for list in lists {

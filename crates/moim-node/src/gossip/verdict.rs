@@ -1,4 +1,4 @@
-//! Suspicion, reporters, and when a member is down.
+//! Decides which members this node suspects, counts the reporters of each suspicion, and declares members down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use super::member::Member;
 use crate::membership::MemberInfo;
 use crate::status::{MemberState, MemberView};
 
-/// Machines whose reports agree before a member is down, if as many live.
+/// The number of machines that must suspect a member before it is down, if that many are alive.
 const REPORTERS: usize = 2;
 
 impl Gossip {
-    /// Judges everybody's silence, and more strictly that of members whose connection is `lost`; answers how many members
-    /// this node has begun to suspect. Not while frozen.
+    /// Checks every member's silence, with a shorter timeout for those whose connection is `lost`. Returns the number
+    /// of newly suspected members. Does nothing while verdicts are suspended.
     pub fn judge(&mut self, mono_ms: u64, lost: impl IntoIterator<Item = NodeId>) -> usize {
         if mono_ms < self.frozen_until_mono_ms {
             return 0;
@@ -39,7 +39,8 @@ impl Gossip {
         begun
     }
 
-    /// Looks for silence that is suspicious whatever the connection, and when there can be some next.
+    /// Suspects the members that have been silent for too long even if connected, and computes when the next one could
+    /// be.
     fn judge_all(&mut self, mono_ms: u64) -> usize {
         let mut begun = 0;
         self.quiet_until_mono_ms = u64::MAX;
@@ -56,7 +57,7 @@ impl Gossip {
         begun
     }
 
-    /// Counts reporters and settles every member's state.
+    /// Counts the reporters of each member and updates its state.
     pub(super) fn assess(&mut self, mono_ms: u64) {
         let is_known =
             |(node, member): (_, &Member)| member.is_doubtful() == self.doubts.contains(node);
@@ -81,7 +82,7 @@ impl Gossip {
         }
     }
 
-    /// Machines on which a witness lives, and how many; this node's own is one of them.
+    /// Returns the number of live witnesses on each machine, including this node.
     fn living_machines(&self) -> BTreeMap<MachineId, usize> {
         let mut living = BTreeMap::from([(self.info.member.machine, 1)]);
         for member in self.members.values().filter(|member| member.is_witness()) {
@@ -90,7 +91,7 @@ impl Gossip {
         living
     }
 
-    /// Who is suspected at the present heartbeat, by which machines.
+    /// Returns, for each member that is suspected at its current heartbeat, the machines that report it.
     fn reported(&self) -> BTreeMap<NodeId, BTreeSet<MachineId>> {
         let mut reported: BTreeMap<NodeId, BTreeSet<MachineId>> = BTreeMap::new();
         for (suspicion, reporter) in self.reports() {
@@ -104,7 +105,7 @@ impl Gossip {
         reported
     }
 
-    /// All suspicions of witnesses, this node's own among them.
+    /// Returns the suspicions of all witnesses, including this node.
     fn reports(&self) -> impl Iterator<Item = (Suspicion, &MemberInfo)> {
         let doubtful = || self.doubts.iter().filter_map(|node| self.members.get(node));
         let suspected = doubtful().filter(|member| member.suspected);
@@ -115,7 +116,7 @@ impl Gossip {
         }))
     }
 
-    /// What members agree on of a node. Of this one: that it lives.
+    /// Returns the agreed state of a node. This node always considers itself alive.
     pub fn state(&self, node: NodeId) -> MemberState {
         match self.members.get(&node) {
             Some(member) => member.state,
@@ -124,7 +125,7 @@ impl Gossip {
         }
     }
 
-    /// All members, this one included, in the order of their ids.
+    /// Returns all members, including this node, sorted by id.
     pub fn views(&self, mono_ms: u64) -> Vec<MemberView> {
         let mut views: Vec<_> = self
             .members
@@ -167,8 +168,8 @@ impl Gossip {
         }
     }
 
-    /// Who reports this suspicion; `any_counter` also at an earlier heartbeat of the generation: this node's own
-    /// heartbeats that do not reach somebody are worth showing.
+    /// Returns the nodes that report this suspicion. With `any_counter`, any heartbeat of the same generation matches.
+    /// That is used for this node, to show which peers its heartbeats are not reaching.
     fn reporters_of(&self, wanted: Suspicion, any_counter: bool) -> Vec<NodeId> {
         let same = |reported: Suspicion| {
             reported.member == wanted.member

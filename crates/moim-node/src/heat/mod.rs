@@ -1,9 +1,9 @@
-//! How busy this node is, and with what: requests a second in all, by partition, and of the keys that are asked for most.
+//! Measures this node's load in requests per second: in total, per partition, and for the most requested keys.
 //!
-//! Counts fade by an eighth each second, so rates are those of the last ten seconds or so, and what was hot is soon
-//! forgotten. Partitions are counted exactly. Of keys some requests are looked at, in distances that vary, so that no
-//! rhythm of clients hides one; each stands for those that were passed over. What the sketch adds to that error is in
-//! `space_saving`.
+//! Counts decay by an eighth each second, so rates reflect roughly the last ten seconds and a key that cools down soon
+//! disappears. Partitions are counted exactly. Keys are sampled at varying intervals, so that no periodic pattern of
+//! requests can hide a key, and each sample is weighted by the requests that were skipped. `space_saving` describes the
+//! additional error of the sketch that counts the keys.
 
 mod space_saving;
 
@@ -15,93 +15,93 @@ use crate::target::Target;
 pub(crate) use space_saving::KEY_BYTES_MAX;
 use space_saving::SpaceSaving;
 
-/// What one request counts, so that little is lost where counts fade.
+/// The weight of one request. Counts are fixed-point numbers, so that decay loses little precision.
 const ONE: u64 = 1 << 10;
 
-/// How often counts fade, in milliseconds.
+/// The interval at which counts decay.
 const FADE_MS: u64 = 1_000;
 
-/// What is left of counts each time: seven eighths.
+/// Each decay subtracts the count shifted right by this many bits, which leaves seven eighths.
 const FADE_SHIFT: u32 = 3;
 
-/// After so many times next to nothing is left.
+/// After this many decays, almost nothing is left of a count.
 const FADES_MAX: u64 = 100;
 
-/// Keys that a report names at the most.
+/// The most keys in a report.
 pub(crate) const KEYS_MAX: usize = 32;
 
-/// Partitions that a report names at the most.
+/// The most partitions in a report.
 pub(crate) const PARTITIONS_MAX: usize = 64;
 
-/// Requests per key that is looked at lie between 1 and 2 to this power.
+/// The gap between sampled requests ranges from 1 to 2 to this power.
 const GAP_BITS: u32 = 4;
 
-/// The golden ratio as a fraction of 2^64: its multiples are spread evenly.
+/// The golden ratio as a fraction of 2^64. Its multiples are evenly spread.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What only the server knows of a node; it says so each second.
+/// A node's resource usage, which only the server can measure. The server reports it every second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Keys on its disk, about.
+    /// The approximate number of keys on its disk.
     pub keys: u64,
-    /// Bytes of its data.
+    /// The size of its data.
     pub data_bytes: u64,
-    /// Room that is left on its file system, in bytes.
+    /// The free space on its file system.
     pub disk_available_bytes: u64,
-    /// The size of that file system, in bytes; 0 if it keeps nothing.
+    /// The size of that file system, or 0 if the node persists nothing.
     pub disk_size_bytes: u64,
-    /// The share of time that its thread is on a processor, in thousandths.
+    /// The share of time that its thread spends on a CPU, in thousandths.
     pub busy_per_mille: u32,
 }
 
-/// A key that is asked for much.
+/// A frequently requested key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotKey {
-    /// Where it lives.
+    /// The key's namespace.
     pub namespace: NamespaceId,
-    /// In which partition.
+    /// The key's partition.
     pub partition: Partition,
-    /// Tells keys apart that begin alike.
+    /// A hash that distinguishes keys with the same prefix.
     pub fingerprint: u64,
-    /// Its first bytes.
+    /// The first bytes of the key.
     pub key: Bytes,
-    /// How long it is, in bytes.
+    /// The length of the whole key.
     pub key_bytes: u64,
-    /// Requests a second, in thousandths. Never too high but for the chance in what is looked at.
+    /// Thousandths of a request per second. Apart from sampling error, this is never too high.
     pub rate: u64,
 }
 
-/// How busy a node is. Rates are thousandths of a request a second.
+/// A report of a node's load. Rates are in thousandths of a request per second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeatReport {
-    /// Requests of its own clients.
+    /// The rate of requests from its own clients.
     pub rate: u64,
-    /// Reads and writes of its copies, for itself and others.
+    /// The rate of reads and writes of its replicas, from any coordinator.
     pub replica_rate: u64,
-    /// The 99th percentile of what it coordinated lately, in milliseconds.
+    /// The 99th percentile latency of the requests that it has coordinated recently.
     pub p99_ms: Option<u32>,
-    /// The share of requests that it refuses because it is too busy, in thousandths.
+    /// The share of requests that it rejects because of overload, in thousandths.
     pub shed_per_mille: u32,
-    /// What its server says.
+    /// The resource usage that its server reports.
     pub usage: Usage,
-    /// The keys that its clients ask for most, hottest first.
+    /// The keys that its clients request most, hottest first.
     pub keys: Vec<HotKey>,
-    /// Their hottest partitions, hottest first.
+    /// The partitions that its clients request most, hottest first.
     pub partitions: Vec<(Partition, u64)>,
 }
 
-/// See the module's documentation.
+/// The node's request counters. See the module's documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Heat {
     faded_mono_ms: Option<u64>,
-    /// The time that counts stand for, in milliseconds. Fades like them.
+    /// The length of time that the counts cover. It decays along with them.
     span_ms: u64,
     requests: u64,
     replica_requests: u64,
     replica_requests_until: u64,
     partitions: Vec<u64>,
     keys: SpaceSaving,
-    /// Requests until the next one is looked at, and how many that stands for.
+    /// The number of requests to skip before the next sample. `gap` is the number that the sample will represent.
     left: u32,
     gap: u32,
     looked: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Heat {
 }
 
 impl Heat {
-    /// Called when a turn begins, with the number of requests to this node's copies so far.
+    /// Applies any decay that is due. Called at the start of a turn, with the total number of replica requests so far.
     pub(crate) fn advance(&mut self, mono_ms: u64, replica_requests: u64) {
         let faded_ms = *self.faded_mono_ms.get_or_insert(mono_ms);
         let times = mono_ms.saturating_sub(faded_ms) / FADE_MS;
@@ -135,12 +135,12 @@ impl Heat {
         }
     }
 
-    /// A key is about to be counted.
+    /// Prefetches the counter of a key's partition.
     pub(crate) fn prefetch(&self, target: &Target) {
         std::hint::black_box(self.partitions.get(usize::from(target.partition.get())).copied());
     }
 
-    /// A client asks something of a key.
+    /// Counts one client request for a key.
     pub(crate) fn count(&mut self, target: &Target) {
         self.requests += ONE;
         let partition = usize::from(target.partition.get());
@@ -158,7 +158,7 @@ impl Heat {
         (self.left, self.gap) = (varied, varied + 1);
     }
 
-    /// What there is to say at this time, but for what others know.
+    /// Returns the current report. The caller fills in the latency and the share of rejected requests.
     pub(crate) fn report(&self, mono_ms: u64) -> HeatReport {
         let begun_ms = self.faded_mono_ms.map_or(0, |faded_ms| mono_ms.saturating_sub(faded_ms));
         let span_ms = (self.span_ms + begun_ms).max(FADE_MS);
@@ -196,7 +196,8 @@ mod tests {
         Target::new(NamespaceId(0), name.as_bytes(), partition)
     }
 
-    /// A second of a thousand requests: every other one of one key, the rest of ever new ones.
+    /// Simulates one second with a thousand requests. Every second request is for the hot key, and the rest are for new
+    /// keys.
     fn second(heat: &mut Heat, at: u64, hot: &Target) {
         for number in 0..1_000 {
             heat.advance(at * 1_000 + number, 0);

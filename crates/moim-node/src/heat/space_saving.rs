@@ -1,9 +1,9 @@
-//! The keys that are asked for most, in fixed room: Space-Saving (Metwally, Agrawal, El Abbadi 2005).
+//! Finds the most requested keys in fixed memory, using the Space-Saving algorithm (Metwally, Agrawal, El Abbadi 2005).
 //!
-//! There is a counter for each of [`COUNTERS`] keys. A key without one takes that of the least count, and goes on from
-//! that count, which is noted as its possible error. So a count is never too low, and too high by its error at the most;
-//! any key that takes more than one in [`COUNTERS`] of all requests has a counter. That holds for counts that fade, too,
-//! because all fade alike. What is reported is the count without its possible error.
+//! The sketch has [`COUNTERS`] counters. A key without a counter takes over the one with the lowest count and continues
+//! from that count, which is recorded as its maximum error. A count is therefore never too low, and is too high by at
+//! most its error. Any key that gets more than one in [`COUNTERS`] of all requests has a counter. This still holds when
+//! counts decay, because all decay at the same rate. Reports show the count minus its error.
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
@@ -12,29 +12,29 @@ use moim_core::ring::Partition;
 use super::{HotKey, KEYS_MAX};
 use crate::target::Target;
 
-/// Keys that are counted.
+/// The number of keys that are tracked.
 const COUNTERS: usize = 128;
 
 const _: () = assert!(KEYS_MAX <= COUNTERS, "a report names keys that have a counter");
 
-/// Bytes of a key that are kept.
+/// The number of bytes of each key that are stored.
 pub(crate) const KEY_BYTES_MAX: usize = 128;
 
-/// A key and its count.
+/// A tracked key and the maximum error of its count.
 #[derive(Debug)]
 struct Counter {
     namespace: NamespaceId,
     partition: Partition,
-    /// Its first bytes. The allocation goes on to the next key.
+    /// The first bytes of the key. The allocation is reused for the next key.
     key: Vec<u8>,
     key_bytes: usize,
     error: u64,
 }
 
-/// See the module's documentation.
+/// The sketch. See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct SpaceSaving {
-    /// Apart from the rest, because they are looked through for each request.
+    /// Stored separately from the counters, because every sample scans them.
     fingerprints: Vec<u64>,
     counts: Vec<u64>,
     counters: Vec<Counter>,
@@ -78,12 +78,12 @@ impl SpaceSaving {
         debug_assert_eq!(sizes, [self.counts.len(); 2], "a key, its count and the rest are one");
     }
 
-    /// All that fades: counts, and their possible errors.
+    /// Returns all values that decay: the counts and their errors.
     pub(super) fn counts_mut(&mut self) -> impl Iterator<Item = &mut u64> {
         self.counts.iter_mut().chain(self.counters.iter_mut().map(|counter| &mut counter.error))
     }
 
-    /// The hottest keys, hottest first.
+    /// Returns the hottest keys, hottest first.
     pub(super) fn hottest(&self, keys_max: usize, rate: impl Fn(u64) -> u64) -> Vec<HotKey> {
         let all = self.fingerprints.iter().zip(&self.counts).zip(&self.counters);
         let hot = all.map(|((&fingerprint, &count), counter)| HotKey {
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// As the paper promises, of a stream in which few keys are frequent.
+    /// Checks the paper's error bounds on a stream with a few frequent keys.
     #[test]
     fn counts_are_never_too_low_and_too_high_by_their_error_at_the_most() {
         let partition = crate::keyspace::partition(0).unwrap();

@@ -1,49 +1,61 @@
-//! What may be forgotten. Tombstones, headers of expired values and old pairs of clocks exist for the sake of older
-//! versions that may still be somewhere. They go once nothing older can be anywhere, and not before (INV-7): there is
-//! no grace period, no operator's deadline, and nothing is sent for an expiry.
+//! Decides when tombstones, headers of expired values and old version vector pairs can be forgotten.
 //!
-//! Two marks, each a hybrid time, each growing while a node runs:
+//! This metadata exists to override older versions that may still be somewhere in the cluster. It is removed once no
+//! older version can exist anywhere, and never earlier (INV-7). There is no grace period and no repair deadline for
+//! operators, and expiry sends no messages.
 //!
-//! - **Complete** up to T, at one owner of a partition: it holds every version stamped up to T that any owner held
-//!   live, or something newer. So it refuses a version up to T that it does not know: that one was overwritten or
-//!   deleted, and then forgotten.
-//! - **Stable** up to T: no owner holds, or will ever again take, a version that something stamped up to T replaced.
-//!   So what is stamped up to T and holds no live value may be forgotten.
+//! Two hybrid timestamps describe each partition. Both only increase while a node runs.
 //!
-//! How a node comes to know (`S`, `C`, `E` are moments on its own hybrid clock; [`Progress`] does the sums):
+//! - An owner is **complete** up to T if it has every version stamped up to T that was live at any owner, or a newer
+//!   version. It can then reject any unknown version stamped up to T, because that version must have been overwritten
+//!   or deleted, and then forgotten.
+//! - A partition is **stable** up to T if no owner holds, or will ever accept, a version that was replaced by a write
+//!   stamped up to T. Anything stamped up to T that has no live value can then be forgotten.
 //!
-//! 1. Every ring member reports its *low watermark* (`node`): whatever it may still send was begun
-//!    no earlier. At `S` the least of them, the dead included, is T. A write is stamped after it was begun, so from `S` on
-//!    no write stamped up to T is on its way for the first time: all there is of them lies at owners, or travels as a copy that
-//!    somebody read from an owner.
-//! 2. A comparison with each other owner that began after `S` has ended with both holding the same. Whatever was live
-//!    up to T is here: this node is complete up to T. **It never refuses a legitimate late write**: one that begins now
-//!    is stamped above the low watermark of its coordinator, which is at least T; a copy on its way is of a version that an
-//!    owner held, which the comparison has brought here too.
-//! 3. Owners tell each other how far they are complete. At `C` all owners of the partition are, up to T: none of them
-//!    takes a version up to T that it does not know, whoever sends it. So such a version is only where it was.
-//! 4. A comparison with each other owner that began after `C` has ended at `E`: what this node holds as removed, no other
-//!    owner holds as live any more.
-//! 5. Every member's low watermark has passed `E`: no copy that was read before is on its way either. T is stable.
+//! # How a time becomes stable
 //!
-//! **A restart** sets *stable* to zero. That only makes a node keep more. How far it is *complete* its disk keeps, behind
-//! the data that it is true of, before co-owners hear of it and before anything is forgotten for its sake. So it holds for
-//! whatever a crash leaves of the disk, and for an old copy of it: what was forgotten there is still refused. Otherwise
-//! owners that restart while another is away to be restored from a backup would take from it what was deleted. It says
-//! nothing of a namespace that was not defined then. What others knew of an owner is void as soon as its connection closes.
-//! **A repair** sends old versions; it
-//! counts in its sender's low watermark by when it *read* them, not by their stamps, which is what step 5 needs. **A
-//! client's context** may name pruned pairs and bring them back; they count as young as the write that brought them.
-//! **A version in a slice that is about to expire** may be left out of comparisons and then be refused to a replica
-//! that lacks it, for its last seconds.
+//! `S`, `C` and `E` are times on the node's own hybrid clock. [`Progress`] does the calculation.
 //!
-//! Where a namespace bounds the life of its values (`max_ttl_ms`), a header is not needed longer than an older version
-//! could live: see `replica/forget`. With one fixed life for all values, headers live no longer than the values.
+//! 1. Every ring member reports a *low watermark* (see `node`): everything that it may still send was started at or
+//!    after that time. At `S`, the lowest watermark, including those of dead members, is T. A write is stamped after it
+//!    starts, so from `S` on, no write stamped up to T is in flight for the first time. Each such write is either
+//!    stored at an owner or travelling as a copy read from an owner.
+//! 2. The node finishes a comparison with each other owner that began after `S`. It now has everything that was live up
+//!    to T, so it is complete up to T. **It never rejects a legitimate late write.** A new write is stamped above its
+//!    coordinator's low watermark, which is at least T. A copy in flight comes from an owner, so the comparison has
+//!    already brought that version here.
+//! 3. Owners tell each other how far they are complete. At `C`, all owners of the partition are complete up to T. None
+//!    of them accepts an unknown version stamped up to T from any sender, so such a version cannot spread.
+//! 4. At `E`, the node finishes a comparison with each other owner that began after `C`. No other owner now holds a
+//!    live version that this node has as removed.
+//! 5. Every member's low watermark passes `E`, so no copy that was read earlier is still in flight. T is now stable.
 //!
-//! **A change of the ring**: nothing is forgotten of a partition that moves. Whoever comes to own it knows nothing of it at first,
-//! and refuses nothing; what others had compared with it counts no more, and all begin again with step 1.
+//! # Special cases
 //!
-//! Left out: what a message may do that outlives its connection and two rounds of comparisons.
+//! **A restart** resets *stable* to zero, which only makes the node keep more. *Complete* is written to disk after the
+//! data that it describes, before other owners are told, and before anything is forgotten because of it. It is
+//! therefore valid for whatever a crash leaves on the disk, and for an old copy of the disk: versions that were
+//! forgotten there are still rejected. Without this, owners that restart while another owner is being restored from a
+//! backup would accept deleted values from it. The stored time does not apply to namespaces that were defined later.
+//! Peers discard what they know of an owner's completeness when its connection closes.
+//!
+//! **A repair** sends old versions. They hold back the sender's low watermark by the time at which it *read* them, not
+//! by their timestamps, which is what step 5 needs.
+//!
+//! **A client's context** can bring back pruned pairs. They then count as being as recent as the write that brought
+//! them.
+//!
+//! **A version whose slice is about to expire** may be skipped by comparisons. For its last few seconds, a replica that
+//! lacks it may then reject it.
+//!
+//! **A maximum lifetime** (`max_ttl_ms`) means that a header is needed only as long as an older version could live; see
+//! `replica/forget`. If all values have the same fixed lifetime, headers live no longer than their values.
+//!
+//! **A ring change** stops anything from being forgotten in the partitions that move. A new owner knows nothing about
+//! the partition at first and rejects nothing. Earlier comparisons no longer count, and all owners start again at step
+//! 1.
+//!
+//! The protocol does not guard against a message that outlives both its connection and two rounds of comparisons.
 
 mod sweep;
 
@@ -65,11 +77,11 @@ use crate::turn::Turn;
 use sweep::Sweep;
 pub(crate) use sweep::to_forget;
 
-/// Partitions looked at in one tick, so that a turn stays short.
+/// The number of partitions processed per tick, which keeps a turn short.
 const PARTITIONS_PER_TICK: usize = 1_024;
 
-/// A member whose watermark is this far behind holds things back, in milliseconds: requests may run that long, and
-/// watermarks travel for a while.
+/// A member whose low watermark is older than this is reported as holding back stability. The limit allows for the
+/// longest requests, and for the time that watermarks take to spread.
 const BEHIND_MS: u64 = 90_000;
 
 const _: () = assert!(
@@ -77,27 +89,27 @@ const _: () = assert!(
     "a member is not behind because its clients have patience"
 );
 
-/// What a node knows of what may be forgotten.
+/// The state from which a node works out what it can forget.
 #[derive(Debug, Default)]
 pub(crate) struct Stability {
-    /// The least low watermark of all members, as it grew.
+    /// The history of the lowest low watermark of all members.
     low_watermarks: Track,
-    /// How far co-owners said that they are complete, as it grew, on the present connection.
+    /// The history of how far each co-owner has reported being complete, on its current connection.
     complete: BTreeMap<NodeId, Track>,
-    /// The next partition to look at, and the least that this pass over all has found complete.
+    /// The next partition to process. `least` is the lowest completeness found so far in this pass.
     next: u16,
     least: Option<Hlc>,
-    /// When this node began to look, in Unix milliseconds.
+    /// When this node started tracking stability, in Unix milliseconds.
     started_ms: u64,
-    /// Complete up to here in every partition that this node owns.
+    /// The time up to which this node is complete in all partitions that it owns.
     own_complete: Hlc,
-    /// The batch that keeps that.
+    /// The batch that writes the completeness to disk.
     kept_batch: BatchId,
     sweep: Sweep,
 }
 
 impl Stability {
-    /// A co-owner is complete up to here in every partition that it owns.
+    /// Handles a co-owner's report that it is complete up to `until` in all its partitions.
     pub(crate) fn on_complete(&mut self, from: NodeId, until: Hlc, turn: &mut Turn) {
         if turn.peers.record_of(from) != turn.placement.version() {
             // By another record, it speaks of other partitions.
@@ -110,7 +122,7 @@ impl Stability {
         }
     }
 
-    /// A peer may restart, and then knows nothing of having been complete.
+    /// Discards a peer's reported completeness, because the peer may restart and lose it.
     pub(crate) fn forget_completeness_of(&mut self, node: NodeId, turn: &mut Turn) {
         self.complete.remove(&node);
         for progress in turn.copies.progress.values_mut() {
@@ -118,8 +130,8 @@ impl Stability {
         }
     }
 
-    /// Other nodes own things from now on than by the record of the version `before`, and this one the partitions that it has
-    /// `gained`: what it knows nothing of there may be with others. What is under way begins again.
+    /// Restarts the calculation after ownership has changed from the record with version `before`. This node has no
+    /// completeness in the partitions that it has `gained`, because other nodes may hold versions that it has not seen.
     pub(crate) fn ring_changed(
         &mut self,
         before: u64,
@@ -140,7 +152,8 @@ impl Stability {
         self.write_completeness(turn);
     }
 
-    /// Looks how far things are stable, tells co-owners, and goes on with the sweep. `pending` is this node's low watermark.
+    /// Advances stability, reports completeness to co-owners, and continues the sweep. `pending` is this node's low
+    /// watermark.
     pub(crate) fn advance(&mut self, pending: Hlc, turn: &mut Turn) {
         if self.started_ms == 0 {
             self.started_ms = turn.now.wall_ms;
@@ -178,7 +191,7 @@ impl Stability {
         }
     }
 
-    /// Advances one partition and returns how far it is complete here.
+    /// Advances one partition and returns the time up to which it is complete on this node.
     fn advance_partition(
         &mut self,
         partition: Partition,
@@ -208,7 +221,7 @@ impl Stability {
         progress.complete
     }
 
-    /// All partitions have been looked at: what all of them have reached is what co-owners are told.
+    /// Ends a pass over all partitions. Their lowest completeness becomes the value that is reported to co-owners.
     fn end_pass(&mut self, turn: &mut Turn) {
         self.next = 0;
         if let Some(least) = self.least.take() {
@@ -217,7 +230,7 @@ impl Stability {
         }
     }
 
-    /// Has the disk keep how far this node is complete: only then does anything rely on it.
+    /// Writes the completeness to disk if it has changed. Nothing may rely on it before that.
     fn keep_completeness(&mut self, turn: &mut Turn) {
         if !turn.copies.progress.values().all(Progress::is_kept) {
             self.write_completeness(turn);
@@ -242,7 +255,7 @@ impl Stability {
         }
     }
 
-    /// How far deletions, expired values and old pairs of clocks may be forgotten.
+    /// Reports up to what time deletions, expired values and old version vector pairs can be forgotten.
     pub(crate) fn view(&self, turn: &Turn) -> StabilityView {
         let stable = turn.copies.progress.values().map(|progress| progress.stable);
         let until_ms = stable.min().map(Hlc::millis).filter(|&ms| ms > 0);
@@ -252,7 +265,8 @@ impl Stability {
         StabilityView { until_ms, lag_ms, held_back_by: self.held_back_by(turn) }
     }
 
-    /// The member with the oldest low watermark, if that is old; otherwise an owner that is away or still completing itself.
+    /// Returns the member that is holding back stability: the one with the oldest low watermark if that is too old, and
+    /// otherwise a co-owner that is disconnected or not yet complete.
     fn held_back_by(&self, turn: &Turn) -> Option<NodeId> {
         let members = turn.placement.record().into_iter().flat_map(|record| &record.members);
         let low_watermarks = members.map(|info| info.member.node).map(|node| {
@@ -271,7 +285,8 @@ impl Stability {
     }
 }
 
-/// The least low watermark that any ring member has reported, the dead included until they are removed.
+/// Returns the lowest low watermark of the ring's members, less a safety margin. Dead members count until they are
+/// removed.
 fn members_low_watermark(pending: Hlc, turn: &Turn) -> Hlc {
     if turn.placement.ring().is_none() {
         return Hlc::ZERO;

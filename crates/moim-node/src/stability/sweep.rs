@@ -1,8 +1,11 @@
-//! The sweep: looks through what is stored, a page at a time, for what may be forgotten. Through the node and not by the
-//! engine's compaction, so that memory and trees follow, and so that a key is judged by its newest state.
+//! The sweep, which scans stored data page by page for keys that can be forgotten.
 //!
-//! It keeps up with the rate at which keys come and go: while it finds much to forget it goes faster, up to a few keys for each that
-//! is written. So it costs little where keys stay, and elsewhere in proportion to the writes.
+//! It runs in the node instead of in the engine's compaction, so that the cache and the Merkle trees are updated too,
+//! and so that each key is judged by its newest state.
+//!
+//! The sweep adapts to how fast keys are created and deleted. While it finds much to forget, it speeds up, to at most a
+//! few keys per key written. It thus costs little when keys are long-lived, and otherwise costs in proportion to the
+//! writes.
 
 use bytes::Bytes;
 use moim_storage::Family;
@@ -13,31 +16,32 @@ use crate::keyspace;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// Where the sweep stands.
+/// The progress of the sweep.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// A page being read.
+    /// The outstanding read of a page, if any.
     reading: Option<ReadId>,
-    /// The next persisted key; empty before the first.
+    /// The persisted key at which to continue. It is empty at the start of a pass.
     from: Bytes,
-    /// Pages left in this tick.
+    /// The number of pages that may still be read in this tick.
     pages_left: u64,
-    /// Objects that had been written, and forgotten, when this tick began.
+    /// The total number of objects written when this tick began. `forgotten` is the same for forgotten objects.
     written: u64,
     forgotten: u64,
-    /// When the next pass over everything may begin, on the monotonic clock.
+    /// The earliest start of the next full pass, on the monotonic clock.
     next_pass_mono_ms: u64,
 }
 
-/// Above every persisted key: no partition has this number.
+/// Sorts after every data key, because no partition has this number.
 const END: &[u8] = &[0xff; 2];
 
-/// Keys that are looked at in addition for each that was forgotten in the last tick. The sweep gains speed where more than one in so
-/// many may be forgotten, so that is about how many there are at the most. To have fewer, it would read more values in vain.
+/// The number of extra keys to scan for each key forgotten in the last tick. The sweep speeds up while more than one
+/// key in this many can be forgotten, which keeps their share at about that level. A lower share would mean reading
+/// more values in vain.
 const KEYS_PER_FORGOTTEN: u64 = 3;
 
 impl Sweep {
-    /// Goes on, if it is time.
+    /// Continues the current pass, or starts a new one if it is due.
     pub(super) fn go_on(&mut self, turn: &mut Turn) {
         self.pages_left = self.pages_of_tick(turn);
         let begins = self.from.is_empty();
@@ -73,12 +77,13 @@ impl Sweep {
 }
 
 impl Stability {
-    /// Whether a read is a page for the sweep.
+    /// Whether this read is the sweep's outstanding page.
     pub(crate) fn awaits_page(&self, id: ReadId) -> bool {
         self.sweep.reading == Some(id)
     }
 
-    /// The page has been dealt with: on to the next. The sweep begins again with its next pass where one could not be read.
+    /// Moves on to the next page. If the page could not be read, the pass ends and the next pass starts from the
+    /// beginning.
     pub(crate) fn end_page(&mut self, page: &Result<ListedPage, String>, turn: &mut Turn) {
         self.sweep.reading = None;
         let page = page.as_ref().ok().filter(|page| page.more);
@@ -92,8 +97,8 @@ impl Stability {
     }
 }
 
-/// A page for the sweep has been read. Returns the keys that deserve a closer look: the page may be older than what memory
-/// holds, so they are judged by their present state.
+/// Returns the keys in a page that might be forgotten. The page may be older than the cache, so the caller must judge
+/// each key by its current state.
 pub(crate) fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<Target> {
     // Damage is for others to report and repair.
     let Ok(page) = page else { return Vec::new() };
@@ -104,7 +109,7 @@ pub(crate) fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<T
     targets.filter(|target| turn.placement.owns(target)).collect()
 }
 
-/// Whether an encoded object is worth a closer look. Reads the fixed places only.
+/// Whether an encoded object might be forgotten. Reads only the fixed header fields.
 fn may_be_forgotten(encoded: &Bytes, wall_ms: u64) -> bool {
     let expires_ms = moim_core::object::expiry_of(encoded);
     let expired = expires_ms != 0 && expires_ms <= wall_ms;
