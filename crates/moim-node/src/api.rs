@@ -496,6 +496,9 @@ pub enum Input {
     DiskRoom(DiskRoom),
     /// What this node uses. Need not be given; others are told.
     Usage(Usage),
+    /// The server accepts no more connections of clients and will stop soon. Peers take this node out of their slot tables;
+    /// it still serves requests.
+    ClosedToClients,
     /// The server is stopping: take no new requests, finish those that run.
     Stop,
 }

@@ -20,6 +20,8 @@ pub(crate) enum Drain {
     /// The node is serving normally.
     #[default]
     NotYet,
+    /// The node still serves, but accepts no new clients, and gossip already says that it stops.
+    Announced,
     /// The node is stopping, but still has updates to finish.
     Stopping,
     /// The node has announced that it is draining, and these peers have not acknowledged yet.
@@ -34,8 +36,19 @@ impl Drain {
         }
     }
 
-    pub(crate) fn is_stopping(&self) -> bool {
+    /// The server will stop soon.
+    pub(crate) fn announce(&mut self) {
+        if !self.is_announced() {
+            *self = Self::Announced;
+        }
+    }
+
+    pub(crate) fn is_announced(&self) -> bool {
         !matches!(self, Self::NotYet)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        !matches!(self, Self::NotYet | Self::Announced)
     }
 
     /// Whether the node is stopping but has not told its peers yet.

@@ -502,6 +502,7 @@ impl World {
             "start" => self.start(node(1)),
             "begin-anew" => self.begin_anew(node(1), node(2)),
             "meet-foreigner" => self.meet_foreigner(node(1)),
+            "close" => self.input(node(1), Input::ClosedToClients),
             "stop" => self.input(node(1), Input::Stop),
             "lose-disk" => {
                 self.machines.get_mut(&node(1)).expect("known").disk = MemoryEngine::new(None);

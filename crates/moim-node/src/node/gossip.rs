@@ -84,6 +84,12 @@ impl Node {
         }
     }
 
+    /// Tells peers at once, so that they neither list this node nor redirect clients to a port that refuses them.
+    pub(crate) fn on_closed_to_clients(&mut self) {
+        self.turn.drain.announce();
+        self.beat();
+    }
+
     /// The server is stopping: whoever hears it in time need not find out by silence.
     pub(crate) fn on_stop(&mut self) {
         self.turn.drain.begin();
@@ -160,7 +166,7 @@ impl Node {
             low_watermark: self.low_watermark(),
             durable: self.turn.durable(),
             load: u32::try_from(self.operations()).unwrap_or(u32::MAX),
-            stopping: self.turn.is_stopping(),
+            stopping: self.turn.drain.is_announced(),
         }
     }
 

@@ -39,6 +39,7 @@ impl Node {
             Input::Usage(usage) => turn.heat.usage = usage,
             Input::ChangeRing(change) => self.ring_change.ask(change, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
+            Input::ClosedToClients => self.on_closed_to_clients(),
             Input::Stop => {
                 self.on_stop();
                 self.anti_entropy.stop();

@@ -333,6 +333,7 @@ impl NodeSession {
 
     fn close_doors(&self, clients: &mut Clients) {
         self.handle.shared().leaving.set(true);
+        self.handle.input(Input::ClosedToClients);
         clients.close_doors();
     }
 
