@@ -79,8 +79,8 @@ impl Item {
 /// Whether a command that is not a script can be part of a transaction's program.
 pub(super) fn is_for_programs(arguments: Arguments<'_>) -> bool {
     moim_commands::table::find(arguments).is_some_and(|command| match command.name {
-        // A connection answers these better: in pages, and in microseconds.
-        "scan" | "time" => false,
+        // A connection answers these better: in pages, without a listing of all keys, and in microseconds.
+        "scan" | "randomkey" | "flushdb" | "time" => false,
         "copy" => arguments.len() <= 4,
         _ => true,
     })
@@ -130,7 +130,8 @@ impl Execution<'_> {
         let home = self.home(&watched);
         let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
         let is_home = |it: &Watched| Some(self.connection.lane_of(it.namespace, &it.key)) == home;
-        if !watched.is_empty() && !(is_whole && watched.iter().all(is_home)) {
+        let is_protected = is_whole && watched.iter().all(is_home);
+        if !watched.is_empty() && !is_protected {
             self.connection.server.note_unprotected_watch(watched[0].namespace);
         }
         let watched = watched.into_iter().filter(is_home).map(|it| (it.key, it.seen)).collect();
@@ -257,14 +258,22 @@ impl Execution<'_> {
         });
         // Keys that a command outside the main step writes. Later commands on them must not run before it.
         let (mut blocked, mut is_all_blocked) = (HashSet::<&[u8]>::new(), false);
+        // A script may use keys that it does not name, and a listing depends on all keys.
+        let (mut is_home_blocked, has_guests) =
+            (false, guests.as_ref().is_none_or(|it| !it.is_empty()));
         let (mut members, mut named, mut is_whole) = (Vec::new(), HashSet::<&[u8]>::new(), true);
         for (at, item) in self.items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
             let keys = item.keys();
             let is_here = item.template.namespace == home.0;
             let touches = is_here
                 && (keys.iter().any(|key| belongs(key)) || item.kind == Kind::Keyless && is_local);
-            let is_free = !is_all_blocked && !keys.iter().any(|key| blocked.contains(key));
-            if touches && is_free && item.kind != Kind::Connection {
+            let is_script = item.text.is_some();
+            let is_listing = matches!(item.row.name, "keys" | "dbsize");
+            let must_wait = is_all_blocked
+                || keys.iter().any(|key| blocked.contains(key))
+                || (is_script && is_home_blocked)
+                || (is_listing && !blocked.is_empty());
+            if touches && !must_wait && item.kind != Kind::Connection {
                 named.extend(keys.iter().filter(|key| belongs(key)));
                 let is_divided = !keys.iter().all(|key| belongs(key));
                 members.push((
@@ -272,7 +281,11 @@ impl Execution<'_> {
                     is_divided.then(|| Split::new(item.row, item.command.borrow(), belongs)),
                 ));
             } else if item.writes() || (touches && item.kind != Kind::Connection) {
-                is_all_blocked |= keys.is_empty() && item.row.has(Flag::ON_KEYSPACE);
+                is_all_blocked |=
+                    is_listing || (keys.is_empty() && item.row.has(Flag::ON_KEYSPACE));
+                is_all_blocked |=
+                    is_script && is_here && (touches || keys.is_empty() || has_guests);
+                is_home_blocked |= keys.iter().any(|key| belongs(key));
                 is_whole &= !(touches && item.writes());
                 blocked
                     .extend(keys.into_iter().filter(|_| is_here || item.kind == Kind::Connection));
