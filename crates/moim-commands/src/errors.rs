@@ -16,3 +16,17 @@ pub fn not_an_integer() -> Reply {
 pub fn wrong_arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))
 }
+
+/// The part of a client's text that Redis shows in an error or a status: it ends at the first NUL byte.
+pub fn before_nul(text: &[u8]) -> &[u8] {
+    text.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
+/// The same without line breaks at the end, for a text that ends an error.
+pub fn error_ending(text: &[u8]) -> &[u8] {
+    let mut text = before_nul(text);
+    while let [rest @ .., b'\r' | b'\n'] = text {
+        text = rest;
+    }
+    text
+}

@@ -1,7 +1,7 @@
 //! Expiry: how a namespace turns a requested expiry into a deadline, and the commands that read and change deadlines.
 
 use crate::table::{Command, Function};
-use crate::{Arguments, Keys, Reply};
+use crate::{Arguments, Keys, Reply, error_ending};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -169,7 +169,11 @@ pub fn parse_expire(
         match options.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())) {
             Some((_, condition)) if conditions.contains(condition) => {}
             Some((_, condition)) => conditions.push(*condition),
-            None => return Err(Reply::error([b"ERR Unsupported option ", word].concat())),
+            None => {
+                return Err(Reply::error(
+                    [b"ERR Unsupported option ", error_ending(word)].concat(),
+                ));
+            }
         }
     }
     if conditions.contains(&IfNone) && conditions.len() > 1 {

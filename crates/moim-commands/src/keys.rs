@@ -158,6 +158,8 @@ struct Run {
     unread: BTreeMap<Bytes, usize>,
     refusal: Option<Refusal>,
     listings: Option<Listings>,
+    /// The state of [`Keys::draw`].
+    random: u64,
     keys: usize,
     written_bytes: u64,
     work_ns: u64,
@@ -254,8 +256,9 @@ impl Keys {
         Err(unfinished)
     }
 
-    pub(crate) fn set_listings(&mut self, listings: Option<Listings>) {
-        self.run.listings = listings;
+    /// Gives the run the listings and the random seed of its program.
+    pub(crate) fn supply(&mut self, listings: Option<Listings>, seed: u64) {
+        (self.run.listings, self.run.random) = (listings, seed);
     }
 }
 
@@ -525,6 +528,12 @@ impl Keys {
     /// The listings that the client's node has supplied; `None` if that node cannot supply any.
     pub(crate) fn listings(&self) -> Option<Listings> {
         self.run.listings.clone()
+    }
+
+    /// A random number. A program that runs again draws the same numbers.
+    pub(crate) fn draw(&mut self) -> u64 {
+        self.run.random = moim_core::fingerprint(&self.run.random.to_le_bytes());
+        self.run.random
     }
 
     /// Each key that is loaded or written, and whether it has a value now.

@@ -19,6 +19,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "keys" 2 [READONLY DANGEROUS] (0 0 0) {ALL_SHARDS ANY_ORDER} Generic "1.0.0" keys, "Lists the keys that match a pattern.";
     "scan" -2 [READONLY] (0 0 0) {VARIES SPECIAL_REQUEST} Generic "2.8.0" scan, "Lists keys, a page at a time.";
     "dbsize" 1 [READONLY FAST ON_KEYSPACE] (0 0 0) {ALL_SHARDS AGG_SUM} Server "1.0.0" dbsize, "Counts the keys of the namespace.";
+    "randomkey" 1 [READONLY] (0 0 0) {ALL_SHARDS VARIES} Generic "1.0.0" randomkey, "Returns a random key.";
+    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flushdb, "Deletes all keys of the namespace, one by one.";
     "ping" -1 [FAST] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Connection "1.0.0" ping, "Returns PONG, or its argument.";
     "echo" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" echo, "Returns its argument.";
     "time" 1 [LOADING STALE FAST] (0 0 0) {VARIES} Server "2.6.0" time, "Returns the time of this node.";
@@ -45,13 +47,13 @@ type Answer = Result<Reply, Reply>;
 fn listings(keys: &mut Keys) -> Result<Listings, Reply> {
     keys.listings().ok_or_else(|| {
         keys.refuse_with(
-            "ERR KEYS, SCAN and DBSIZE are not allowed from script until the node that the client is connected to has \
-             been upgraded; nothing was changed",
+            "ERR commands that list or count keys are not allowed from script until the node that the client is \
+             connected to has been upgraded; nothing was changed",
         )
     })
 }
 
-fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Reply>, Reply> {
+fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Bytes>, Reply> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(keys.refuse_with(format!("ERR the pattern exceeds {PATTERN_BYTES_MAX} bytes")));
     }
@@ -65,11 +67,15 @@ fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Reply>, Reply> {
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
     exists.extend(keys.known().filter(|(key, _)| glob.matches(key)));
     let found = exists.into_iter().filter(|(_, exists)| *exists);
-    Ok(found.map(|(key, _)| Reply::Bulk(key.clone())).collect())
+    Ok(found.map(|(key, _)| key.clone()).collect())
+}
+
+fn array(found: Vec<Bytes>) -> Reply {
+    Reply::Array(found.into_iter().map(Reply::Bulk).collect())
 }
 
 fn keys(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    matching(keys, arguments.get(1)).map(Reply::Array)
+    matching(keys, arguments.get(1)).map(array)
 }
 
 /// Returns all matches as one page, whatever the cursor. `SCAN` may return a key twice, and `COUNT` is only a hint.
@@ -90,7 +96,7 @@ fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         }
     }
     let found = if wants_strings { matching(keys, pattern)? } else { Vec::new() };
-    Ok(Reply::Array(vec![Reply::word("0"), Reply::Array(found)]))
+    Ok(Reply::Array(vec![Reply::word("0"), array(found)]))
 }
 
 fn dbsize(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
@@ -99,6 +105,29 @@ fn dbsize(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
     };
     keys.spend(100 * keys.key_count() as u64)?;
     Ok(Reply::count(count.saturating_add_signed(keys.growth())))
+}
+
+fn randomkey(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
+    let found = matching(keys, b"*")?;
+    let at = keys.draw().checked_rem(found.len() as u64).and_then(|at| usize::try_from(at).ok());
+    Ok(Reply::value(at.map(|at| found[at].clone())))
+}
+
+/// Checks the arguments of `FLUSHDB` or `FLUSHALL`.
+pub fn check_flush(arguments: Arguments<'_>) -> Result<(), Reply> {
+    match arguments.len() {
+        1 => Ok(()),
+        2 if arguments.is(1, "ASYNC") || arguments.is(1, "SYNC") => Ok(()),
+        _ => Err(syntax_error()),
+    }
+}
+
+fn flushdb(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    check_flush(arguments)?;
+    for key in matching(keys, b"*")? {
+        keys.delete(&key)?;
+    }
+    Ok(Reply::OK)
 }
 
 fn ping(_keys: &mut Keys, arguments: Arguments<'_>) -> Answer {

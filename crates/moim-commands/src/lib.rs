@@ -10,7 +10,7 @@
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
-//! | `reply`, [`arguments`], [`number`], [`decimal`], [`glob`], [`payload`] | conversions to and from bytes |
+//! | `reply`, [`arguments`], [`number`], [`decimal`], `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
 mod bitfield;
@@ -30,15 +30,16 @@ pub mod payload;
 pub mod program;
 mod reply;
 pub mod strings;
+mod sum;
 pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tip;
 
 pub use arguments::{Arguments, OwnedArguments};
-pub use errors::{not_an_integer, syntax_error, wrong_arity};
+pub use errors::{before_nul, error_ending, not_an_integer, syntax_error, wrong_arity};
 pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;
 pub use keys::{Edit, Held, KEYS_MAX, Keys, Refusal, Rules, Value, WRITTEN_BYTES_MAX};
-pub use keyspace::Listings;
+pub use keyspace::{Listings, check_flush};
 pub use reply::{Protocol, Reply, split_array};

@@ -24,7 +24,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// A float as `INCRBYFLOAT` takes it: what Rust reads, without spaces; not a number is none.
+/// A float as `INCRBYFLOAT` takes it on nodes of release 1: what Rust reads, without spaces; not a number is none.
 pub fn float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse::<f64>().ok().filter(|number| !number.is_nan())

@@ -10,6 +10,9 @@ use crc::{CRC_64_REDIS, Crc};
 /// The format of Redis 5 to 6.2. A string is the same in all versions, and each Redis reads the versions up to its own.
 const VERSION: u16 = 9;
 
+/// The newest version that is read. It leaves room for later releases of Redis and of Valkey, which continues at 80.
+const VERSION_MAX: u16 = 255;
+
 const TYPE_STRING: u8 = 0;
 
 /// Version and checksum.
@@ -20,7 +23,7 @@ static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 /// Why something is no dump of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DumpError {
-    /// It was cut or changed on its way.
+    /// It was cut or changed on its way, or no server has its version.
     Checksum,
     /// It is of another type than a string.
     Type,
@@ -57,10 +60,13 @@ pub fn decode(dump: &[u8], bytes_max: usize) -> Result<Vec<u8>, DumpError> {
     let (content, checksum) = dump.split_last_chunk::<8>().ok_or(DumpError::Checksum)?;
     // Redis writes 0 when it is told to do without.
     let checksum = u64::from_le_bytes(*checksum);
-    if content.len() < FOOTER_BYTES - 8 || checksum != 0 && checksum != CHECKSUM.checksum(content) {
+    if checksum != 0 && checksum != CHECKSUM.checksum(content) {
         return Err(DumpError::Checksum);
     }
-    let (body, _version) = content.split_at(content.len() - 2);
+    let (body, version) = content.split_last_chunk().ok_or(DumpError::Checksum)?;
+    if u16::from_le_bytes(*version) > VERSION_MAX {
+        return Err(DumpError::Checksum);
+    }
     let Some((&kind, rest)) = body.split_first() else { return Err(DumpError::Content) };
     if kind != TYPE_STRING {
         return Err(DumpError::Type);
@@ -206,6 +212,10 @@ mod tests {
         let with_type = |kind: u8| [&[kind], &whole[1..whole.len() - 8], &[0; 8]].concat();
         assert_eq!(decode(&with_type(0), BYTES_MAX), Ok(b"hello".to_vec()));
         assert_eq!(decode(&with_type(4), BYTES_MAX), Err(DumpError::Type));
+        let with_version =
+            |version: u16| [&b"\0\x01a"[..], &version.to_le_bytes(), &[0; 8]].concat();
+        assert_eq!(decode(&with_version(12), BYTES_MAX), Ok(b"a".to_vec()));
+        assert_eq!(decode(&with_version(u16::MAX), BYTES_MAX), Err(DumpError::Checksum));
     }
 
     proptest! {
@@ -215,7 +225,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(mut content in proptest::collection::vec(any::<u8>(), 3..60)) {
+        fn any_bytes_are_read_or_refused(mut content in proptest::collection::vec(any::<u8>(), 1..60)) {
+            content.extend([9, 0]);
             content.extend([0; 8]);
             drop(decode(&content, BYTES_MAX));
             content[0] = TYPE_STRING;

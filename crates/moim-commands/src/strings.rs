@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::decimal::{self, SumError};
 use crate::expiry::{self, Unit};
+use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
 use crate::{Arguments, Expiry, Keys, Reply, not_an_integer, number, syntax_error, wrong_arity};
 
@@ -338,11 +338,12 @@ fn decrby(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 /// Adds to the decimal number that the key holds and returns the sum. A missing key counts as 0.
 pub fn add_float(keys: &mut Keys, key: &[u8], amount: &[u8]) -> Result<Bytes, Reply> {
     let held = keys.string(key)?;
-    let sum =
-        decimal::sum(held.as_deref().unwrap_or(b"0"), amount).map_err(|error| match error {
-            SumError::NotAFloat => Reply::error("ERR value is not a valid float"),
-            SumError::NotFinite => Reply::error("ERR increment would produce NaN or Infinity"),
-        })?;
+    let held = held.as_deref().unwrap_or(b"0");
+    keys.spend(sum::work_ns(held) + sum::work_ns(amount))?;
+    let sum = sum::sum(held, amount).map_err(|error| match error {
+        SumError::NotAFloat => Reply::error("ERR value is not a valid float"),
+        SumError::NotFinite => Reply::error("ERR increment would produce NaN or Infinity"),
+    })?;
     let sum = Bytes::from(sum);
     keys.replace(key, sum.clone())?;
     Ok(sum)

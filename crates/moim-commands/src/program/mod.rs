@@ -118,7 +118,7 @@ impl Code {
 
     /// Runs the commands between [`Keys::begin`] and [`Keys::end`], and returns the encoded reply.
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> Bytes {
-        keys.set_listings(self.listings.clone());
+        keys.supply(self.listings.clone(), self.seed);
         let mut out = Vec::new();
         if self.is_transaction {
             Reply::put_array_header(&mut out, self.commands.len());

@@ -176,7 +176,7 @@ impl Connection {
         match (shape, &reply) {
             (Shape::Value, Reply::Null | Reply::Bulk(_)) => self.count_read(reply != Reply::Null),
             (Shape::Value, Reply::Encoded(value)) if !reply.is_error() => {
-                self.count_read(is_bulk(value))
+                self.count_read(is_bulk(value));
             }
             (Shape::Values, Reply::Encoded(values)) => {
                 split_array(values)

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use mlua::{BorrowedBytes, Function, Lua, LuaString, MultiValue, Table, Value};
+use moim_commands::before_nul;
 
 use super::compiler::{Chunk, Compiler};
 use super::errors::{self, Raised};
@@ -227,7 +228,7 @@ fn error_reply(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Valu
         _ => return error(lua, "wrong number or type of arguments"),
     };
     host.meter.reserve(lua, text.len())?;
-    let text = text.strip_prefix(b"-").unwrap_or(&text);
+    let text = before_nul(text.strip_prefix(b"-").unwrap_or(&text));
     let (code, mut message) = match memchr::memchr(b' ', text) {
         Some(space) => text.split_at(space + 1),
         None => (b"ERR ".as_slice(), text),

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use mlua::{Lua, Value};
+use moim_commands::before_nul;
 
 use super::host::Host;
 use super::limits::Limit;
@@ -152,5 +153,6 @@ pub(super) fn reply(host: &Host, lua: &Lua, error: Value, sha: &str) -> mlua::Re
         return Err(host.meter.stop(lua, Limit::Reply(bytes_max)));
     }
     let place = line.map(|line| format!(" script: {sha}, on @user_script:{line}."));
-    Ok(Reply::error([prefix.as_bytes(), &message, place.unwrap_or_default().as_bytes()].concat()))
+    let place = place.unwrap_or_default();
+    Ok(Reply::error([prefix.as_bytes(), before_nul(&message), place.as_bytes()].concat()))
 }

@@ -82,9 +82,12 @@ impl ScriptEngine for &ScriptRunner {
         keys.set_micros(crate::clock::wall_micros().saturating_sub(keys.now_ms() * 1_000));
         self.steps_spent.set(0);
         let result = self.metered(|engine| match engine.find(call)? {
+            Some(Ok(script)) if call.read_only && script.writes == Writes::Declared => {
+                Ok(Reply::error("ERR Can not execute a script with write flag using *_ro command."))
+            }
             Some(Ok(script)) => {
                 let host = &engine.host;
-                host.begin(keys, call.read_only || script.read_only, seed);
+                host.begin(keys, call.read_only || script.writes == Writes::Forbidden, seed);
                 let reply = engine.run(&script, call);
                 host.end(keys);
                 reply
@@ -93,9 +96,7 @@ impl ScriptEngine for &ScriptRunner {
             None if keys.may_ask() => Ok(keys.refuse(Refusal::Needs(Need::ScriptText))),
             None => Ok(crate::resp::no_script()),
         });
-        keys.note_script_time(
-            self.steps_spent.get().saturating_mul(limits::NANOSECONDS_PER_STEP.into()),
-        );
+        keys.note_script_time(self.steps_spent.get().saturating_mul(limits::NANOSECONDS_PER_STEP));
         result.unwrap_or_else(|why| keys.refuse_with(why))
     }
 }
@@ -151,7 +152,17 @@ struct Compiled {
     /// A `Function` would take one of `mlua`'s 8,000 handles, which long argument lists need.
     function: RegistryKey,
     sha: String,
-    read_only: bool,
+    writes: Writes,
+}
+
+/// What a script's first line says about writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    /// The script has no shebang.
+    Unknown,
+    /// Its shebang lacks the flag `no-writes`.
+    Declared,
+    Forbidden,
 }
 
 impl Engine {
@@ -273,7 +284,7 @@ impl Engine {
             }
         };
         self.compiled_bytes += text.len() + self.lua.used_memory().saturating_sub(heap_before);
-        let script = Compiled { function, sha: sha1_hex(text), read_only: shebang.read_only };
+        let script = Compiled { function, sha: sha1_hex(text), writes: shebang.writes };
         let script = Rc::new(script);
         self.by_sha.insert(script.sha.clone().into_bytes(), Rc::clone(&script));
         self.compiled.insert(Bytes::copy_from_slice(text), Rc::clone(&script));
@@ -293,7 +304,7 @@ fn is_out_of_memory(error: &mlua::Error) -> bool {
 struct Shebang {
     /// The length of the line without its line break. The break stays, so lines keep their numbers.
     length: usize,
-    read_only: bool,
+    writes: Writes,
 }
 
 /// Flags that Redis defines and that change nothing in Moim.
@@ -302,7 +313,7 @@ const FLAGS_WITHOUT_EFFECT: [&str; 4] =
 
 impl Shebang {
     fn parse(text: &[u8]) -> Result<Self, Reply> {
-        let mut shebang = Self { length: 0, read_only: false };
+        let mut shebang = Self { length: 0, writes: Writes::Unknown };
         if !text.starts_with(b"#!") {
             return Ok(shebang);
         }
@@ -310,7 +321,7 @@ impl Shebang {
         let Some(length) = text.iter().position(|byte| *byte == b'\n') else {
             return wrong("Invalid script shebang", "");
         };
-        shebang.length = length;
+        shebang = Self { length, writes: Writes::Declared };
         let line = String::from_utf8_lossy(&text[..length]);
         let mut words = line.split_whitespace();
         let engine = words.next().unwrap_or_default();
@@ -323,7 +334,7 @@ impl Shebang {
             };
             for flag in flags.split(',') {
                 match flag {
-                    "no-writes" => shebang.read_only = true,
+                    "no-writes" => shebang.writes = Writes::Forbidden,
                     flag if FLAGS_WITHOUT_EFFECT.contains(&flag) => {}
                     flag => return wrong("Unexpected flag in script shebang: ", flag),
                 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
-use moim_commands::decimal;
+use moim_commands::{before_nul, decimal, error_ending};
 
 use super::given::float;
 use super::host::Host;
@@ -114,10 +114,12 @@ impl ReplyBuilder<'_> {
 
     fn of_table(&mut self, table: &Table, depth: u32) -> mlua::Result<Reply> {
         if let Value::String(why) = table.raw_get("err")? {
-            return Ok(Reply::Error(self.copy(&why)?));
+            let why = self.copy(&why)?;
+            return Ok(Reply::Error(why.slice_ref(error_ending(&why))));
         }
         if let Value::String(word) = table.raw_get("ok")? {
-            return Ok(Reply::Simple(self.copy(&word)?));
+            let word = self.copy(&word)?;
+            return Ok(Reply::Simple(word.slice_ref(before_nul(&word))));
         }
         if let Some(number) = float(&table.raw_get("double")?) {
             return Ok(Reply::Double(number));
@@ -157,7 +159,8 @@ impl ReplyBuilder<'_> {
     }
 }
 
+/// A number that does not fit becomes the smallest integer, as in Redis on x86-64.
 #[expect(clippy::cast_possible_truncation, reason = "Redis drops the fraction")]
 fn truncated(number: f64) -> i64 {
-    number as i64
+    if number < 9_223_372_036_854_775_808.0 { number as i64 } else { i64::MIN }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use moim_commands::before_nul;
 use moim_core::NamespaceId;
 
 use super::super::connection::Closing;
@@ -45,6 +46,11 @@ pub(super) fn namespace(call: &Call<'_>, index: usize) -> Result<NamespaceId, Re
         namespaces.by_name(&name).map(moim_node::namespace::Namespace::id)
     };
     call.server().store.namespaces(known).ok_or_else(|| match number::integer(call.get(index)) {
+        Some(index) if i32::try_from(index).is_err() => Reply::error(format!(
+            "ERR value is out of range, value must between {} and {}",
+            i32::MIN,
+            i32::MAX
+        )),
         Some(_) => Reply::error("ERR DB index is out of range"),
         // What looks like a number that Redis would not read gets Redis's words for it.
         None if name.starts_with(|first: char| first.is_ascii_digit() || first == '-') => {
@@ -149,8 +155,8 @@ impl<'a> HelloOptions<'a> {
                 options.name = Some(client_name(call.get(at + 1))?);
                 at += 2;
             } else {
-                let text = format!("ERR Syntax error in HELLO option '{}'", call.text(at));
-                return Err(Reply::error(text));
+                let prefix = b"ERR Syntax error in HELLO option '";
+                return Err(Reply::error([prefix, before_nul(call.get(at)), b"'"].concat()));
             }
         }
         Ok(options)

@@ -3,6 +3,8 @@
 //! What Redis has and Moim does not have yet gets Redis's own words for an unknown command: libraries know them and fall
 //! back. What a store without leaders cannot keep says so, and why, because no later version will have it either.
 
+use moim_commands::before_nul;
+
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::table::Command;
@@ -132,35 +134,38 @@ pub(super) fn never(name: &str) -> Option<Reply> {
     )))
 }
 
-fn quoted(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&bytes[..bytes.len().min(QUOTED_MAX)]).into_owned()
+fn quoted(bytes: &[u8], bytes_max: usize) -> &[u8] {
+    before_nul(&bytes[..bytes.len().min(bytes_max)])
+}
+
+fn lower_case(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(QUOTED_MAX)]).to_ascii_lowercase()
 }
 
 /// The error of a command that there is not.
 pub(super) fn unknown_command(arguments: Arguments<'_>) -> Reply {
-    let name = quoted(arguments.get(0));
-    if let Some(reply) = never(&name.to_ascii_lowercase()) {
+    if let Some(reply) = never(&lower_case(arguments.get(0))) {
         return reply;
     }
-    let mut beginning = String::new();
+    let mut beginning = Vec::new();
     for argument in arguments.skip(1) {
         if beginning.len() >= QUOTED_MAX {
             break;
         }
-        let room = QUOTED_MAX - beginning.len();
-        let shown = String::from_utf8_lossy(&argument[..argument.len().min(room)]);
-        beginning.extend(["'", &*shown, "' "]);
+        beginning.extend([b"'", quoted(argument, QUOTED_MAX - beginning.len()), b"' "].concat());
     }
-    Reply::error(format!("ERR unknown command '{name}', with args beginning with: {beginning}"))
+    let name = quoted(arguments.get(0), QUOTED_MAX);
+    Reply::error(
+        [b"ERR unknown command '", name, b"', with args beginning with: ", &beginning].concat(),
+    )
 }
 
 /// The error of a subcommand that there is not.
 pub(super) fn unknown_subcommand(command: &Command, subcommand: &[u8]) -> Reply {
-    let shown = quoted(subcommand);
-    let full = format!("{}|{}", command.name, shown.to_ascii_lowercase());
-    never(&full).unwrap_or_else(|| {
-        let name = command.name.to_ascii_uppercase();
-        Reply::error(format!("ERR unknown subcommand '{shown}'. Try {name} HELP."))
+    never(&format!("{}|{}", command.name, lower_case(subcommand))).unwrap_or_else(|| {
+        let advice = format!("'. Try {} HELP.", command.name.to_ascii_uppercase());
+        let shown = quoted(subcommand, QUOTED_MAX);
+        Reply::error([b"ERR unknown subcommand '", shown, advice.as_bytes()].concat())
     })
 }
 

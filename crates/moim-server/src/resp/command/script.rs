@@ -4,7 +4,7 @@
 //! texts that it has seen. It also stores each new text in a hidden namespace, where the other nodes find it, because a
 //! client that has sent a script once expects every node to know it.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use super::super::failure;
 use super::super::order::Role;
 use super::super::redis_server::RedisServer;
 use super::program::{Plan, keys_max};
+use super::walk::Walk;
 use super::well_known::WELL_KNOWN;
 use super::{Call, Decided, Flag, Step, refused, table};
 use crate::buffer_pool;
@@ -48,16 +49,16 @@ pub(super) type NamedText = (&'static str, &'static str);
 pub(crate) struct Scripts {
     texts: HashMap<String, Bytes, FixedState>,
     order: VecDeque<String>,
-    /// Those that all nodes were given.
-    loaded: BTreeSet<String>,
     bytes: usize,
+    /// Whether this node has served `SCRIPT FLUSH`, which also removes the well-known scripts.
+    is_flushed: bool,
 }
 
 impl Scripts {
     fn get(&self, sha: &[u8]) -> Option<Bytes> {
         let sha = std::str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS)?;
         let sha = sha.to_ascii_lowercase();
-        let well_known = WELL_KNOWN.iter().find(|(known, _)| *known == sha);
+        let well_known = WELL_KNOWN.iter().find(|(known, _)| *known == sha && !self.is_flushed);
         let well_known = well_known.map(|(_, text)| Bytes::from_static(text.as_bytes()));
         well_known.or_else(|| self.texts.get(&sha).cloned())
     }
@@ -65,12 +66,6 @@ impl Scripts {
     /// How many there are, and their bytes.
     pub(super) fn held(&self) -> (usize, usize) {
         (self.texts.len(), self.bytes)
-    }
-
-    fn load(&mut self, text: &[u8]) -> String {
-        let sha = self.put(text);
-        self.loaded.insert(sha.clone());
-        sha
     }
 
     fn put(&mut self, text: &[u8]) -> String {
@@ -83,7 +78,6 @@ impl Scripts {
         self.texts.insert(sha.clone(), Bytes::copy_from_slice(text));
         while self.order.len() > TEXTS_MAX || self.bytes > TEXTS_BYTES_MAX {
             let Some(oldest) = self.order.pop_front() else { break };
-            self.loaded.remove(&oldest);
             let oldest = self.texts.remove(&oldest);
             self.bytes -= oldest.map_or(0, |text| text.len());
         }
@@ -166,7 +160,7 @@ pub(super) async fn learn(
 async fn store(server: &RedisServer, text: &[u8]) -> Result<String, Reply> {
     check_length(text)?;
     server.store.scripts(|scripts| scripts.check(text))?;
-    let sha = server.scripts.borrow_mut().load(text);
+    let sha = server.scripts.borrow_mut().put(text);
     let put =
         Action::Put { value: buffer_pool::draft(text), expiry: Expiry::Default, context: None };
     drop(server.store.request(shared(&sha, put)).await);
@@ -274,7 +268,8 @@ pub(crate) fn call_from_script(
     if command.has(Flag::NOSCRIPT) {
         return Reply::error("ERR This Redis command is not allowed from script");
     }
-    if read_only && command.has(Flag::WRITE) {
+    // Redis counts `PFCOUNT` as a write here, because it may store its result.
+    if read_only && (command.has(Flag::WRITE) || command.name == "pfcount") {
         return Reply::error("ERR Write commands are not allowed from read-only scripts.");
     }
     match moim_commands::table::find(arguments) {
@@ -323,15 +318,16 @@ fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
     }
 }
 
+/// Deletes all stored scripts and empties this node's cache. Other nodes keep the scripts that they have cached.
 pub(super) fn flush(call: &Call<'_>) -> Decided {
     check_flush(call)?;
-    let forgotten = call.server().scripts.take();
-    let delete = |sha: &String| shared(sha, Action::Delete { context: None });
-    let deletes = forgotten.loaded.iter().map(delete).collect();
-    let server = Rc::clone(call.server());
+    let mut walk = Walk::everywhere(call.server(), shared("", Action::Get))?;
     Ok(Step::Task(Box::pin(async move {
-        drop(server.store.all(deletes).await);
-        Reply::OK
+        walk.pass_over_empty().await;
+        let deleted = walk.delete_all().await;
+        // This comes last, because another client may fetch a stored script until it is deleted.
+        walk.server.scripts.replace(Scripts { is_flushed: true, ..Scripts::default() });
+        deleted.map_or_else(|error| error, |()| Reply::OK)
     })))
 }
 

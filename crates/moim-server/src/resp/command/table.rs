@@ -30,6 +30,8 @@ fn handler_of(name: &str) -> Handler {
         "keys" => walk::keys,
         "scan" => walk::scan,
         "dbsize" => walk::dbsize,
+        "randomkey" => walk::randomkey,
+        "flushdb" => walk::flushdb,
         "ping" => conversation::ping,
         "echo" => conversation::echo,
         "time" => server::time,
@@ -53,8 +55,6 @@ const OWN: &[Command] = commands! {
 
     // Keys.
     "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace unless it has one there.";
-    "randomkey" 1 [READONLY] (0 0 0) {ALL_SHARDS VARIES} Generic "1.0.0" walk::randomkey, "Gives some key.";
-    "flushdb" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" walk::flushdb, "Deletes all keys of the namespace, one by one.";
     "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" walk::flushall, "Deletes all keys of all namespaces, one by one.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Tells about a value.";
     "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" server::idletime, "Gives the seconds since the value was written.";

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use moim_commands::check_flush;
 use moim_core::NamespaceId;
 use moim_core::ring::{Partition, Slot};
 use moim_node::api::{Action, KeysPage};
@@ -73,14 +74,22 @@ impl Walk {
 
     /// The same with the namespace and levels of a request.
     pub(super) fn of(connection: &Connection, template: Request) -> Result<Self, Reply> {
-        let store = &connection.server.store;
-        let partitions = if connection.port == Port::Cluster {
-            cluster::led_partitions(&connection.server)
-        } else {
-            store.record(|record| record.map(|record| record.ring.partitions().all().collect()))
-        };
+        let server = &connection.server;
+        if connection.port != Port::Cluster {
+            return Self::everywhere(server, template);
+        }
+        let partitions =
+            cluster::led_partitions(server).ok_or_else(|| cluster::not_ready(&server.store))?;
+        Ok(Self { server: Rc::clone(server), partitions, template })
+    }
+
+    /// Over all partitions.
+    pub(super) fn everywhere(server: &Rc<RedisServer>, template: Request) -> Result<Self, Reply> {
+        let store = &server.store;
+        let partitions =
+            store.record(|record| record.map(|record| record.ring.partitions().all().collect()));
         let partitions = partitions.ok_or_else(|| cluster::not_ready(store))?;
-        Ok(Self { server: Rc::clone(&connection.server), partitions, template })
+        Ok(Self { server: Rc::clone(server), partitions, template })
     }
 
     /// The number of keys.
@@ -255,7 +264,7 @@ pub(super) fn randomkey(call: &Call<'_>) -> Decided {
 
 /// `FLUSHDB [ASYNC|SYNC]`: deletes what it finds while it walks. What is written meanwhile may stay.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
-    check_flush(call)?;
+    check_flush(call.arguments)?;
     let mut walk = Walk::new(call)?;
     Ok(Step::Task(Box::pin(async move {
         walk.pass_over_empty().await;
@@ -265,7 +274,7 @@ pub(super) fn flushdb(call: &Call<'_>) -> Decided {
 
 /// `FLUSHALL [ASYNC|SYNC]`: as `FLUSHDB`, for every namespace.
 pub(super) fn flushall(call: &Call<'_>) -> Decided {
-    check_flush(call)?;
+    check_flush(call.arguments)?;
     let walk = Walk::new(call)?;
     let ids = |namespaces: &moim_node::namespace::Namespaces| {
         namespaces.all().map(moim_node::namespace::Namespace::id).collect::<Vec<NamespaceId>>()
@@ -287,16 +296,8 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
     })))
 }
 
-fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
-    match call.len() {
-        1 => Ok(()),
-        2 if call.is(1, "ASYNC") || call.is(1, "SYNC") => Ok(()),
-        _ => Err(syntax_error()),
-    }
-}
-
 impl Walk {
-    async fn delete_all(&self) -> Result<(), Reply> {
+    pub(super) async fn delete_all(&self) -> Result<(), Reply> {
         self.each_page(async |keys| {
             let delete = |key| Request {
                 key,
