@@ -118,6 +118,7 @@ impl Run<'_> {
             let case = generate::case(seed, &self.features);
             let outcome = replies::execute(&pair, &case)?;
             self.totals.replies += outcome.replies;
+            self.totals.ended_early += u64::from(outcome.ended_early);
             for name in outcome.intended {
                 *self.totals.intended.entry(name).or_default() += 1;
             }
@@ -155,6 +156,7 @@ impl Run<'_> {
 #[derive(Default)]
 struct Totals {
     seeds: u64,
+    ended_early: u64,
     replies: usize,
     operations: usize,
     intended: BTreeMap<&'static str, u64>,
@@ -183,6 +185,12 @@ impl Totals {
         println!();
         for (name, count) in &self.intended {
             println!("{count:>6} × intended: {name}");
+        }
+        if self.ended_early > 0 {
+            let count = self.ended_early;
+            println!(
+                "{count:>6} × a sequence ended early, because the data may differ from there on"
+            );
         }
         for (signature, (count, seed)) in &self.findings {
             println!("{count:>6} × {signature} (first at seed {seed})");

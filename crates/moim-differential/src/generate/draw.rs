@@ -140,6 +140,10 @@ impl Draw {
             }
             _ => {}
         }
+        // Damage must not leave a `PFCOUNT` of one key, see `hyperloglog`.
+        if command.is("PFCOUNT") && command.arguments.len() == 2 {
+            command.arguments.truncate(1);
+        }
         command
     }
 }

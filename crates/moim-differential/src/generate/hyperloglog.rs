@@ -9,16 +9,19 @@ pub(super) const FAMILY: Family = Family {
     commands: &[
         "PFADD <sketch> ( <element> | <value> )*",
         "PFADD <sketch> ( <element> )+",
-        "PFCOUNT <sketch>",
-        "PFCOUNT ( <sketch> )+",
+        "PFCOUNT <sketch:1> <sketch:1>",
+        "PFCOUNT <sketch> ( <sketch> )+",
         "PFMERGE <sketch> ( <sketch> )*",
         "( GET <sketch> | DEL <sketch> | EXPIRE <sketch> <seconds> | COPY <sketch> <key> REPLACE )",
     ],
+    // In Redis, `PFCOUNT` of one key writes that key. So it is sent alone and while nothing is watched.
     sequences: &[
+        "UNWATCH ; PFCOUNT <sketch>",
+        "UNWATCH ; PFADD <sketch:1> ( <element> )+ ; PFCOUNT <sketch:1>",
         // Thousands of elements turn the sparse encoding into the dense one.
-        "PFADD <large-key:1> ( <element> )# ; PFCOUNT <large-key:1> ; \
+        "UNWATCH ; PFADD <large-key:1> ( <element> )# ; PFCOUNT <large-key:1> ; \
          PFMERGE <large-key:2> <large-key:1> <sketch> ; PFCOUNT <large-key:2> <sketch>",
-        "PFADD <sketch:1> <element> ; \
+        "UNWATCH ; PFADD <sketch:1> <element> ; \
          ( APPEND <sketch:1> <value> | SETRANGE <sketch:1> ( 0 | 4 | 5 | 8 | 15 | 16 ) ( x | 0 ) ) ; \
          ( PFCOUNT <sketch:1> | PFCOUNT <sketch:1> <sketch> | PFMERGE <sketch> <sketch:1> )",
     ],

@@ -14,8 +14,9 @@ pub(super) const FAMILY: Family = Family {
         "RENAME <key> <key>",
         "RENAMENX <key> <key>",
         "COPY <key> <key> ( REPLACE )*",
-        "OBJECT ( ENCODING | REFCOUNT | IDLETIME | FREQ | NOTHING ) <key>",
+        "OBJECT ( ENCODING | REFCOUNT | FREQ | NOTHING ) <key>",
     ],
+    outside_scripts: &["OBJECT IDLETIME <key>"],
     sequences: &["( SORT | SORT_RO ) <key> ( ALPHA | DESC | LIMIT 0 1 )*", "OBJECT HELP"],
     placeholders: &[("key", Draw::key)],
     checks: &[
@@ -23,7 +24,8 @@ pub(super) const FAMILY: Family = Family {
         ("OBJECT ENCODING", Check::Type),
         ("OBJECT REFCOUNT", Check::Type),
         ("OBJECT HELP", Check::Type),
-        ("OBJECT IDLETIME", Check::Duration(1000)),
+        // Redis shares small integers between keys, and with them their idle time.
+        ("OBJECT IDLETIME", Check::Type),
     ],
     ..Family::EMPTY
 };

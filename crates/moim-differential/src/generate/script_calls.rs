@@ -38,7 +38,6 @@ pub(super) fn far_reaching(draw: &mut Draw) -> Vec<Command> {
     if draw.one_in(4) {
         let mut script = draw.expand("EVAL - 0 <pattern>").remove(0);
         script.arguments[1] = CLEAR.into();
-        script.spans_slots = !draw.one_slot_database;
         return vec![script];
     }
     draw.within_slot_if(true, |draw| {

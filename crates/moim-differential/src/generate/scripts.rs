@@ -16,7 +16,7 @@ pub(super) const FAMILY: Family = Family {
         "( EVAL | EVAL | EVAL_RO ) <fixed-script> 1 <slot-key> <value> <float>",
         "EVAL <fixed-script> 1 <slot-key> <value> <float>",
         "EVAL <fixed-script> 1 <slot-key> <value> <float>",
-        "( EVAL | EVAL_RO ) <cached-script> ( 0 | 1 <slot-key> | -1 | 2 ) ( <integer> )?",
+        "( EVAL | EVAL_RO ) <cached-script> ( 0 | 1 <slot-key> | -1 | 9 ) ( <integer> )?",
         "( EVALSHA | EVALSHA_RO ) <cached-digest> ( 0 | 1 <slot-key> ) ( <integer> )?",
         "SCRIPT ( LOAD <cached-script> | EXISTS ( <cached-digest> )+ )",
         "SCRIPT ( LOAD <cached-script> | FLUSH ( SYNC | ASYNC )* | KILL | NOTHING )",

@@ -29,12 +29,15 @@ pub(crate) enum Check {
     Type,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
     /// The time since the case began, which bounds the difference between the servers' deadlines.
     pub(super) elapsed: Duration,
     /// The names of the intended differences that occurred.
     pub(super) intended: Vec<&'static str>,
+    /// Whether an intended difference may have left different data. Later replies are then not compared.
+    pub(super) has_diverged: bool,
+    watches: intended::Watches,
 }
 
 #[derive(Clone, Debug)]
@@ -56,16 +59,34 @@ impl Comparison {
         reference: &Reply,
         subject: &Reply,
     ) -> Option<Difference> {
+        if self.has_diverged {
+            return None;
+        }
+        self.watches.observe(command, reference);
+        let is_watched = !self.watches.is_empty();
+        if command.is("EXEC")
+            && let Some(name) = self.watches.end(reference, subject)
+        {
+            self.intended.push(name);
+            self.has_diverged = true;
+            return None;
+        }
         if let (Reply::Aggregate(b'*', expected), Reply::Aggregate(b'*', found)) =
             (reference, subject)
             && !parts.is_empty()
             && expected.len() == parts.len()
             && found.len() == parts.len()
         {
-            return parts.iter().zip(expected.iter().zip(found)).find_map(
-                |(part, (expected, found))| self.compare(part, &part.calls, expected, found),
-            );
+            return parts.iter().enumerate().find_map(|(index, part)| {
+                let difference =
+                    self.compare(part, &part.calls, &expected[index], &found[index])?;
+                let may_run_later = command.is("EXEC") && index + 1 < parts.len();
+                let name = intended::runs_later(&difference, is_watched).filter(|_| may_run_later);
+                self.intended.extend(name);
+                name.is_none().then_some(difference)
+            });
         }
+        self.has_diverged = intended::may_change_value(command, reference, subject);
         if self.agree(generate::check_for(command), reference, subject) {
             return None;
         }
@@ -190,7 +211,8 @@ mod tests {
         reference: &Reply,
         subject: &Reply,
     ) -> Option<String> {
-        let mut comparison = Comparison { elapsed: Duration::from_secs(1), intended: Vec::new() };
+        let mut comparison =
+            Comparison { elapsed: Duration::from_secs(1), ..Comparison::default() };
         let parts: Vec<_> = parts.iter().copied().map(Command::parse).collect();
         let difference = comparison.compare(&Command::parse(command), &parts, reference, subject);
         difference.map(|difference| difference.command.to_string())

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
@@ -29,6 +29,8 @@ pub(crate) struct Pair<'a> {
 pub(crate) struct Outcome {
     pub(crate) replies: usize,
     pub(crate) intended: Vec<&'static str>,
+    /// Whether the case ended because an intended difference may have left different data.
+    pub(crate) ended_early: bool,
     pub(crate) difference: Option<Difference>,
     /// The number of steps that were sent.
     pub(super) steps: usize,
@@ -47,24 +49,25 @@ pub(crate) fn execute(pair: &Pair<'_>, case: &Case) -> Result<Outcome> {
         reference: Side::open(&[pair.reference], case)?,
         subject: Side::open(pair.nodes, case)?,
         queued: Default::default(),
-        comparison: Comparison { elapsed: Duration::ZERO, intended: Vec::new() },
+        comparison: Comparison::default(),
         started: Instant::now(),
         replies: 0,
         difference: None,
     };
     let mut steps = 0;
     for pipeline in case.pipelines() {
-        if session.difference.is_none() {
+        if session.goes_on() {
             let commands: Vec<_> = pipeline.iter().map(|step| step.command.clone()).collect();
             session.send(pipeline[0].connection, &commands)?;
             steps += pipeline.len();
         }
     }
-    if session.difference.is_none() {
+    if session.goes_on() {
         session.compare_contents()?;
     }
     let Session { replies, comparison, difference, .. } = session;
-    Ok(Outcome { replies, intended: comparison.intended, difference, steps })
+    let ended_early = comparison.has_diverged && difference.is_none();
+    Ok(Outcome { replies, intended: comparison.intended, ended_early, difference, steps })
 }
 
 struct Session {
@@ -80,40 +83,82 @@ struct Session {
 }
 
 impl Session {
+    fn goes_on(&self) -> bool {
+        self.difference.is_none() && !self.comparison.has_diverged
+    }
+
     /// Sends a pipeline to both servers, compares the replies, and returns those of Redis.
     fn send(&mut self, connection: usize, commands: &[Command]) -> Result<Vec<Reply>> {
         let subject_dump = self.subject.dump.clone();
         let all: Vec<_> = commands.iter().collect();
-        let (mut accepted, mut found) = (Vec::new(), Vec::new());
-        for (command, reply) in
-            all.iter().zip(self.subject.send(connection, &all, &self.reference.dump))
+        let discard = Command::parse("DISCARD");
+        let (mut accepted, mut found, mut parts) = (Vec::new(), Vec::new(), Vec::new());
+        for (command, mut reply) in
+            commands.iter().zip(self.subject.send(connection, &all, &self.reference.dump))
         {
+            let (queued, mut sent) = (&mut self.queued[connection], command);
             if let Some(name) = intended::rejection(command, &reply) {
                 self.comparison.intended.push(name);
-            } else {
-                accepted.push(*command);
-                found.push(reply);
+                continue;
             }
+            if reply == Reply::status("QUEUED") {
+                queued.push(command.clone());
+            } else if command.is("MULTI") && reply == Reply::status("OK") {
+                queued.clear();
+            } else if command.is("EXEC")
+                && let Some(name) = intended::discard(queued, &reply)
+            {
+                self.comparison.intended.push(name);
+                (sent, reply) = (&discard, Reply::status("OK"));
+            }
+            parts.push(if sent.is("EXEC") { queued.clone() } else { sent.calls.clone() });
+            accepted.push(sent);
+            found.push(reply);
         }
         let expected = self.reference.send(connection, &accepted, &subject_dump);
         self.comparison.elapsed = self.started.elapsed();
-        for ((command, expected), found) in accepted.into_iter().zip(&expected).zip(&found) {
+        let last = accepted.len().saturating_sub(1);
+        for (index, command) in accepted.into_iter().enumerate() {
+            let (expected, found) = (&expected[index], &found[index]);
             if let Reply::Missing(cause) = expected {
                 bail!("Redis did not answer {command}: {cause}");
             }
-            let queued = &mut self.queued[connection];
-            if *expected == Reply::status("QUEUED") {
-                queued.push(command.clone());
-            } else if command.is("MULTI") && *expected == Reply::status("OK") {
-                queued.clear();
+            if !self.goes_on() {
+                continue;
             }
-            if self.difference.is_none() {
-                let parts = if command.is("EXEC") { &*queued } else { &command.calls };
-                self.difference = self.comparison.compare(command, parts, expected, found);
-                self.replies += 1;
+            self.difference = self.comparison.compare(command, &parts[index], expected, found);
+            self.replies += 1;
+            let is_simple = !command.is("EXEC") && command.calls.is_empty();
+            if self.difference.is_none()
+                && self.comparison.has_diverged
+                && is_simple
+                && index == last
+            {
+                self.align(connection, command, [expected, found]);
             }
         }
         Ok(expected)
+    }
+
+    /// Checks that a command has left values that differ only as intended, and gives Redis the value of Moim.
+    fn align(&mut self, connection: usize, command: &Command, replies: [&Reply; 2]) {
+        self.comparison.has_diverged = false;
+        let key = &command.arguments[1];
+        let read = Command::on_key("GET", key);
+        let [expected, found] = [&mut self.reference, &mut self.subject]
+            .map(|side| side.connections[connection].call(read.arguments.clone()));
+        if let (Some(old), Some(new)) = (expected.as_blob(), found.as_blob())
+            && old != new
+            && let Some(name) = intended::other_value(command, replies, [old, new])
+        {
+            if self.comparison.intended.last() != Some(&name) {
+                self.comparison.intended.push(name);
+            }
+            let write = vec!["SET".into(), key.clone(), new.to_vec(), "KEEPTTL".into()];
+            self.reference.connections[connection].call(write);
+        } else {
+            self.difference = self.comparison.compare(&read, &[], &expected, &found);
+        }
     }
 
     /// Compares the keys of every database, and the type, value and expiry of every key.

@@ -3,7 +3,8 @@
 //! An entry must match the documented case and nothing more. A bug never belongs here.
 
 use super::Command;
-use crate::resp::Reply;
+use super::compare::Difference;
+use crate::resp::{Bytes, Reply};
 
 struct Intended {
     name: &'static str,
@@ -19,7 +20,66 @@ enum Rule {
     Rejection(fn(&Command, error: &str) -> bool),
     /// Both servers do the same, but their replies differ.
     OtherReply(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
+    /// A command of a transaction runs after the commands that were queued behind it, so its reply may differ.
+    RunsLater(fn(&Command, is_watched: bool) -> bool),
+    /// Moim rejects `EXEC` with this error, and changes nothing. Redis gets `DISCARD` instead.
+    Discard(fn(queued: &[Command], error: &str) -> bool),
+    /// The command may leave different values in its key. Redis then gets Moim's value.
+    OtherValue {
+        /// Whether that may have happened, judging by the replies.
+        occurs: fn(&Command, reference: &Reply, subject: &Reply) -> bool,
+        /// Whether the two values differ only as intended.
+        allows: fn(&Command, reference: &[u8], subject: &[u8]) -> bool,
+    },
 }
+
+/// Follows the watched keys, for the one intended difference that depends on earlier commands.
+/// The section "Differences in results" of `redis-compatibility.md` explains it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Watches {
+    keys: Vec<Bytes>,
+    /// Whether a write of `BITFIELD` to one of them may have failed.
+    may_be_padded: bool,
+}
+
+impl Watches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Takes note of a command and of Redis's reply to it.
+    pub(super) fn observe(&mut self, command: &Command, reply: &Reply) {
+        let succeeded = *reply == Reply::status("OK");
+        if command.is("WATCH") && succeeded {
+            self.keys.extend_from_slice(&command.arguments[1..]);
+        } else if (command.is("UNWATCH") || command.is("DISCARD")) && succeeded {
+            *self = Self::default();
+        }
+        let may_pad = |command: &Command| {
+            command.is("BITFIELD")
+                && command.arguments.get(1).is_some_and(|key| self.keys.contains(key))
+                && command.arguments.iter().any(|word| word.eq_ignore_ascii_case(b"FAIL"))
+        };
+        let has_failed = reply.as_items().is_some_and(|items| items.iter().any(is_null));
+        self.may_be_padded |= (has_failed && may_pad(command))
+            || (reply.as_error().is_some() && command.calls.iter().any(may_pad));
+    }
+
+    /// Forgets the keys at an `EXEC`. Returns the name of the difference if Moim alone aborted for that reason.
+    pub(super) fn end(&mut self, reference: &Reply, subject: &Reply) -> Option<&'static str> {
+        if reference.as_error().is_some_and(|error| !error.starts_with("EXECABORT")) {
+            return None;
+        }
+        (std::mem::take(self).may_be_padded && reference.as_items().is_some() && is_null(subject))
+            .then_some("a BITFIELD that only pads a string fires WATCH")
+    }
+}
+
+fn is_null(reply: &Reply) -> bool {
+    matches!(reply, Reply::Line(b'$' | b'*' | b'_', _))
+}
+
+const EXACT_SUMS: &str = "INCRBYFLOAT adds decimal digits exactly";
 
 const INTENDED: &[Intended] = &[
     Intended {
@@ -36,6 +96,68 @@ const INTENDED: &[Intended] = &[
         rule: Rule::Rejection(|command, error| {
             matches!(&command.calls[..], [call] if reaches_another_database(call))
                 && error.contains("not allowed from script")
+        }),
+    },
+    Intended {
+        name: EXACT_SUMS,
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherReply(|command, reference, subject| {
+            let sums = reference.as_blob().zip(subject.as_blob());
+            command.is("INCRBYFLOAT") && sums.is_some_and(|(a, b)| sums_agree(command, a, b))
+        }),
+    },
+    Intended {
+        name: EXACT_SUMS,
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherValue {
+            occurs: |command, reference, subject| command.is("INCRBYFLOAT") && reference != subject,
+            allows: sums_agree,
+        },
+    },
+    Intended {
+        name: "PFCOUNT does not store its result",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherValue {
+            occurs: |command, reference, _| {
+                command.is("PFCOUNT")
+                    && command.arguments.len() == 2
+                    && reference.as_integer().is_some()
+            },
+            allows: |_, reference, subject| {
+                reference.get(..8) == subject.get(..8) && reference.get(16..) == subject.get(16..)
+            },
+        },
+    },
+    Intended {
+        name: "a PFADD that finds its sketch corrupt changes nothing",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherValue {
+            occurs: |command, reference, _| command.is("PFADD") && reports_corruption(reference),
+            allows: |_, reference, subject| reference.get(..16) == subject.get(..16),
+        },
+    },
+    Intended {
+        name: "RANDOMKEY and OBJECT IDLETIME run after the step of a transaction",
+        section: ("scripts.md", "Transactions across slots"),
+        rule: Rule::RunsLater(|command, _| {
+            command.is("RANDOMKEY") || command.is("OBJECT IDLETIME")
+        }),
+    },
+    Intended {
+        name: "KEYS and DBSIZE run after the step on the watched slot",
+        section: ("scripts.md", "Transactions across slots"),
+        rule: Rule::RunsLater(|command, is_watched| {
+            is_watched && (command.is("KEYS") || command.is("DBSIZE"))
+        }),
+    },
+    Intended {
+        name: "a script that names no keys must stay in the slot of its transaction",
+        section: ("scripts.md", "Transactions across slots"),
+        rule: Rule::Discard(|queued, error| {
+            let names_no_keys = |command: &Command| {
+                !command.calls.is_empty() && command.arguments.get(2).is_some_and(|it| it == b"0")
+            };
+            error.contains("do not hash to the same slot") && queued.iter().any(names_no_keys)
         }),
     },
     Intended {
@@ -70,6 +192,32 @@ const INTENDED: &[Intended] = &[
     },
 ];
 
+fn reports_corruption(reply: &Reply) -> bool {
+    reply.as_error().is_some_and(|error| error.starts_with("INVALIDOBJ"))
+}
+
+/// Whether two results of `INCRBYFLOAT` have the same format and agree in 15 digits of the larger operand.
+fn sums_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
+    // Sums can exceed the range of `f64`, so long ones are scaled down.
+    let shift = reference.len().saturating_sub(300);
+    let parse = |text: &[u8]| {
+        let text = str::from_utf8(text).ok()?;
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, "1"));
+        let is_shortest =
+            whole.strip_prefix('-').unwrap_or(whole).strip_prefix('0').is_none_or(str::is_empty)
+                && (1..=17).contains(&fraction.len())
+                && !fraction.ends_with('0')
+                && text != "-0";
+        format!("{text}e-{shift}").parse::<f64>().ok().filter(|_| is_shortest)
+    };
+    let (Some(expected), Some(found)) = (parse(reference), parse(subject)) else { return false };
+    let increment =
+        command.arguments.get(2).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+    let increment = increment.filter(|_| shift == 0).map_or(0.0, f64::abs);
+    // The second term is one unit of the last place that is printed.
+    (expected - found).abs() <= expected.abs().max(increment) * 1e-15 + 1.1e-17
+}
+
 fn reaches_another_database(command: &Command) -> bool {
     let has_option =
         || command.arguments.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB"));
@@ -95,6 +243,49 @@ pub(super) fn other_reply(
     INTENDED.iter().find(applies).map(|entry| entry.name)
 }
 
+/// Returns the name of the entry that allows Moim to reject a whole transaction.
+pub(super) fn discard(queued: &[Command], subject: &Reply) -> Option<&'static str> {
+    let error = subject.as_error()?;
+    let applies =
+        |entry: &&Intended| matches!(entry.rule, Rule::Discard(rule) if rule(queued, &error));
+    INTENDED.iter().find(applies).map(|entry| entry.name)
+}
+
+/// Returns the name of the entry that allows this command to see the effects of later ones in its transaction.
+pub(super) fn runs_later(difference: &Difference, is_watched: bool) -> Option<&'static str> {
+    let Difference { command, reference, subject, .. } = difference;
+    let applies = |entry: &&Intended| matches!(entry.rule, Rule::RunsLater(rule) if rule(command, is_watched));
+    let has_error = reference.as_error().is_some() || subject.as_error().is_some();
+    INTENDED.iter().find(applies).filter(|_| !has_error).map(|entry| entry.name)
+}
+
+/// Whether the command may have left different values in its key.
+pub(super) fn may_change_value(command: &Command, reference: &Reply, subject: &Reply) -> bool {
+    let applies = |entry: &Intended| matches!(entry.rule, Rule::OtherValue { occurs, .. } if occurs(command, reference, subject));
+    // The error of a script hides the replies of the calls before the one that failed.
+    let hides = |(index, call): (usize, &Command)| {
+        (call.is("INCRBYFLOAT") && index + 1 < command.calls.len())
+            || (call.is("PFADD") && reports_corruption(reference))
+    };
+    INTENDED.iter().any(applies)
+        || (reference.as_error().is_some() && command.calls.iter().enumerate().any(hides))
+}
+
+/// Returns the name of the entry that allows a command with these replies to leave these values.
+pub(super) fn other_value(
+    command: &Command,
+    replies: [&Reply; 2],
+    values: [&[u8]; 2],
+) -> Option<&'static str> {
+    let applies = |entry: &&Intended| match entry.rule {
+        Rule::OtherValue { occurs, allows } => {
+            occurs(command, replies[0], replies[1]) && allows(command, values[0], values[1])
+        }
+        _ => false,
+    };
+    INTENDED.iter().find(applies).map(|entry| entry.name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,6 +298,26 @@ mod tests {
             let mut headings = text.lines().filter(|line| line.starts_with('#'));
             let exists = headings.any(|line| line.trim_start_matches('#').trim() == *heading);
             assert!(exists, "docs/{page} has no section \"{heading}\" to explain why {name}");
+        }
+    }
+
+    #[test]
+    fn sums_may_differ_only_in_their_last_digits() {
+        let (huge, below) = (format!("1{}", "0".repeat(400)), "9".repeat(400));
+        for (increment, reference, subject, agrees) in [
+            ("0.1", "123.45600000000000002", "123.456", true),
+            ("0.1", "123.45600000001", "123.456", false),
+            ("-1e17", "0.1015625", "0.1", true),
+            ("1", "0.1015625", "0.1", false),
+            ("1e400", &below, &huge, true),
+            ("1e400", &below[1..], &huge, false),
+            ("1", "1.5", "1.50", false),
+            ("1", "100", "1e2", false),
+            ("0", "0", "-0", false),
+        ] {
+            let command = Command::parse(&format!("INCRBYFLOAT k {increment}"));
+            let found = sums_agree(&command, reference.as_bytes(), subject.as_bytes());
+            assert_eq!(found, agrees, "{reference} and {subject}");
         }
     }
 
