@@ -1,5 +1,7 @@
-//! How evenly the ring places three copies, and how much moves when a node joins, beside random tokens: a Markdown table.
-//! `cargo run --release -p moim-core --example placement`
+//! Prints a Markdown table that shows how evenly the ring places three copies, compared with random tokens, and how
+//! much data moves when a node joins.
+//!
+//! Run it with `cargo run --release -p moim-core --example placement`.
 
 #![expect(clippy::print_stdout, reason = "a table is all that this is for")]
 #![expect(clippy::cast_precision_loss, reason = "two digits are shown")]
@@ -11,10 +13,10 @@ use moim_core::{MachineId, NodeId, fingerprint};
 
 const COPIES: u8 = 3;
 const WEIGHT: u32 = 100;
-/// Of a node of usual weight, as Cassandra had them for long.
+/// Random tokens for a node of normal weight. This was Cassandra's default for many years.
 const TOKENS: u32 = 256;
 
-/// Which zone each node is in.
+/// Maps a node's index and the number of nodes to a zone.
 type Zones = fn(u64, u64) -> &'static str;
 const ZONES: [(&str, Zones); 3] = [
     ("one", |_, _| "a"),
@@ -47,7 +49,7 @@ fn member(node: u64, zone: &str, unequal: bool) -> Member {
     Member { node, machine, zone: zone.to_owned(), dc: String::new(), weight }
 }
 
-/// The last of `all` joins the others.
+/// Returns the figures for one row of the table, in which the last member of `all` joins a ring of the others.
 fn row(all: &[Member]) -> [String; 3] {
     let before = &all[..all.len() - 1];
     let ring = Ring::found(PartitionCount::DEFAULT, before.to_vec(), COPIES).expect("a ring");
@@ -73,7 +75,7 @@ fn row(all: &[Member]) -> [String; 3] {
     ]
 }
 
-/// How much more than its share of all copies the node has that has the most; no node can have more than one copy of each.
+/// Returns the highest ratio of a node's copies to its fair share. The fair share is capped at one copy of every key.
 fn hottest(shares: &BTreeMap<NodeId, f64>, members: &[Member]) -> f64 {
     let total: f64 = shares.values().sum();
     let weights: f64 = members.iter().map(|member| f64::from(member.weight)).sum();
@@ -84,7 +86,7 @@ fn hottest(shares: &BTreeMap<NodeId, f64>, members: &[Member]) -> f64 {
     members.iter().map(of).fold(0.0, f64::max)
 }
 
-/// What each node holds if it has random tokens, and a key belongs to the three next nodes.
+/// Returns each node's share of the data when nodes have random tokens and a key belongs to the next three nodes.
 fn random_tokens(members: &[Member]) -> BTreeMap<NodeId, f64> {
     let tokens = members.iter().flat_map(|member| {
         let count = TOKENS * member.weight / WEIGHT;

@@ -1,12 +1,14 @@
-//! Reading and writing bytes: fixed-width big-endian integers, LEB128 lengths, and slices that share the input's
-//! allocation. Written by hand rather than derived, because a body is never copied and bad input from a peer or a
-//! disk must come back as an error that says what was wrong (INV-9).
+//! Binary encoding and decoding: fixed-width big-endian integers, LEB128 lengths, and byte slices that share the
+//! input's allocation.
+//!
+//! The codec is not derived, for two reasons. Payloads must never be copied, and bad input from a peer or a disk must
+//! produce an error that says what was wrong (INV-9).
 
 #![deny(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// Why bytes could not be read.
+/// The reason that decoding failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended inside the named field.
@@ -20,49 +22,49 @@ pub enum DecodeError {
     Trailing(usize),
 }
 
-/// Takes fields off the front of a buffer. Slices taken share the buffer's allocation.
+/// Reads fields from the front of a buffer. The slices that it returns share the buffer's allocation.
 #[derive(Debug)]
 pub struct Reader {
     bytes: Bytes,
 }
 
 impl Reader {
-    /// Reads from the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: Bytes) -> Self {
         Self { bytes }
     }
 
-    /// Bytes not yet taken.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.bytes.len()
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         self.bytes.try_get_u8().or(Err(DecodeError::Truncated(field)))
     }
 
-    /// Two bytes, big endian.
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         self.bytes.try_get_u16().or(Err(DecodeError::Truncated(field)))
     }
 
-    /// Four bytes, big endian.
+    /// Reads a big-endian `u32`.
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         self.bytes.try_get_u32().or(Err(DecodeError::Truncated(field)))
     }
 
-    /// Eight bytes, big endian.
+    /// Reads a big-endian `u64`.
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         self.bytes.try_get_u64().or(Err(DecodeError::Truncated(field)))
     }
 
-    /// Sixteen bytes, big endian.
+    /// Reads a big-endian `u128`.
     pub fn u128(&mut self, field: &'static str) -> Result<u128, DecodeError> {
         self.bytes.try_get_u128().or(Err(DecodeError::Truncated(field)))
     }
 
-    /// A LEB128 integer of at most ten bytes, in its shortest form only.
+    /// Reads a LEB128 integer of at most ten bytes. Only the shortest encoding of a number is accepted.
     pub fn varint(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -80,13 +82,13 @@ impl Reader {
         Err(DecodeError::Invalid(field))
     }
 
-    /// A LEB128 count that must not exceed `max`, so that nothing is allocated on a stranger's word.
+    /// Reads a LEB128 count and rejects it if it exceeds `max`, so that untrusted input cannot cause a huge allocation.
     pub fn count(&mut self, field: &'static str, max: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint(field)?).or(Err(DecodeError::Invalid(field)))?;
         if count > max { Err(DecodeError::Invalid(field)) } else { Ok(count) }
     }
 
-    /// Exactly `length` bytes, sharing the allocation.
+    /// Reads exactly `length` bytes without copying them.
     pub fn take(&mut self, field: &'static str, length: usize) -> Result<Bytes, DecodeError> {
         if length > self.bytes.len() {
             return Err(DecodeError::Truncated(field));
@@ -94,32 +96,32 @@ impl Reader {
         Ok(self.bytes.split_to(length))
     }
 
-    /// A LEB128 length and that many bytes.
+    /// Reads a LEB128 length followed by that many bytes.
     pub fn slice(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let length = usize::try_from(self.varint(field)?).or(Err(DecodeError::Invalid(field)))?;
         self.take(field, length)
     }
 
-    /// A length-prefixed piece of UTF-8.
+    /// Reads a length-prefixed UTF-8 string.
     pub fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let bytes = self.slice(field)?;
         String::from_utf8(bytes.to_vec()).or(Err(DecodeError::Invalid(field)))
     }
 
-    /// Everything that is left.
+    /// Returns all unread bytes.
     pub fn rest(self) -> Bytes {
         self.bytes
     }
 
-    /// Succeeds when everything was read.
+    /// Returns an error if any bytes are still unread.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.bytes.len())) }
     }
 }
 
-/// The counterpart of [`Reader`] for what [`BufMut`] does not have.
+/// Extends [`BufMut`] with the encodings that [`Reader`] reads and `BufMut` lacks.
 pub trait Put: BufMut {
-    /// A LEB128 integer.
+    /// Writes a LEB128 integer.
     fn put_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             let [low, ..] = value.to_le_bytes();
@@ -130,7 +132,7 @@ pub trait Put: BufMut {
         self.put_u8(low);
     }
 
-    /// A LEB128 length and the bytes.
+    /// Writes a LEB128 length followed by the bytes.
     fn put_length_prefixed(&mut self, bytes: &[u8]) {
         self.put_varint(bytes.len() as u64);
         self.put_slice(bytes);

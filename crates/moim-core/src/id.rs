@@ -1,27 +1,31 @@
-//! Identities. All are opaque numbers: drawn at random once, kept with the data, never reused.
+//! Identifiers of nodes, machines and namespaces.
+//!
+//! All are opaque numbers that are stored with the data. Node and machine ids are drawn at random once and never
+//! reused. A namespace's id is derived from its name.
 
 use std::fmt;
 
-/// One member of the ring: a loop with its own share of partitions. Drawn at random when its data directory is made.
+/// Identifies a member of the ring: one event loop with its own share of the partitions. The id is drawn at random when
+/// the node's data directory is created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// One physical failure domain. Copies of a partition go to distinct machines; a server process has one machine id
-/// for all of its nodes.
+/// Identifies a physical failure domain. The copies of a partition are placed on different machines. All nodes of one
+/// server process share a machine id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MachineId(pub u64);
 
-/// A namespace, as stored in keys. `0` to `15` are the Redis databases; named ones hash their name
-/// (see [`NamespaceId::of_name`]), so that every node computes the same id without asking.
+/// Identifies a namespace in stored keys. Ids `0` to `15` are the Redis databases. Other ids are hashes of the
+/// namespace's name (see [`NamespaceId::of_name`]), so all nodes compute the same id without coordination.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceId(pub u32);
 
 impl NamespaceId {
-    /// How many namespaces are numbered, as Redis databases are.
+    /// The number of namespaces that are named by a number, like Redis databases.
     pub const NUMBERED: u32 = 16;
 
-    /// The id of a name: its number for `0`…`15`, otherwise 32 bits of its hash, kept clear of the numbered range.
-    /// Whoever founds namespaces refuses two names with one id.
+    /// Returns the id for a name. The names `0` to `15` map to their number. Any other name maps to 32 bits of its
+    /// hash, outside that range. Code that creates namespaces must reject a name whose id is already in use.
     pub fn of_name(name: &str) -> Self {
         match name.parse::<u32>() {
             Ok(number) if number < Self::NUMBERED && name == number.to_string() => Self(number),

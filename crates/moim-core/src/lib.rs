@@ -1,15 +1,18 @@
-//! Values and algorithms of Moim, without IO, clock, randomness or messages (INV-1).
+//! Moim's core data types and algorithms. This crate does no IO, reads no clock, uses no randomness and sends no
+//! messages (INV-1).
 //!
-//! | module | concept | where the idea comes from |
+//! | module | contents | source of the idea |
 //! |---|---|---|
-//! | [`clock`] | hybrid logical clock, dot, version vector | Kulkarni et al. 2014; Preguiça et al., dotted version vectors, 2012 |
-//! | [`object`] | what a replica holds of one key, and `join` | Riak's siblings and causal context |
-//! | [`merkle`] | sums over what a replica holds, by expiry slice | Dynamo 2007, section 4.7; `AdHash`, 1997 |
-//! | [`quorum`] | N/R/W, levels, three-valued tally | Gifford 1979; etcd's `quorum` package |
-//! | [`register`] | what a majority decides once | Paxos, Lamport 2001 |
-//! | [`codec`] | bytes of the above | – |
+//! | [`clock`] | hybrid clock, dots, version vectors | Kulkarni et al. 2014; Preguiça et al. 2012 |
+//! | [`object`] | a replica's state for one key, and `join` | Riak's siblings and causal context |
+//! | [`ring`] | which nodes store which keys | Dynamo 2007, section 6.2 |
+//! | [`merkle`] | hash sums of a replica's data, by expiry slice | Dynamo 2007, section 4.7; `AdHash`, 1997 |
+//! | [`quorum`] | N, R, W, consistency levels and vote counting | Gifford 1979; etcd's `quorum` package |
+//! | [`register`] | a value that a majority decides once | Paxos, Lamport 2001 |
+//! | [`codec`] | binary encoding of these types | – |
 //!
-//! Start reading at [`object::Object::join`]: everything else exists so that this one function is enough.
+//! Start reading at [`object::Object::join`]. The rest of the design exists so that this one function is enough to
+//! reconcile replicas.
 
 pub mod clock;
 pub mod codec;
@@ -20,7 +23,7 @@ pub mod quorum;
 pub mod register;
 pub mod ring;
 
-/// 64 bits of a hash that is the same on every machine and in every version of Moim. Not for secrets.
+/// Returns a 64-bit hash that is the same on every machine and in every version of Moim. It is not cryptographic.
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes)
 }

@@ -1,38 +1,39 @@
-//! A register that is written once, by agreement: single-decree Paxos (Lamport, "Paxos Made Simple").
+//! A write-once register whose value is chosen by consensus: single-decree Paxos (Lamport, "Paxos Made Simple").
 //!
-//! Acceptors are given; a majority of them decides. However many propose at once, in whatever order messages come, repeated or
-//! lost, one value is chosen at the most, and whoever hears of a decision hears of the same. What an acceptor says must be on its
-//! disk before it is said, and one that has lost its disk must not answer for the same register again.
+//! The set of acceptors is fixed, and a majority of them decides. At most one value is chosen, and every node that
+//! learns of a decision learns the same value. This holds with any number of concurrent proposers, and when messages
+//! are reordered, duplicated or lost.
 //!
-//! Left out: messages, time, and when to try again.
+//! The caller must write an acceptor's state to disk before sending its reply. An acceptor that has lost its disk must
+//! never reply for the same register again. Sending messages, timeouts and retries are also left to the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::NodeId;
 
-/// Names an attempt. Later ones come first: by round, then by who proposes. The run of its process is random, so that no two
-/// attempts ever have one name, not even of a node that has forgotten the first.
+/// Identifies an attempt to choose a value. Higher ballots take priority; they are ordered by round and then by
+/// proposer. The random `run` keeps ballots unique even if a node has forgotten its earlier attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
-    /// Counts attempts.
+    /// The number of the attempt.
     pub round: u64,
-    /// Who proposes.
+    /// The proposing node.
     pub node: NodeId,
-    /// Drawn when its process started.
+    /// A random number drawn when the proposer's process started.
     pub run: u64,
 }
 
 impl Ballot {
-    /// Before every attempt.
+    /// A ballot lower than that of every attempt.
     pub const NONE: Self = Self { round: 0, node: NodeId(0), run: 0 };
 }
 
-/// What an acceptor keeps.
+/// The state that an acceptor must persist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acceptor<V> {
-    /// It takes part in no earlier attempt.
+    /// The acceptor rejects ballots lower than this one.
     pub promised: Ballot,
-    /// What it accepted last.
+    /// The last value that it accepted, with its ballot.
     pub accepted: Option<(Ballot, V)>,
 }
 
@@ -43,7 +44,8 @@ impl<V> Default for Acceptor<V> {
 }
 
 impl<V: Clone> Acceptor<V> {
-    /// Promises to take part in no earlier attempt, and says what it has accepted; or names a later one that it has promised to.
+    /// Promises to reject lower ballots, and returns the last accepted value. If the acceptor has already promised a
+    /// higher ballot, returns that ballot as the error.
     pub fn prepare(&mut self, ballot: Ballot) -> Result<Option<(Ballot, V)>, Ballot> {
         if ballot < self.promised {
             return Err(self.promised);
@@ -52,7 +54,7 @@ impl<V: Clone> Acceptor<V> {
         Ok(self.accepted.clone())
     }
 
-    /// Accepts a value, unless it has promised not to.
+    /// Accepts a value. If the acceptor has promised a higher ballot, returns that ballot as the error instead.
     pub fn accept(&mut self, ballot: Ballot, value: V) -> Result<(), Ballot> {
         if ballot < self.promised {
             return Err(self.promised);
@@ -68,26 +70,26 @@ impl<V: Clone> Acceptor<V> {
 pub struct Proposer<V> {
     ballot: Ballot,
     acceptors: BTreeSet<NodeId>,
-    /// What it proposes: its own, or what somebody may have had chosen before.
+    /// The value to propose: the proposer's own, or one that an earlier attempt may already have had chosen.
     value: V,
     promises: BTreeMap<NodeId, Option<Ballot>>,
     accepted: BTreeSet<NodeId>,
 }
 
 impl<V: Clone> Proposer<V> {
-    /// To be followed by asking all acceptors for their promise.
+    /// Starts an attempt. The caller must then ask all acceptors for their promise.
     pub fn new(ballot: Ballot, acceptors: impl IntoIterator<Item = NodeId>, value: V) -> Self {
         let acceptors: BTreeSet<_> = acceptors.into_iter().collect();
         assert!(!acceptors.is_empty(), "nobody could decide");
         Self { ballot, acceptors, value, promises: BTreeMap::new(), accepted: BTreeSet::new() }
     }
 
-    /// The attempt's name.
+    /// Returns the ballot of this attempt.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    /// Who decides.
+    /// Returns the nodes that vote.
     pub fn acceptors(&self) -> impl Iterator<Item = NodeId> {
         self.acceptors.iter().copied()
     }
@@ -96,8 +98,8 @@ impl<V: Clone> Proposer<V> {
         2 * count > self.acceptors.len()
     }
 
-    /// An acceptor has promised, and told what it had accepted. With the last promise that is needed, returns what all acceptors
-    /// are to accept.
+    /// Records an acceptor's promise and the value that it had accepted. When this promise completes a majority,
+    /// returns the value to send to all acceptors.
     pub fn promised(&mut self, from: NodeId, accepted: Option<(Ballot, V)>) -> Option<V> {
         if !self.acceptors.contains(&from) || self.promises.contains_key(&from) {
             return None;
@@ -116,8 +118,8 @@ impl<V: Clone> Proposer<V> {
         self.is_majority(self.promises.len()).then(|| self.value.clone())
     }
 
-    /// An acceptor has accepted the value. Returns it with the last acceptance that is needed: it is chosen. Whoever says so before
-    /// anything was to be accepted is not believed.
+    /// Records that an acceptor has accepted the value. When this completes a majority, the value is chosen and is
+    /// returned. Acceptances that arrive before a majority has promised are ignored.
     pub fn accepted(&mut self, from: NodeId) -> Option<V> {
         if !self.is_majority(self.promises.len()) {
             return None;
@@ -144,7 +146,7 @@ mod tests {
         Accepted(Ballot),
     }
 
-    /// Nodes that propose whenever `steps` say so, and messages that come in any order, some twice, some never.
+    /// Simulates nodes that propose when `steps` say so, over a network that reorders, duplicates and drops messages.
     fn run(count: u64, steps: Vec<(u8, u16)>) -> BTreeSet<u32> {
         let nodes: Vec<_> = (1..=count).map(NodeId).collect();
         let mut acceptors: BTreeMap<_, _> =

@@ -1,50 +1,55 @@
-//! The name of one write.
+//! Dots: identifiers that name each write uniquely, even across crashes and lost disks.
 
 use std::fmt;
 
 use crate::NodeId;
 
-/// A stretch of counting that cannot have been counted before: 64 random bits drawn when the node started, and a
-/// serial for each time that run began to count afresh.
+/// A scope for write counters that has never been used before. It consists of 64 random bits drawn when the node
+/// started, and a serial number that increases whenever that run starts counting from 1 again.
 ///
-/// The rule (INV-3): a counter goes on only under an epoch that was minted in this run, of which nothing was forgotten
-/// since, that the object at hand contains, and that the writer has seen all of; otherwise a new epoch begins. A lost disk,
-/// a restored backup, a copy that was sent before the local sync, a hint that was handed over and deleted, or a forgotten
-/// write that a client's old context brings back in part would each lead a plain counter to name two writes alike, and
-/// `join` would swallow one of them.
+/// A node continues a counter only if all of the following hold (INV-3). Otherwise it starts a new epoch.
+///
+/// - The epoch was created in the current run.
+/// - The node has not forgotten any write of the epoch.
+/// - The object being written contains the epoch.
+/// - The writer has seen every write of the epoch.
+///
+/// A plain counter could give two writes the same dot, and `join` would then drop one of them. That could happen after
+/// a lost disk, a restored backup, a copy sent before the local sync, a hint that was delivered and deleted, or a
+/// forgotten write that a client's old context partly brings back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
-    /// Drawn once per start of the node.
+    /// A random number, drawn each time the node starts.
     pub run: u64,
-    /// Counts the epochs of that run.
+    /// The number of this epoch within the run.
     pub serial: u32,
 }
 
-/// Who counts: a node in one epoch.
+/// The issuer of a sequence of dots: one node in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Actor {
     /// The coordinating node.
     pub node: NodeId,
-    /// Its epoch.
+    /// The epoch in which the node counts.
     pub epoch: Epoch,
 }
 
-/// One write of one key: the `counter`-th under its actor, counting from 1.
+/// Identifies one write of one key by its actor and that actor's counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// Who issued it.
+    /// The node and epoch that issued the dot.
     pub actor: Actor,
-    /// Which of the actor's writes, from 1.
+    /// The position among the actor's writes, starting at 1.
     pub counter: u64,
 }
 
 impl Dot {
-    /// Behind every dot that is issued: with a time, it stands for the end of that moment.
+    /// Sorts after every real dot. Combined with a time, it marks the end of that instant.
     pub const LAST: Self = {
         let epoch = Epoch { run: u64::MAX, serial: u32::MAX };
         Self { actor: Actor { node: NodeId(u64::MAX), epoch }, counter: Self::COUNTER_MAX }
     };
-    /// No node issues this many dots; a larger counter is damage or malice.
+    /// No node issues this many dots, so a larger counter is corrupt or forged.
     pub const COUNTER_MAX: u64 = 1 << 53;
 }
 

@@ -1,40 +1,42 @@
-//! Hybrid logical clock (Kulkarni, Demirbas et al., 2014): wall-clock milliseconds that never go backwards and never
-//! repeat, and that run ahead of the wall when a message from the future was seen.
+//! A hybrid logical clock (Kulkarni, Demirbas et al., 2014).
+//!
+//! Its timestamps follow the wall clock in milliseconds, but never go backwards and never repeat. After the node sees a
+//! timestamp from the future, the clock runs ahead of the wall clock until that catches up.
 
 use std::fmt;
 
-/// A point in hybrid time: 48 bits of Unix milliseconds above 16 bits of counter.
+/// A hybrid timestamp: Unix milliseconds in the upper 48 bits, and a counter in the lower 16.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hlc(u64);
 
 impl Hlc {
     const COUNTER_BITS: u32 = 16;
-    /// The largest wall time that fits: the year 10889.
+    /// The latest wall time that fits, which is in the year 10889.
     pub const MILLIS_MAX: u64 = (1 << 48) - 1;
-    /// Before every write.
+    /// A time earlier than every write.
     pub const ZERO: Self = Self(0);
 
-    /// The first instant of a millisecond. Later times than [`Self::MILLIS_MAX`] are clamped.
+    /// Returns the first timestamp of a millisecond. Times after [`Self::MILLIS_MAX`] are clamped.
     pub fn from_millis(millis: u64) -> Self {
         Self(millis.min(Self::MILLIS_MAX) << Self::COUNTER_BITS)
     }
 
-    /// From the 64-bit form that users see as a version number.
+    /// Converts from the 64-bit form, which users see as a version number.
     pub fn from_u64(bits: u64) -> Self {
         Self(bits)
     }
 
-    /// The 64-bit form; its order is the order of time.
+    /// Returns the 64-bit form, which sorts in time order.
     pub fn as_u64(self) -> u64 {
         self.0
     }
 
-    /// Unix milliseconds.
+    /// Returns the time in Unix milliseconds.
     pub fn millis(self) -> u64 {
         self.0 >> Self::COUNTER_BITS
     }
 
-    /// The next instant; a full counter carries into the milliseconds.
+    /// Returns the next timestamp. A counter overflow carries into the milliseconds.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -47,19 +49,19 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// Hands out [`Hlc`] times, each above all that it handed out or observed before.
+/// Issues [`Hlc`] timestamps. Each is later than every timestamp that the clock has issued or observed.
 #[derive(Clone, Copy, Debug)]
 pub struct HlcClock {
     last: Hlc,
 }
 
 impl HlcClock {
-    /// Starts above `bound`: a time that no earlier run of this node reached.
+    /// Creates a clock that starts after `bound`, which must be a time that no earlier run of this node reached.
     pub fn starting_above(bound: Hlc) -> Self {
         Self { last: bound }
     }
 
-    /// A new time, at least `wall_ms` and above every earlier one.
+    /// Returns a new timestamp that is at least `wall_ms` and later than every previous one.
     pub fn tick(&mut self, wall_ms: u64) -> Hlc {
         let issued = Hlc::from_millis(wall_ms).max(self.last.next());
         assert!(issued > self.last, "the hybrid clock repeated a time");
@@ -67,12 +69,13 @@ impl HlcClock {
         issued
     }
 
-    /// Makes later times exceed `seen`. The caller has refused times too far ahead of its wall clock.
+    /// Ensures that future timestamps are later than `seen`. The caller must first reject times that are too far ahead
+    /// of its wall clock.
     pub fn observe(&mut self, seen: Hlc) {
         self.last = self.last.max(seen);
     }
 
-    /// The last time handed out or observed.
+    /// Returns the latest timestamp that the clock has issued or observed.
     pub fn last(&self) -> Hlc {
         self.last
     }

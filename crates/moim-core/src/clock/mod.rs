@@ -1,9 +1,14 @@
-//! Time and causality: [`Hlc`] orders writes that happened apart, [`Dot`] names one write for ever, and
-//! [`VersionVector`] says which writes somebody has seen.
+//! Time and causality. An [`Hlc`] timestamp orders writes made on different nodes, a [`Dot`] identifies one write
+//! permanently, and a [`VersionVector`] records which writes a replica or client has seen.
 //!
-//! Invariants: a dot is issued once (INV-3); a vector only grows, except where it is pruned knowingly
-//! ([`crate::object::Siblings::prune`]); an [`HlcClock`] never hands out a time twice.
-//! Left out: wall clocks (an argument) and where the clock's bound is kept (the node's business).
+//! Invariants:
+//!
+//! - A dot is issued only once (INV-3).
+//! - A version vector only grows, unless it is deliberately pruned by [`crate::object::Siblings::prune`].
+//! - An [`HlcClock`] never issues the same timestamp twice.
+//!
+//! This module does not read the wall clock, which callers pass in. The node is responsible for persisting the clock's
+//! upper bound.
 
 mod dot;
 mod hlc;

@@ -1,35 +1,36 @@
-//! Version vectors: how much of each actor's writes somebody has seen (Parker et al., 1983).
+//! Version vectors, which record how many of each actor's writes a replica or client has seen (Parker et al., 1983).
 
 use crate::clock::{Actor, Dot};
 
-/// How two vectors relate. The four cases are exact: nothing is guessed from wall clocks.
+/// How one version vector relates to another. The result is exact and does not depend on wall clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Causality {
-    /// The same history.
+    /// Both vectors have seen the same writes.
     Equal,
-    /// Everything here is known there, and more.
+    /// The other vector has seen all the writes that this one has, and more.
     Ancestor,
-    /// Everything there is known here, and more.
+    /// This vector has seen all the writes that the other has, and more.
     Descendant,
-    /// Each knows something that the other does not.
+    /// Each vector has seen a write that the other has not.
     Concurrent,
 }
 
-/// For each actor the highest counter seen; all lower ones are seen as well.
+/// The highest counter seen for each actor. All lower counters count as seen too.
 ///
-/// Kept sorted by actor in one small vector: contexts have a handful of entries, and a sorted list merges in one pass.
+/// The entries are stored in a `Vec` sorted by actor, because a context has only a few entries and sorted lists merge
+/// in one pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
     entries: Vec<(Actor, u64)>,
 }
 
 impl VersionVector {
-    /// Has seen nothing.
+    /// Creates an empty vector.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The highest counter seen of `actor`, 0 for none.
+    /// Returns the highest counter seen for `actor`, or 0 if there is none.
     pub fn get(&self, actor: Actor) -> u64 {
         self.position(actor).map_or(0, |at| self.entries[at].1)
     }
@@ -39,7 +40,7 @@ impl VersionVector {
         self.get(dot.actor) >= dot.counter
     }
 
-    /// Adds `dot` and all writes of its actor before it.
+    /// Marks `dot` and all earlier writes of its actor as seen.
     pub fn insert(&mut self, dot: Dot) {
         debug_assert!(dot.counter > 0, "writes are counted from 1");
         // Decoders and joins come in order.
@@ -52,7 +53,7 @@ impl VersionVector {
         }
     }
 
-    /// Adds all that `other` has seen.
+    /// Marks every write that `other` has seen as seen.
     pub fn merge(&mut self, other: &Self) {
         if self.descends(other) {
             return;
@@ -72,17 +73,18 @@ impl VersionVector {
         debug_assert!(self.descends(other), "a merged vector lost history");
     }
 
-    /// Forgets actors altogether. Only whoever knows that nobody holds a write of theirs any more may do so.
+    /// Removes the actors for which `keep` returns false. The caller must know that no replica still holds a write of
+    /// theirs.
     pub fn retain(&mut self, mut keep: impl FnMut(Actor) -> bool) {
         self.entries.retain(|&(actor, _)| keep(actor));
     }
 
-    /// Whether everything `other` has seen is seen here.
+    /// Whether this vector has seen every write that `other` has.
     pub fn descends(&self, other: &Self) -> bool {
         other.entries.iter().all(|&(actor, counter)| self.get(actor) >= counter)
     }
 
-    /// How this vector stands to `other`.
+    /// Returns how this vector relates to `other`.
     pub fn compare(&self, other: &Self) -> Causality {
         match (self.descends(other), other.descends(self)) {
             (true, true) => Causality::Equal,
@@ -92,17 +94,17 @@ impl VersionVector {
         }
     }
 
-    /// Actors and their counters, in the order of actors.
+    /// Returns the actors and their counters, sorted by actor.
     pub fn entries(&self) -> &[(Actor, u64)] {
         &self.entries
     }
 
-    /// How many actors are known.
+    /// Returns the number of actors.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether nothing has been seen.
+    /// Whether the vector has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Laws of the trees, on random histories.
+//! Property tests of the Merkle trees, using random sequences of writes.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use crate::object::{Content, Object, Siblings, Version};
 use crate::ring::PartitionCount;
 use crate::{NamespaceId, NodeId};
 
-/// One key's new object.
+/// A write that replaces one key's object.
 #[derive(Clone, Debug)]
 struct Step {
     key: u8,
-    /// Seconds of life, 0 for ever.
+    /// The time to live in seconds, or 0 for no expiry.
     life_s: u64,
     deleted: bool,
 }
@@ -35,7 +35,7 @@ fn hash(key: u8) -> u32 {
     u32::from(key).wrapping_mul(0x9e37_79b9)
 }
 
-/// The object that the `at`-th step leaves, a second apart.
+/// Returns the object that step number `at` writes. Steps are one second apart.
 fn object(at: usize, step: &Step) -> Object {
     let written_ms = 1_000_000 + 1_000 * at as u64;
     let actor = Actor { node: NodeId(1), epoch: Epoch { run: 9, serial: 0 } };

@@ -1,22 +1,30 @@
-//! Sums over what a replica holds, so that two replicas find what they hold differently without sending it: the Merkle
-//! trees of anti-entropy (Dynamo, section 4.7), one per partition and namespace.
+//! Merkle trees for anti-entropy (Dynamo, section 4.7). They let two replicas find the keys on which they differ
+//! without sending their data. There is one tree per partition and namespace.
 //!
-//! A tree has expiry slices ([`Slice`]), a slice has leaves by the leading bits of the keys' hashes, and a leaf (a
-//! [`Cell`]) is the wrapping *sum* of the hashes of what is in it. Sums instead of hashes of hashes (Bellare and
-//! Micciancio's AdHash): adding and taking away one entry needs neither the rest of the leaf nor an order, so every
-//! write keeps its tree up to date, and any set of cells sums up to one number. All levels above the cells are sums.
+//! A tree is divided into expiry slices ([`Slice`]), and each slice into leaves by the leading bits of the key hash. A
+//! leaf (a [`Cell`]) holds the wrapping *sum* of its entries' hashes, and every level above it is a sum of cells. With
+//! sums instead of hashes of hashes (Bellare and Micciancio's `AdHash`), an entry can be added or removed in any order
+//! and without reading the rest of the leaf. Every write can therefore update its tree directly, and any set of cells
+//! reduces to one number.
 //!
-//! What counts: every version that has a value, expired or not, by its identity (namespace, key, time, dot).
-//! Tombstones and headers do not count: they answer when a key that another replica holds differently is looked at. A
-//! slice that has passed falls out whole, at each replica's own moment, and what belongs to it is ignored from then on:
-//! expiry neither sends nor compares anything. For that, values stay on disk until their *slice* has passed.
+//! The trees count every version that has a value, even an expired one. A version's hash covers its namespace, key,
+//! timestamp and dot. Tombstones and headers without a value are not counted; they take effect when replicas compare a
+//! key on which they differ.
 //!
-//! 64 bits are enough because the adversary is chance: an entry's hash contains the dot with its 64 random bits of the
-//! coordinator's run, which no client knows when it chooses keys, so two different sets have equal sums with
-//! probability 2⁻⁶⁴; a thousand comparisons a second that all meet a difference would miss one in half a billion years.
+//! Once the end of a slice has passed, each replica drops the whole slice according to its own clock and ignores its
+//! entries from then on. Expiry therefore causes no messages and no comparisons. To make this work, values stay on disk
+//! until their *slice* has passed, not just their own deadline.
 //!
-//! Invariants, each with a property test in `laws.rs`: sums kept up to date equal sums built anew; the order of changes
-//! does not matter; where the same slices have passed, equal contents have equal sums.
+//! Sums of 64 bits are enough because collisions can only be accidental. An entry's hash includes the dot, which
+//! contains the 64 random bits of the coordinator's run, and a client does not know those when it chooses keys. Two
+//! different sets have equal sums with probability 2⁻⁶⁴. At a thousand comparisons of differing sets per second, one
+//! difference would be missed in half a billion years.
+//!
+//! Invariants, each with a property test in `laws.rs`:
+//!
+//! - Incrementally updated sums equal sums rebuilt from scratch.
+//! - The order of changes does not matter.
+//! - Replicas with equal contents have equal sums, provided that they have dropped the same slices.
 
 mod slice;
 mod tree;
@@ -32,7 +40,7 @@ use bytes::BufMut;
 use crate::NamespaceId;
 use crate::object::Stamp;
 
-/// What a version adds to its cell.
+/// Returns the hash that a version adds to its cell.
 pub fn entry_hash(namespace: NamespaceId, key: &[u8], Stamp { written, dot }: Stamp) -> u64 {
     const IDENTITY_BYTES: usize = 4 + 8 + 8 + 8 + 4 + 8;
     let mut identity = [0_u8; IDENTITY_BYTES];

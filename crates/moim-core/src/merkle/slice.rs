@@ -1,40 +1,42 @@
-//! Expiry slices: what expires about together is summed together, and falls out together.
+//! Expiry slices. Versions that expire at about the same time are summed together, so that they can be dropped from the
+//! Merkle tree together.
 
 use crate::object::Version;
 
-/// Versions whose deadlines lie in one stretch of time and whose lives are about equally long.
+/// A group of versions whose deadlines fall in the same interval and whose lifetimes are similar.
 ///
-/// A slice depends on the version's own stamps alone, so every replica puts a version into the same one. Its width is a
-/// power of two, between a sixteenth and an eighth of a life: narrow enough that what has expired is soon left out of
-/// comparisons, wide enough that a namespace with one TTL has about a dozen slices. They are ordered by their ends, so
-/// that those that have passed come first.
+/// The slice depends only on the version's own timestamps, so all replicas assign a version to the same slice. Its
+/// width is a power of two between a sixteenth and an eighth of the lifetime. That is narrow enough for expired data to
+/// leave comparisons soon, and wide enough that a namespace with a single TTL has only about a dozen slices. Slices
+/// sort by their end time, so those that have passed come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slice {
     end_ms: u64,
     class: u8,
 }
 
-/// A version's life in slices of its class, at most.
+/// A slice's width is the lifetime divided by this number, rounded down to a power of two.
 const SLICES_PER_LIFE: u64 = 8;
 
-/// The narrowest slice, in milliseconds: clocks differ by more, so narrower ones would never be compared.
+/// The minimum width of a slice. Clocks differ by more than this, so narrower slices would never be compared.
 const WIDTH_MS_MIN: u64 = 1 << 10;
 
 const _: () = assert!(WIDTH_MS_MIN.is_power_of_two(), "a class is the logarithm of a width");
 
-/// The class of [`Slice::NEVER`], which no width has.
+/// The class of [`Slice::NEVER`]. No real width has this logarithm.
 const CLASS_NEVER: u8 = 64;
 
 impl Slice {
-    /// Versions that do not expire.
+    /// The slice for versions that never expire.
     pub const NEVER: Self = Self { end_ms: u64::MAX, class: CLASS_NEVER };
 
-    /// The slice of a version.
+    /// Returns the slice that a version belongs to.
     pub fn of<V>(version: &Version<V>) -> Self {
         Self::of_life(version.written.millis(), version.expires_ms)
     }
 
-    /// The slice of a version that was written and expires at these Unix milliseconds, 0 for never.
+    /// Returns the slice for a version with these write and expiry times, in Unix milliseconds. An expiry of 0 means
+    /// never.
     pub fn of_life(written_ms: u64, expires_ms: u64) -> Self {
         if expires_ms == 0 {
             return Self::NEVER;
@@ -48,41 +50,42 @@ impl Slice {
         slice
     }
 
-    /// The counterpart of [`Self::end_ms`] and [`Self::class`]: `None` for what no version has.
+    /// Rebuilds a slice from [`Self::end_ms`] and [`Self::class`]. Returns `None` if no version could have that class.
     pub fn from_parts(end_ms: u64, class: u8) -> Option<Self> {
         let slice = Self { end_ms, class };
         let narrowest = u8::try_from(WIDTH_MS_MIN.ilog2()).unwrap_or(u8::MAX);
         (slice == Self::NEVER || (narrowest..CLASS_NEVER).contains(&class)).then_some(slice)
     }
 
-    /// When the last of its versions has expired, in Unix milliseconds.
+    /// Returns the time by which all its versions have expired, in Unix milliseconds.
     pub fn end_ms(self) -> u64 {
         self.end_ms
     }
 
-    /// From when on its versions expire, in Unix milliseconds.
+    /// Returns the earliest time at which one of its versions can expire, in Unix milliseconds.
     pub fn begin_ms(self) -> u64 {
         if self == Self::NEVER { u64::MAX } else { self.end_ms.saturating_sub(1 << self.class) }
     }
 
-    /// The logarithm of its width in milliseconds.
+    /// Returns the base-2 logarithm of its width in milliseconds.
     pub fn class(self) -> u8 {
         self.class
     }
 
-    /// Whether everything in it has expired at `wall_ms`.
+    /// Whether all its versions have expired at `wall_ms`.
     pub fn has_passed(self, wall_ms: u64) -> bool {
         self.end_ms <= wall_ms && self != Self::NEVER
     }
 
-    /// The leaf of a key with this hash: the leading bits, so that a leaf is a contiguous range of keys. Eight bits for
-    /// what stays; four for what expires, which is spread over a dozen slices already.
+    /// Returns the leaf for a key hash. It uses the hash's leading bits, so that a leaf covers a contiguous range of
+    /// keys: eight bits for versions that never expire, and four for the others, which are already spread over a dozen
+    /// slices.
     pub(super) fn leaf(self, key_hash: u32) -> u8 {
         let [first, ..] = key_hash.to_be_bytes();
         if self == Self::NEVER { first } else { first >> 4 }
     }
 
-    /// The group of a leaf: the first four bits of its keys' hashes, whatever the slice.
+    /// Returns the group that a leaf belongs to. In every slice, this is the first four bits of the key hash.
     pub(super) fn group(self, leaf: u8) -> usize {
         usize::from(if self == Self::NEVER { leaf >> 4 } else { leaf & 0x0f })
     }

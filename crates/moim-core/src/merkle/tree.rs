@@ -1,4 +1,4 @@
-//! The trees of one replica, kept up to date by every write.
+//! The Merkle trees of one replica, which every write updates incrementally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -10,22 +10,23 @@ use crate::NamespaceId;
 use crate::object::{Object, Stamp, Version};
 use crate::ring::Partition;
 
-/// Groups of leaves in a slice, and leaves in a group of [`Slice::NEVER`]: what one step of a descent compares.
+/// The number of groups in a slice, and of leaves in a group of [`Slice::NEVER`]. One step down the tree compares this
+/// many sums.
 pub const GROUPS: usize = 16;
 
-/// Changed cells that room is kept for from one batch to the next.
+/// The capacity that the list of changed cells keeps between batches.
 const CHANGES_USUAL: usize = 1_024;
 
-/// What a tree covers.
+/// Identifies a tree by the partition and namespace that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// One partition…
+    /// The partition.
     pub partition: Partition,
-    /// … of one namespace.
+    /// The namespace.
     pub namespace: NamespaceId,
 }
 
-/// Names a cell. Ordered by when it falls out, so that those that have passed are one range.
+/// Identifies a cell. Ids sort by the end of their slice, so the cells of passed slices form one range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CellId {
     /// The expiry slice.
@@ -36,17 +37,17 @@ pub struct CellId {
     pub leaf: u8,
 }
 
-/// The sum of entries' hashes, and how many they are. Both wrap.
+/// The sum of the entries' hashes and the number of entries. Both wrap on overflow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cell {
-    /// Of [`entry_hash`].
+    /// The sum of [`entry_hash`] over the entries.
     pub sum: u64,
-    /// Entries.
+    /// The number of entries.
     pub count: u64,
 }
 
 impl Cell {
-    /// Whether it is as if it had never been.
+    /// Whether both the sum and the count are zero.
     pub fn is_empty(self) -> bool {
         self == Self::default()
     }
@@ -61,11 +62,11 @@ impl Cell {
     }
 }
 
-/// One slice of a tree: never without a cell.
+/// The cells of one slice of one tree. It is removed when its last cell is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Leaves {
     total: Cell,
-    /// By leaf, in order; at most 256.
+    /// Sorted by leaf. There are at most 256.
     cells: Vec<(u8, Cell)>,
 }
 
@@ -90,13 +91,13 @@ impl Leaves {
         self.find(leaf).ok().map(|at| self.cells[at].1)
     }
 
-    /// About where a leaf is. Leaves are bits of hashes, so they lie where their share of all says: with many cells that
-    /// is one cache line where halving meets four.
+    /// Estimates a leaf's index. Leaves are hash bits and thus evenly spread, so interpolation lands close. With many
+    /// cells, it touches one cache line where a binary search touches four.
     fn likely(&self, leaf: u8) -> usize {
         (usize::from(leaf) * self.cells.len()) >> u8::BITS
     }
 
-    /// Where a leaf is, or belongs.
+    /// Returns the index of a leaf, or the index at which to insert it.
     fn find(&self, leaf: u8) -> Result<usize, usize> {
         let mut at = self.likely(leaf);
         at += self.cells[at..].iter().take_while(|(other, _)| *other < leaf).count();
@@ -119,41 +120,42 @@ impl Leaves {
 )]
 type Map = std::collections::HashMap<(Place, Slice), Leaves, FixedState>;
 
-/// All trees of one replica.
+/// All Merkle trees of one replica.
 ///
-/// A write goes to its slice of its tree at once, because every write does; who goes through a tree in order finds its
-/// slices in the index, which changes only when one begins or ends.
+/// Writes are frequent, so they find their slice with a single hash lookup. Ordered traversal uses a separate index,
+/// which changes only when a slice is created or removed.
 #[derive(Clone, Debug, Default)]
 pub struct Trees {
     leaves: Map,
     index: BTreeMap<Place, BTreeSet<Slice>>,
-    /// Cells in each slice, so that looking for passed ones costs nothing.
+    /// The number of cells in each slice, sorted so that checking for passed slices is cheap.
     slices: BTreeMap<Slice, usize>,
     passed_ms: u64,
-    /// How far slices have passed on disk, and whether something was left out since for having passed later.
+    /// The last `passed_ms` written to disk. `passed_since` records whether anything has since been dropped or ignored
+    /// because its slice passed later than that.
     stored_passed_ms: u64,
     passed_since: bool,
     changed: Vec<CellId>,
 }
 
 impl Trees {
-    /// Nothing held, and slices that end at `passed_ms` or before have passed for good.
+    /// Creates empty trees. Slices that end at or before `passed_ms` have passed permanently.
     pub fn new(passed_ms: u64) -> Self {
         Self { passed_ms, ..Self::default() }
     }
 
-    /// A cell as it was stored.
+    /// Adds a cell that was loaded from disk.
     pub fn restore(&mut self, id: CellId, cell: Cell) {
         self.add(id, cell);
     }
 
-    /// How far slices had passed, as it was stored.
+    /// Restores the stored time up to which slices had passed.
     pub fn restore_passed(&mut self, passed_ms: u64) {
         self.pass(passed_ms);
         (self.stored_passed_ms, self.passed_since) = (passed_ms, false);
     }
 
-    /// The object of a key has changed.
+    /// Updates the trees after a key's object has changed from `old` to `new`.
     pub fn change<V>(
         &mut self,
         place: Place,
@@ -187,7 +189,7 @@ impl Trees {
         }
     }
 
-    /// Nothing of a tree is held any more.
+    /// Removes a whole tree, because the replica no longer stores its data.
     pub fn drop_place(&mut self, place: Place) {
         for slice in self.index.remove(&place).unwrap_or_default() {
             let Some(leaves) = self.leaves.remove(&(place, slice)) else { continue };
@@ -198,8 +200,8 @@ impl Trees {
         self.check();
     }
 
-    /// Slices that end at `wall_ms` or before have passed, for good: a clock that goes back does not bring them back.
-    /// Answers what fell out: how many entries of which trees.
+    /// Drops the slices that end at or before `wall_ms`. This is permanent, even if the clock later goes back. Returns
+    /// the tree and the number of entries of each dropped slice.
     pub fn pass(&mut self, wall_ms: u64) -> Vec<(Place, u64)> {
         let mut fallen = Vec::new();
         if wall_ms <= self.passed_ms {
@@ -224,13 +226,13 @@ impl Trees {
         fallen
     }
 
-    /// Slices that end here or before have fallen out, in Unix milliseconds.
+    /// Returns the time up to which slices have been dropped, in Unix milliseconds.
     pub fn passed_ms(&self) -> u64 {
         self.passed_ms
     }
 
-    /// How far slices have passed, if that has to be stored with what has changed: after a restart with an earlier clock, what was
-    /// left out of a slice would otherwise be taken out of it once more.
+    /// Returns the time up to which slices have passed, if it must be stored along with the changed cells. Without it,
+    /// a node that restarts with an earlier clock could subtract entries from a slice that no longer counts them.
     pub fn take_passed(&mut self) -> Option<u64> {
         if !std::mem::take(&mut self.passed_since) {
             return None;
@@ -239,7 +241,7 @@ impl Trees {
         Some(self.passed_ms)
     }
 
-    /// Cells changed since the last call, each once, with what they hold now.
+    /// Returns each cell that has changed since the last call once, with its current contents.
     pub fn take_changes(&mut self) -> Vec<(CellId, Cell)> {
         // By what tells most of them apart at the first look.
         self.changed.sort_unstable_by_key(|id| (id.place, id.leaf, id.slice));
@@ -250,13 +252,14 @@ impl Trees {
         changes
     }
 
-    /// One cell.
+    /// Returns a cell, which is empty if it has no entries.
     pub fn cell(&self, id: CellId) -> Cell {
         let leaves = self.leaves.get(&(id.place, id.slice));
         leaves.and_then(|leaves| leaves.cell(id.leaf)).unwrap_or_default()
     }
 
-    /// Trees of a run of partitions, in order, empty ones left out. None of a run that ends before it begins, which a peer may ask for.
+    /// Returns the non-empty trees of a range of partitions, in order. A reversed range, which a peer may send, yields
+    /// none.
     pub fn places(&self, partitions: RangeInclusive<Partition>) -> impl Iterator<Item = Place> {
         let first = Place { partition: *partitions.start(), namespace: NamespaceId(0) };
         let last = Place { partition: *partitions.end(), namespace: NamespaceId(u32::MAX) };
@@ -264,7 +267,7 @@ impl Trees {
         held.into_iter().flatten().map(|(&place, _)| place)
     }
 
-    /// Slices of a tree that end after `horizon_ms`, each with its sum.
+    /// Returns the slices of a tree that end after `horizon_ms`, each with its sum.
     pub fn slices(&self, place: Place, horizon_ms: u64) -> impl Iterator<Item = (Slice, Cell)> {
         let slices = self.index.get(&place).into_iter().flatten().copied();
         slices
@@ -272,14 +275,14 @@ impl Trees {
             .filter_map(move |slice| Some((slice, self.leaves.get(&(place, slice))?.total)))
     }
 
-    /// The root of a tree: the sum of its slices that end after `horizon_ms`.
+    /// Returns the root of a tree: the sum of its slices that end after `horizon_ms`.
     pub fn root(&self, place: Place, horizon_ms: u64) -> Cell {
         let mut root = Cell::default();
         self.slices(place, horizon_ms).for_each(|(_, cell)| root.add(cell));
         root
     }
 
-    /// The sums of a slice's groups: group g holds the keys whose hashes begin with the four bits of g.
+    /// Returns the sums of a slice's groups. Group `g` holds the keys whose hashes start with the four bits of `g`.
     pub fn groups(&self, place: Place, slice: Slice) -> [u64; GROUPS] {
         let mut sums = [0_u64; GROUPS];
         let leaves = self.leaves.get(&(place, slice));
@@ -290,8 +293,8 @@ impl Trees {
         sums
     }
 
-    /// The sums of the leaves of a group of [`Slice::NEVER`]: leaf l of group g holds the keys whose hashes begin with
-    /// the byte 16g + l.
+    /// Returns the sums of the leaves in one group of [`Slice::NEVER`]. Leaf `l` of group `g` holds the keys whose
+    /// hashes start with the byte `16 * g + l`.
     pub fn leaves(&self, place: Place, group: u8) -> [u64; GROUPS] {
         let mut sums = [0_u64; GROUPS];
         for (sum, low) in sums.iter_mut().zip(0_u8..) {
@@ -301,19 +304,19 @@ impl Trees {
         sums
     }
 
-    /// How many cells are in use.
+    /// Returns the number of cells in use.
     pub fn cells(&self) -> usize {
         self.slices.values().sum()
     }
 
-    /// Bytes that they take, roughly: tables and lists are two thirds full.
+    /// Estimates the memory used, assuming that maps and vectors are two thirds full.
     pub fn bytes(&self) -> usize {
         const CELL_BYTES: usize = size_of::<(u8, Cell)>();
         const SLICE_BYTES: usize = size_of::<((Place, Slice), Leaves)>() + 2 * size_of::<Slice>();
         (self.cells() * CELL_BYTES + self.leaves.len() * SLICE_BYTES) * 3 / 2
     }
 
-    /// Brings the cells of keys with these hashes into the processor's cache, all at once: they are about to change.
+    /// Loads the cells for these key hashes into the CPU cache in one batch, before they are updated.
     pub fn prefetch(&self, keys: impl Iterator<Item = (Place, Slice, u32)>) {
         // Steps that do not depend on each other, so that their waits for memory are one.
         let find = |(place, slice, key_hash): (Place, Slice, u32)| {
@@ -336,7 +339,7 @@ impl Trees {
         }
     }
 
-    /// Adds to a cell, unless its slice has passed.
+    /// Adds to a cell and returns true, or returns false if the cell's slice has passed.
     fn add(&mut self, id: CellId, cell: Cell) -> bool {
         if id.slice.has_passed(self.passed_ms) {
             return false;
@@ -356,14 +359,14 @@ impl Trees {
         true
     }
 
-    /// What the index and the counts say of slices is true of the trees as well.
+    /// Asserts that the index and the cell counts are empty exactly when the trees are.
     fn check(&self) {
         let is_empty = self.leaves.is_empty();
         debug_assert_eq!(self.index.is_empty(), is_empty, "the index has what trees have");
         debug_assert_eq!(self.slices.is_empty(), is_empty, "cells are counted while they are");
     }
 
-    /// A slice of a tree has no cell left.
+    /// Removes a slice of a tree after its last cell is gone.
     fn end(&mut self, place: Place, slice: Slice) {
         self.leaves.remove(&(place, slice));
         if let Some(tree) = self.index.get_mut(&place) {
@@ -387,21 +390,21 @@ impl Trees {
     }
 }
 
-/// Equal when the same is held; what is still to be written out does not matter.
+/// Compares contents only, and ignores which changes still have to be written to disk.
 impl PartialEq for Trees {
     fn eq(&self, other: &Self) -> bool {
         (&self.leaves, self.passed_ms) == (&other.leaves, other.passed_ms)
     }
 }
 
-/// A version that trees count: one with a value.
+/// A version that the trees count, which is any version with a value.
 #[derive(Clone, Copy, Debug)]
 struct Counted {
     stamp: Stamp,
     slice: Slice,
 }
 
-/// The same version, whatever else is said of it.
+/// Compares stamps only, because a stamp identifies a version.
 impl PartialEq for Counted {
     fn eq(&self, other: &Self) -> bool {
         self.stamp == other.stamp

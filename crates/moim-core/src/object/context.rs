@@ -1,4 +1,5 @@
-//! The causal context in the form that clients carry: opaque bytes, checked when they come back.
+//! The causal context that a client receives from a read and sends back with a write. Clients treat it as opaque bytes,
+//! and it is validated when it comes back.
 
 use bytes::{BufMut, Bytes};
 
@@ -6,12 +7,13 @@ use super::encoding::{put_vector, vector};
 use crate::clock::{Hlc, VersionVector};
 use crate::codec::{DecodeError, Reader};
 
-/// What a client has seen of one key.
+/// The versions of one key that a client has seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Context {
-    /// In an `lww` namespace: the time of the version read. A write that carries it is stamped above it.
+    /// In an `lww` namespace, the timestamp of the version that was read. A write with this context gets a later
+    /// timestamp.
     Lww(Hlc),
-    /// In a `siblings` namespace: everything the read covered. A write that carries it replaces just that.
+    /// In a `siblings` namespace, all writes that the read covered. A write with this context replaces exactly those.
     Siblings(VersionVector),
 }
 
@@ -19,8 +21,8 @@ const KIND_LWW: u8 = 1;
 const KIND_SIBLINGS: u8 = 2;
 
 impl Context {
-    /// Bytes for a client. `key_tag` is any hash of namespace and key: a context that comes back with another key
-    /// is a client's mistake and is told so.
+    /// Encodes the context for a client. `key_tag` is any hash of the namespace and key. It lets decoding report an
+    /// error when a client sends the context back with a different key.
     pub fn encode(&self, key_tag: u32) -> Bytes {
         let mut bytes = Vec::with_capacity(32);
         bytes.put_u32(key_tag);
@@ -37,7 +39,7 @@ impl Context {
         bytes.into()
     }
 
-    /// The counterpart of [`Self::encode`].
+    /// Decodes the output of [`Self::encode`], and rejects a context that has a different `key_tag`.
     pub fn decode(bytes: Bytes, key_tag: u32) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.u32("context")? != key_tag {

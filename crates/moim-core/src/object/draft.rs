@@ -1,4 +1,4 @@
-//! A value before there is a version of it.
+//! A buffer for a value that has not been given a version yet.
 
 use std::fmt;
 
@@ -7,19 +7,19 @@ use bytes::{Bytes, BytesMut};
 use super::encoding::{LWW_HEADER_BYTES, put_lww_header};
 use super::{Content, Header, Object, Version};
 
-/// A value with room in front of it for the header that makes it an encoded last-writer-wins object, so that making one of
-/// it copies nothing.
+/// A value with space reserved in front for an object header, so that it can become an encoded last-writer-wins object
+/// without being copied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Draft(BytesMut);
 
 impl Draft {
-    /// Copies a value.
+    /// Copies a value into a new buffer.
     pub fn new(value: &[u8]) -> Self {
         Self::new_in(BytesMut::with_capacity(Self::bytes_for(value)), value)
     }
 
-    /// Copies a value into a buffer, which must be empty, and grows if it has no room for [`Self::bytes_for`] it: so that
-    /// whoever makes many can use memory again.
+    /// Copies a value into `buffer`, which lets callers reuse memory. The buffer must be empty, and grows if its
+    /// capacity is less than [`Self::bytes_for`].
     pub fn new_in(mut buffer: BytesMut, value: &[u8]) -> Self {
         assert!(buffer.is_empty(), "the header begins at the beginning");
         buffer.reserve(Self::bytes_for(value));
@@ -28,23 +28,23 @@ impl Draft {
         Self(buffer)
     }
 
-    /// Bytes that a value takes with the room in front of it.
+    /// Returns the size of the value plus the reserved space.
     pub fn bytes_for(value: &[u8]) -> usize {
         LWW_HEADER_BYTES + value.len()
     }
 
-    /// The value.
+    /// Returns the value.
     pub fn value(&self) -> &[u8] {
         &self.0[LWW_HEADER_BYTES..]
     }
 
-    /// The value without a copy; the room in front of it is kept in memory as long.
+    /// Returns the value without copying it. The reserved space stays allocated as long as the value does.
     pub fn into_value(self) -> Bytes {
         self.0.freeze().slice(LWW_HEADER_BYTES..)
     }
 
-    /// Makes it the value of `version`, whose own content does not count: the object's header and its bytes. Not for
-    /// revisions, whose header is longer.
+    /// Encodes `version` with this value as its content, and returns the object's header and bytes. The version's own
+    /// content is ignored. It must not be a revision, because revisions have a longer header.
     pub fn into_object(self, mut version: Version<()>) -> (Header, Bytes) {
         assert!(!version.is_revision(), "a draft has room for an independent write");
         let Self(mut bytes) = self;

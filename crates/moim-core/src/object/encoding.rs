@@ -1,7 +1,7 @@
-//! The bytes of an object: the same on disk and between nodes, described in `docs/disk-format.md`.
+//! The binary encoding of objects, used both on disk and between nodes. `docs/disk-format.md` describes it.
 //!
-//! Format, kind, expiry and time stand at fixed places at the front, so that a compaction filter reads 18 bytes and
-//! decodes nothing. A value is the tail of its bytes and is sliced, never copied.
+//! The format, kind, expiry and timestamp are at fixed offsets at the start, so a compaction filter can read 18 bytes
+//! instead of decoding the object. The value comes last, and decoding slices it instead of copying it.
 
 use bytes::{BufMut, Bytes};
 
@@ -10,49 +10,51 @@ use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use crate::codec::{DecodeError, Put, Reader};
 
-/// Bounds what a peer or a disk can make a node hold for one key.
+/// The largest encoded object. It limits the memory that input from a peer or a disk can claim for one key.
 pub const OBJECT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Actors in one context: far above `clock_pairs_max`, below what could exhaust memory.
+/// The most actors in one context. This is far above `clock_pairs_max`, but too few to exhaust memory.
 const ACTORS_MAX: usize = 65_536;
-/// A counter that is just as large as this may yet come in a context that a client made up: [`Siblings::next_dot`] does not
-/// count on from there.
+/// The largest counter that decoding accepts. A client can forge a context with exactly this counter, so
+/// [`Siblings::next_dot`] never continues from it.
 pub(super) const COUNTER_MAX: u64 = Dot::COUNTER_MAX;
 
 const FORMAT: u8 = 1;
 const KIND_VALUE: u8 = 1;
 const KIND_DELETED: u8 = 2;
 const KIND_DROPPED: u8 = 3;
-/// The same three as revisions, with what they go back to.
+/// The same three kinds for revisions, whose header also holds their base.
 const KIND_REVISED_VALUE: u8 = 4;
 const KIND_REVISED_DELETED: u8 = 5;
 const KIND_REVISED_DROPPED: u8 = 6;
-/// Siblings without the ages of pairs, as the first version wrote them; read, no longer written.
+/// Siblings without the ages of context pairs, as the first version wrote them. This kind is read but no longer
+/// written.
 const KIND_SIBLINGS_AGELESS: u8 = 16;
 const KIND_SIBLINGS: u8 = 17;
 
-/// What stands before the value of an independent write.
+/// The size of the header that precedes the value of an independent write.
 pub(super) const LWW_HEADER_BYTES: usize = 54;
 const _: () = assert!(
     LWW_HEADER_BYTES == 2 + 8 + IDENTITY_BYTES + 8,
     "format, kind, expiry, identity, creation"
 );
 
-/// What a revision has behind that: the identity of its base.
+/// The size of a revision's header, which adds the identity of its base.
 const REVISED_HEADER_BYTES: usize = LWW_HEADER_BYTES + IDENTITY_BYTES;
 
-/// When the last value of an encoded object expires, in Unix milliseconds: 0 for never (or nothing left to expire).
-/// Reads the fixed place only.
+/// Returns the expiry field of an encoded object without decoding it, in Unix milliseconds. For siblings this is the
+/// earliest deadline. It is 0 if nothing expires.
 pub fn expiry_of(encoded: &[u8]) -> u64 {
     fixed_u64(encoded, 2)
 }
 
-/// The time of the newest write of an encoded object. Reads the fixed place only.
+/// Returns the timestamp of an encoded object's newest write, without decoding the object.
 pub fn hlc_of(encoded: &[u8]) -> Hlc {
     Hlc::from_u64(fixed_u64(encoded, 10))
 }
 
-/// Whether an encoded object is one value and nothing else: no tombstone, header or siblings. Reads the fixed place only.
+/// Whether an encoded object is a single value, as opposed to a tombstone, a bare header or siblings. Reads only the
+/// kind byte.
 pub fn is_plain_value(encoded: &[u8]) -> bool {
     matches!(encoded.get(1), Some(&(KIND_VALUE | KIND_REVISED_VALUE)))
 }
@@ -63,7 +65,7 @@ fn fixed_u64(encoded: &[u8], at: usize) -> u64 {
 }
 
 impl Object {
-    /// Encodes into one fresh allocation.
+    /// Encodes the object into one new allocation.
     pub fn encode(&self) -> Bytes {
         let encoded = match self {
             Self::Lww(version) => encode_lww(version),
@@ -73,7 +75,7 @@ impl Object {
         encoded
     }
 
-    /// The counterpart of [`Self::encode`]; values share the allocation of `bytes`.
+    /// Decodes the output of [`Self::encode`]. Values share the allocation of `bytes`.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > OBJECT_BYTES_MAX {
             return Err(DecodeError::Invalid("object length"));
@@ -97,20 +99,20 @@ impl Object {
 }
 
 impl Header {
-    /// What an encoded last-writer-wins object says without its value. `None` if it is another kind, or damaged.
+    /// Decodes the header of a last-writer-wins object. Returns `None` if the object is of another kind or is corrupt.
     pub fn of(encoded: &[u8]) -> Option<Self> {
         LwwHeader::of(encoded)?.parse(|_| (), encoded.len()).ok()
     }
 
-    /// The front of an encoded last-writer-wins object: all that [`Header::of`] reads, which says the same of it as of the
-    /// whole.
+    /// Returns the header bytes of an encoded last-writer-wins object. [`Header::of`] gives the same result for these
+    /// bytes as for the whole object.
     pub fn front(encoded: &[u8]) -> Option<&[u8]> {
         encoded.get(..LwwHeader::of(encoded)?.bytes())
     }
 }
 
 impl Version<()> {
-    /// The version with its value, which is a slice of the bytes that this header was read from.
+    /// Returns the version with its value, sliced from `encoded`. This header must have been decoded from those bytes.
     #[must_use]
     pub fn whole(&self, encoded: &Bytes) -> Version {
         let header_bytes = if self.is_revision() { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES };
@@ -124,10 +126,10 @@ impl Version<()> {
     }
 }
 
-/// The front of an encoded last-writer-wins object: fields at the places where [`encode_lww`] puts them.
+/// The header bytes of an encoded last-writer-wins object, laid out as [`encode_lww`] writes them.
 struct LwwHeader<'encoded> {
     header: &'encoded [u8; LWW_HEADER_BYTES],
-    /// What a revision goes back to.
+    /// The identity of the base, if the version is a revision.
     base: Option<&'encoded [u8; IDENTITY_BYTES]>,
 }
 
@@ -148,7 +150,8 @@ impl<'encoded> LwwHeader<'encoded> {
         if self.base.is_some() { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES }
     }
 
-    /// The object, with the value that begins here if it has one; `bytes` are those of the whole.
+    /// Decodes the object. If it has a value, `value` is called with the value's offset. `bytes` is the length of the
+    /// whole encoded object.
     fn parse<V>(
         self,
         value: impl FnOnce(usize) -> V,
@@ -176,7 +179,7 @@ impl<'encoded> LwwHeader<'encoded> {
     }
 }
 
-/// The counterpart of [`put_stamp`].
+/// Decodes the output of [`put_stamp`].
 fn stamp(bytes: &[u8; IDENTITY_BYTES]) -> Result<Stamp, DecodeError> {
     let [.., a, b, c, d] = fixed_u64(bytes, 20).to_be_bytes();
     let epoch = Epoch { run: fixed_u64(bytes, 16), serial: u32::from_be_bytes([a, b, c, d]) };
@@ -197,7 +200,7 @@ fn encode_lww(version: &Version) -> Bytes {
     bytes.into()
 }
 
-/// What stands at the front of every version; a revision goes on with its base.
+/// Writes the header fields that every version has. For a revision, the caller appends the base.
 pub(super) fn put_lww_header<V>(bytes: &mut impl BufMut, version: &Version<V>) {
     bytes.put_u8(FORMAT);
     bytes.put_u8(match (&version.content, version.is_revision()) {
@@ -236,7 +239,7 @@ fn encode_siblings(siblings: &Siblings) -> Bytes {
     bytes.into()
 }
 
-/// When there is first something to reclaim.
+/// Returns the earliest deadline among the siblings, or 0 if none of them expires.
 fn first_expiry(siblings: &Siblings) -> u64 {
     siblings
         .versions()
@@ -279,7 +282,7 @@ fn ages(reader: &mut Reader, pairs: usize) -> Result<Vec<Hlc>, DecodeError> {
     (0..pairs).map(|_| reader.u64("age of a pair").map(Hlc::from_u64)).collect()
 }
 
-/// Bytes of a version's identity, its [`Stamp`]: what tells it from every other.
+/// The encoded size of a [`Stamp`], which identifies a version.
 pub(super) const IDENTITY_BYTES: usize = 8 + ACTOR_BYTES + 8;
 
 const ACTOR_BYTES: usize = 8 + 8 + 4;

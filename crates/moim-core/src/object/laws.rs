@@ -1,4 +1,5 @@
-//! The laws of `join`, over random histories of several coordinators, and the textbook's own.
+//! Tests of the algebraic laws of `join`, using random histories with several coordinators and the example from the
+//! Dynamo paper.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -42,7 +43,8 @@ enum Step {
         at: usize,
         seen_at: usize,
     },
-    /// Whoever wrote or deleted last through `wrote_at` writes again through `at`, with the context it was given back.
+    /// The last client to write or delete through `wrote_at` writes again through `at`, using the context that it got
+    /// back.
     PutAgain {
         at: usize,
         wrote_at: usize,
@@ -76,7 +78,7 @@ fn next_dot(at: &Siblings, node: u64, seen: &VersionVector, serial: &mut u32) ->
     })
 }
 
-/// Three replicas, and the context that the last writer through each was given back.
+/// Three replicas, and the context returned to the last writer through each of them.
 struct History {
     replicas: Vec<Siblings>,
     given_back: Vec<VersionVector>,
@@ -160,8 +162,8 @@ fn siblings_history(steps: &[Step]) -> Vec<Object> {
     held
 }
 
-/// A version of few moments and nodes, so that they meet. What it is follows from its stamp, as it does in the system: a stamp
-/// names one write.
+/// Builds a version from a small set of times and nodes, so that ties are common. As in the real system, the stamp
+/// identifies one write and so determines the rest of the version.
 fn lww((time, node, kind, life): (u8, u8, u8, u8)) -> Object {
     let (time, node) = (time % 6, node % 3);
     let mut version =
@@ -178,7 +180,7 @@ fn lww((time, node, kind, life): (u8, u8, u8, u8)) -> Object {
     Object::Lww(version)
 }
 
-/// What was decided `late` milliseconds after an independent write at `old`.
+/// Builds a revision made `late` milliseconds after an independent write at time `old`.
 fn revision(old: u8, late: u8, node: u8) -> Object {
     let stamp = |at: u8| Hlc::from_millis(u64::from(at));
     let base = Stamp { written: stamp(old), dot: dot(7, 1) };
@@ -233,8 +235,8 @@ proptest! {
         check_laws(&a, &b, &c)?;
     }
 
-    /// A page saves its session while another refreshes the expiry of the one before: whichever stamp is later, and wherever
-    /// they meet.
+    /// One request saves a session while another refreshes the expiry of the previous value. The save must win,
+    /// regardless of which stamp is later and of the order of joining.
     #[test]
     fn no_revision_outranks_a_later_independent_write(old in 0_u8..4, late in 0_u8..9, node: u8) {
         let written = Hlc::from_millis(u64::from(old) + 1);
@@ -287,7 +289,7 @@ proptest! {
     }
 }
 
-/// Any client can make up a context of many actors; in descending order each used to be inserted in front of all others.
+/// A client can forge a context with many actors. In descending order they would take quadratic time to insert.
 #[test]
 fn a_context_out_of_order_is_refused() {
     let encoded = |nodes: [u64; 2]| {
@@ -305,8 +307,8 @@ fn a_context_out_of_order_is_refused() {
     }
 }
 
-/// A context that a client made up says that epochs of this node have reached their last counter: the one at hand, and the
-/// one that it would begin next.
+/// A forged context claims that two of this node's epochs have reached their last counter: the current one and the
+/// next.
 #[test]
 fn no_dot_is_beyond_the_last_counter() {
     let last = encoding::COUNTER_MAX;
@@ -329,8 +331,8 @@ fn no_dot_is_beyond_the_last_counter() {
     }
 }
 
-/// Expiry drops a version on one replica; a longer history elsewhere still holds it. However they are joined, it stays
-/// dropped (found by chance: the longer history used to win whole, and the order of joining showed).
+/// One replica drops an expired version, while another with a longer history still holds it. The version must stay
+/// dropped in every order of joining. If the longer history simply won, the result would depend on the order.
 #[test]
 fn what_expiry_dropped_stays_dropped_in_any_order_of_joining() {
     let nothing = VersionVector::new();
@@ -350,8 +352,8 @@ fn what_expiry_dropped_stays_dropped_in_any_order_of_joining() {
     assert_eq!(joined(&dropped, &longer).versions().len(), 2, "the expired one is gone");
 }
 
-/// The textbook's history (Dynamo, section 4.4): D1 and D2 by Sx, then D3 by Sy and D4 by Sz from D2, at last D5 by Sx
-/// from both.
+/// The example from the Dynamo paper, section 4.4: Sx writes D1 and D2, Sy and Sz derive D3 and D4 from D2, and Sx
+/// finally writes D5 from both.
 #[test]
 fn the_textbook_history() {
     const SX: u64 = 1;
@@ -393,8 +395,8 @@ fn the_textbook_history() {
     assert_eq!(d5.versions().len(), 1, "a write that carries the context resolves them");
 }
 
-/// Why clocks are not simply cut at ten pairs, oldest first: a replica that pruned blindly no longer knows
-/// what it has seen, and takes an overwritten version back for a concurrent one.
+/// Shows why clocks are not simply truncated to the ten newest pairs. A replica that prunes blindly forgets what it has
+/// seen, and mistakes an overwritten version for a concurrent one.
 #[test]
 fn blind_pruning_makes_false_siblings() {
     const PAIRS_MAX: usize = 10;
@@ -417,7 +419,8 @@ fn blind_pruning_makes_false_siblings() {
     assert_eq!(joined(&pruned, &ancestor).versions().len(), 2, "the overwritten version came back");
 }
 
-/// A dot that is counted on after a lost disk names two writes alike, and `join` swallows one; a fresh epoch does not.
+/// Continuing a counter after a lost disk gives two writes the same dot, so `join` drops one. A new epoch prevents
+/// this.
 #[test]
 fn a_lost_disk_begins_a_new_epoch() {
     let write = |at: &mut Siblings, run, text| {

@@ -1,15 +1,21 @@
-//! What a replica holds of one key, and [`Object::join`], the only way two of them become one (INV-4).
+//! A replica's state for one key, and [`Object::join`], the only way to merge two such states (INV-4).
 //!
-//! There are two kinds, chosen by the namespace when it is founded:
+//! There are two kinds of object. A namespace chooses one when it is created:
 //!
-//! - [`Version`] alone (`lww`): the last independent write wins, and of its revisions the last, by (hybrid time, dot),
-//!   decided for the whole value.
-//! - [`Siblings`] (`siblings`): every write that no other write has seen is kept, with one causal context (dotted
-//!   version vectors, Preguiça et al. 2012; plain per-server vectors make siblings explode, as Riak 1.x learnt).
+//! - A single [`Version`] (`lww`). The latest independent write wins, and among its revisions the latest wins. Versions
+//!   are ordered by hybrid time and then by dot, and the winner replaces the whole value.
+//! - [`Siblings`] (`siblings`). Every write that no other write has seen is kept, under one causal context. This uses
+//!   dotted version vectors (Preguiça et al. 2012), because plain per-server vectors make the number of siblings
+//!   explode, as they did in Riak 1.x.
 //!
-//! Invariants, each with a property test: `join` is commutative, associative and idempotent; it never loses a
-//! concurrent sibling; objects with equal contexts have equal siblings, which is why [`Object::digest`] hashes the
-//! context alone. Left out: when a header or tombstone may go for good (that needs to know what other replicas hold).
+//! Invariants, each with a property test:
+//!
+//! - `join` is commutative, associative and idempotent.
+//! - `join` never loses a concurrent sibling.
+//! - Objects with equal contexts have equal siblings, so [`Object::digest`] hashes only the context.
+//!
+//! This module does not decide when a header or tombstone can be removed for good, because that depends on what the
+//! other replicas hold.
 
 mod context;
 mod draft;
@@ -33,40 +39,41 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::merkle::Slice;
 
-/// What a replica holds of one key.
+/// A replica's state for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Object<V = Bytes> {
     /// Last writer wins: one version.
     Lww(Version<V>),
-    /// All concurrent versions and what has been seen.
+    /// All concurrent versions and their causal context.
     Siblings(Siblings),
 }
 
-/// What an object says without the value, if the last writer wins: enough to join, compare and count it, and no holder of the
-/// value's memory. Siblings are whole, because joining them may keep some of the one and some of the other.
+/// An object without its last-writer-wins value. It is enough for joining, comparing and counting, and does not keep
+/// the value's memory alive. Siblings keep their values, because a join may take versions from both sides.
 pub type Header = Object<()>;
 
-/// What came of joining an incoming object into the one at hand.
+/// The result of joining an incoming object into the local one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The object at hand already holds everything that came in.
+    /// The local object already includes the incoming one.
     Unchanged,
-    /// The incoming object holds everything at hand: keep it as it came, bytes and all.
+    /// The incoming object includes the local one, so it can be stored as received, without encoding it again.
     Incoming,
-    /// Neither held the other; this is both.
+    /// Neither object included the other. This is their merge.
     Merged(Object),
 }
 
-/// The two objects are of different kinds, so one of them belongs to another namespace: a peer's mistake.
+/// The two objects are of different kinds. One of them must belong to another namespace, which is a peer's mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KindsDiffer;
 
-/// What may be given back of a stored object.
+/// The space that can be reclaimed from a stored object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reclaim {
-    /// Nothing.
+    /// Nothing can be reclaimed.
     Keep,
-    /// The values; this header stays, so that an older version on a replica that was away cannot come back.
+    /// Replace the object with this one, which lacks the expired values. Its header stays, so that an older version
+    /// cannot come back from a replica that was offline.
     Shrink(Object),
 }
 
@@ -90,7 +97,7 @@ impl<V> Object<V> {
         matches!(self.join(other), Ok(Joined::Unchanged))
     }
 
-    /// When the first version came into being that a reader may see at `wall_ms`, in Unix milliseconds.
+    /// Returns the creation time of the first version that is live at `wall_ms`, in Unix milliseconds.
     pub fn created_ms(&self, wall_ms: u64) -> Option<u64> {
         match self {
             Self::Lww(version) => version.is_live(wall_ms).then_some(version.created_ms),
@@ -101,7 +108,7 @@ impl<V> Object<V> {
         }
     }
 
-    /// The versions held without their values, deletions and expired ones alike.
+    /// Returns the headers of all versions, including deleted and expired ones.
     pub fn version_headers(&self) -> impl Iterator<Item = Version<()>> {
         let (one, several) = match self {
             Self::Lww(version) => (Some(version.header()), &[][..]),
@@ -110,7 +117,8 @@ impl<V> Object<V> {
         one.into_iter().chain(several.iter().map(Version::header))
     }
 
-    /// The same history without any value: joined into a copy, it takes away just what this object holds.
+    /// Returns the same history without any values. Joining it into a copy removes exactly the values that this object
+    /// holds.
     #[must_use]
     pub fn emptied(&self) -> Object {
         match self {
@@ -119,7 +127,7 @@ impl<V> Object<V> {
         }
     }
 
-    /// The time of the newest write, deletions included.
+    /// Returns the timestamp of the newest write, including deletions.
     pub fn written(&self) -> Hlc {
         match self {
             Self::Lww(version) => version.written,
@@ -127,7 +135,7 @@ impl<V> Object<V> {
         }
     }
 
-    /// If this is a tombstone that deleted nothing, the time of the last write that did change the key.
+    /// If this is a tombstone that deleted nothing, returns the time of the last write that did change the key.
     pub fn unchanged_since(&self) -> Option<Hlc> {
         match self {
             Self::Lww(version) => version.unchanged_since(),
@@ -135,12 +143,12 @@ impl<V> Object<V> {
         }
     }
 
-    /// The time of the last write that changed the key; zero if none was known.
+    /// Returns the time of the last write that changed the key, or zero if none was known.
     pub fn last_change(&self) -> Hlc {
         self.unchanged_since().unwrap_or_else(|| self.written())
     }
 
-    /// What a client hands back to say which versions it has seen.
+    /// Returns the context that a client sends back to say which versions it has seen.
     pub fn context(&self) -> Context {
         match self {
             Self::Lww(version) => Context::Lww(version.written),
@@ -148,8 +156,8 @@ impl<V> Object<V> {
         }
     }
 
-    /// 128 bits that are equal exactly when the versions are. Values, creation times and what expiry has dropped do
-    /// not count: they follow from the versions.
+    /// Returns a 128-bit hash that identifies the object's versions. It ignores values, creation times and whether
+    /// expired values have been dropped, because those follow from the versions.
     pub fn digest(&self) -> u128 {
         match self {
             Self::Lww(version) => {
@@ -167,7 +175,7 @@ impl<V> Object<V> {
 }
 
 impl Object {
-    /// The versions held, values, deletions and expired ones alike.
+    /// Returns all versions, including deleted and expired ones.
     pub fn versions(&self) -> &[Version] {
         match self {
             Self::Lww(version) => std::slice::from_ref(version),
@@ -175,13 +183,13 @@ impl Object {
         }
     }
 
-    /// The versions a reader may see at `wall_ms`.
+    /// Returns the versions that are visible to a reader at `wall_ms`.
     pub fn live(&self, wall_ms: u64) -> impl Iterator<Item = &Version> {
         self.versions().iter().filter(move |version| version.is_live(wall_ms))
     }
 
-    /// What of this object may be given back at `wall_ms`: values whose expiry slice has passed. Not sooner, or replicas
-    /// that give back at different moments would differ in what their Merkle trees count.
+    /// Returns what can be reclaimed at `wall_ms`: the values whose expiry slice has passed. If replicas reclaimed them
+    /// sooner, each at its own moment, their Merkle trees would differ.
     pub fn reclaim(&self, wall_ms: u64) -> Reclaim {
         let is_due = |version: &Version| Slice::of(version).has_passed(wall_ms);
         match self {

@@ -1,5 +1,5 @@
-//! Pruning of clocks under histories of chance: a cluster that prunes what is stable must show, replica by replica and
-//! step by step, exactly the siblings of one that never prunes.
+//! Property tests of clock pruning. After every step of a random history, each replica of a cluster that prunes stable
+//! pairs must have the same siblings as in a cluster that never prunes.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -24,7 +24,7 @@ enum Step {
         at: usize,
         seen_at: usize,
     },
-    /// Whoever made some earlier write, however long ago, writes again with the context it was given back.
+    /// The client that made some earlier write, however old, writes again with the context that it got back.
     PutAgain {
         at: usize,
         earlier: Index,
@@ -33,7 +33,7 @@ enum Step {
         from: usize,
         to: usize,
     },
-    /// Every replica joins what every other holds: what was written until now is stable.
+    /// All replicas join each other's objects, which makes every write so far stable.
     Settle,
     /// One replica prunes; the others may do so later or never.
     Prune {
@@ -55,14 +55,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// One of the two clusters. Writes are numbered, because their dots may differ where one has pruned an epoch.
+/// One of the two clusters. Writes are compared by number, because their dots can differ once an epoch has been pruned.
 struct Cluster {
     prunes: bool,
     replicas: Vec<Siblings>,
-    /// The contexts that writers have, one for each write, and an empty one.
+    /// The context returned for each write, plus an empty one.
     given_back: Vec<VersionVector>,
     runs: [u64; REPLICAS],
-    /// The serial of the last epoch when a replica last forgot anything.
+    /// For each replica, the latest epoch serial at the time when it last forgot something.
     forgotten: [u32; REPLICAS],
     writes: Vec<Dot>,
     stable: Hlc,
@@ -139,7 +139,7 @@ impl Cluster {
         }
     }
 
-    /// The numbers of the writes that each replica shows.
+    /// Returns the numbers of the writes that are visible on each replica.
     fn shown(&self) -> Vec<Vec<usize>> {
         let number =
             |dot: Dot| self.writes.iter().position(|&write| write == dot).expect("written");
@@ -183,7 +183,7 @@ proptest! {
     }
 }
 
-/// A thousand coordinators take turns on one key, each knowing what went before.
+/// A thousand coordinators write one key in turn, and each has seen the previous writes.
 #[test]
 fn a_thousand_coordinators_leave_a_bounded_clock_and_one_version() {
     const CLOCK_PAIRS_MAX: usize = 32;
@@ -213,8 +213,8 @@ fn a_thousand_coordinators_leave_a_bounded_clock_and_one_version() {
     }
 }
 
-/// Why the age of a pair is not that of its dots: this version is old and stable, but was overwritten a moment ago, and
-/// another replica has not heard of that.
+/// Shows why a pair's age is not the age of its dots. This version is old and stable, but it was just overwritten, and
+/// another replica does not know that yet.
 #[test]
 fn an_old_version_overwritten_just_now_keeps_its_pair() {
     let mut here = Siblings::new();
@@ -231,7 +231,7 @@ fn an_old_version_overwritten_just_now_keeps_its_pair() {
     assert_eq!(here.context().get(actor(1)), 0);
 }
 
-/// An object of a time before ages were kept: its pairs count as young as its newest write.
+/// In an object stored without ages, every pair counts as being as recent as the newest write.
 #[test]
 fn an_object_without_ages_is_pruned_late() {
     let context = [dot(1, 1), dot(2, 1)].into_iter().collect();
@@ -242,7 +242,7 @@ fn an_object_without_ages_is_pruned_late() {
     assert_eq!(old.prune(Hlc::from_millis(9), 1), 1);
 }
 
-/// What somebody would know of, had it not been removed and forgotten, is told from what is new.
+/// An unknown version that is old enough to have been seen must have been removed and forgotten. A newer one is kept.
 #[test]
 fn forgotten_versions_are_told_from_new_ones() {
     let mut sent = Siblings::new();

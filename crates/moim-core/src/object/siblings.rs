@@ -1,4 +1,4 @@
-//! All versions of a key that no other version has seen, and the causal context that covers them.
+//! Siblings: the versions of a key that no later write has seen, with the causal context that covers them.
 
 use bytes::Bytes;
 
@@ -7,24 +7,24 @@ use super::{Content, Joined, Object, Version};
 use crate::NodeId;
 use crate::clock::{Actor, Causality, Dot, Epoch, Hlc, VersionVector};
 
-/// How many concurrent versions one key may hold; a put beyond is refused until somebody resolves them. Bounds an
-/// object at this many times the pair limit.
+/// The most concurrent versions that a key can hold. Further puts are rejected until a client resolves the siblings.
+/// This limits an object's size to this many times the size limit of a key-value pair.
 pub const SIBLINGS_MAX: usize = 64;
 
-/// A set of versions and one context. Every version's dot is in the context; a dot in the context without a version
-/// was overwritten, deleted or has expired.
+/// A set of concurrent versions with one causal context. Every version's dot is in the context. A dot that is in the
+/// context but has no version was overwritten, was deleted or has expired.
 #[derive(Clone, Debug, Default)]
 pub struct Siblings {
     context: VersionVector,
-    /// Of each pair of the context, in its order: the time of the last write that changed what the pair says (see
-    /// [`Siblings::prune`]).
+    /// For each (actor, counter) pair of the context, in order, the time of the last write that affected the pair. See
+    /// [`Siblings::prune`].
     ages: Vec<Hlc>,
     /// Sorted by dot.
     versions: Vec<Version>,
     written: Hlc,
 }
 
-/// Ages are bookkeeping: replicas may disagree on them for a while and still hold the same.
+/// Ignores ages. They are bookkeeping, on which replicas with the same data may briefly disagree.
 impl PartialEq for Siblings {
     fn eq(&self, other: &Self) -> bool {
         (&self.context, &self.versions, self.written)
@@ -35,13 +35,15 @@ impl PartialEq for Siblings {
 impl Eq for Siblings {}
 
 impl Siblings {
-    /// Never written.
+    /// Creates the state of a key that has never been written.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From decoded parts, if they keep the invariant that every dot is in the context, each once. `ages` is one for
-    /// each pair of the context; without them every pair counts as old as the newest write, which keeps it longest.
+    /// Builds siblings from decoded parts. Returns `None` unless each version's dot is unique and in the context.
+    ///
+    /// `ages` has one entry per context pair. Without it, every pair gets the time of the newest write, which delays
+    /// pruning the longest.
     pub(super) fn from_parts(
         context: VersionVector,
         ages: Option<Vec<Hlc>>,
@@ -53,7 +55,7 @@ impl Siblings {
         siblings.is_sound().then_some(siblings)
     }
 
-    /// Every version has a value, and its dot is in the context, each once; every pair has an age.
+    /// Checks that every version has a value and a unique dot within the context, and that every pair has an age.
     fn is_sound(&self) -> bool {
         let Self { context, ages, versions, .. } = self;
         let covered = versions.iter().all(|version| context.contains(version.dot));
@@ -62,37 +64,39 @@ impl Siblings {
         covered && sorted && valued && ages.len() == context.len()
     }
 
-    /// Everything seen.
+    /// Returns the causal context, which covers every write seen.
     pub fn context(&self) -> &VersionVector {
         &self.context
     }
 
-    /// The age of each pair of the context, in its order.
+    /// Returns the age of each context pair, in the context's order.
     pub(super) fn ages(&self) -> &[Hlc] {
         &self.ages
     }
 
-    /// The concurrent versions, in the order of their dots.
+    /// Returns the concurrent versions, sorted by dot.
     pub fn versions(&self) -> &[Version] {
         &self.versions
     }
 
-    /// The newest write, deletions included.
+    /// Returns the timestamp of the newest write, including deletions.
     pub fn written(&self) -> Hlc {
         self.written
     }
 
-    /// The dot of the next write that `node` coordinates, by the rule of [`Epoch`]: go on counting only under an epoch
-    /// of this run that the object at hand contains, and that began after the last of which this node has `forgotten` a
-    /// write to this object; otherwise begin a `fresh` one (INV-3).
+    /// Returns the dot for the next write that `node` coordinates, following the rule described at [`Epoch`] (INV-3).
     ///
-    /// An epoch of which the writer has not `seen` every write is passed over, whether those writes left a version or
-    /// removed one. So `seen` and the new dot together cover what the writer knows and nothing else, and can be handed
-    /// back as its new context. A context that names a deletion without what the deletion covered would bring the
-    /// deleted version back: a replica that takes such a context over looks as if it knew more than it does.
+    /// The node continues an epoch only if it belongs to the current run, is in this object's context, and is later
+    /// than `forgotten`, the last epoch of which the node has forgotten a write to this object. Otherwise it calls
+    /// `fresh` to start a new epoch.
     ///
-    /// So is an epoch that has reached its last counter. No node gets there, but a client may make up a context that says
-    /// so, of this epoch or of `fresh` ones; the next dot would be one that no decoder takes.
+    /// An epoch is also skipped unless the writer has `seen` all its writes, including deletions. Then `seen` plus the
+    /// new dot covers exactly what the writer knows, and can be returned as its new context. A context that included a
+    /// deletion but not the versions that it deleted could bring those versions back, because a replica that adopts the
+    /// context would appear to know more than it does.
+    ///
+    /// Finally, an epoch is skipped if it has reached the largest counter, because no decoder would accept the next
+    /// dot. A node never counts that far, but a client can forge a context that claims so, even for `fresh` epochs.
     pub fn next_dot(
         &self,
         node: NodeId,
@@ -116,7 +120,7 @@ impl Siblings {
         dot
     }
 
-    /// Adds a version that replaces exactly what its writer had `seen`.
+    /// Adds a version, which replaces exactly the versions that its writer had `seen`.
     pub fn put(&mut self, version: Version, seen: &VersionVector) {
         assert!(!self.context.contains(version.dot), "a dot was issued twice");
         self.forget(seen, version.dot, version.written);
@@ -125,15 +129,16 @@ impl Siblings {
         debug_assert!(self.is_sound(), "a put left siblings that no decoder takes");
     }
 
-    /// Removes exactly what the deleter had `seen`. The deletion has a dot of its own, so that equal contexts mean
-    /// equal siblings.
+    /// Removes exactly the versions that the deleting client had `seen`. The deletion gets its own dot, so that equal
+    /// contexts imply equal siblings.
     pub fn delete(&mut self, dot: Dot, written: Hlc, seen: &VersionVector) {
         assert!(!self.context.contains(dot), "a dot was issued twice");
         self.forget(seen, dot, written);
     }
 
-    /// Joins two histories: a version survives if the other side holds it too or has never seen it. That holds for
-    /// what expiry has dropped as well, whichever history is longer, or the order of joining would show.
+    /// Joins two histories. A version survives if the other side also holds it or has never seen it. The same rule
+    /// applies to versions dropped by expiry, whichever history is longer; otherwise the result would depend on the
+    /// order of joins.
     pub(super) fn join(&self, incoming: &Self) -> Joined {
         let causality = self.context.compare(&incoming.context);
         let known_here = matches!(causality, Causality::Descendant | Causality::Equal);
@@ -151,7 +156,7 @@ impl Siblings {
         Joined::Merged(Object::Siblings(both))
     }
 
-    /// The same history without the values that expiry has taken.
+    /// Returns the same history without the versions for which `gone` returns true.
     #[must_use]
     pub(super) fn without(&self, gone: impl Fn(&Version) -> bool) -> Self {
         let mut kept = self.clone();
@@ -159,16 +164,18 @@ impl Siblings {
         kept
     }
 
-    /// Keeps the clock small: removes the oldest pairs whose age is at or below `stable` and of which no
-    /// version is held, until `pairs_max` remain or none qualifies. Returns how many went.
+    /// Shrinks the context towards `pairs_max` pairs and returns the number removed. Pairs are removed oldest first,
+    /// and only if their age is at or before `stable` and no version of theirs is still held.
     ///
-    /// The age of a pair is not when its dot was issued but when the last write changed what the pair says: issued a
-    /// dot of it, overwrote or deleted a version of it, or brought it in a client's context. Once that write is stable
-    /// every owner has it, none holds a version of the pair, and none is on its way; then there is nothing left that the
-    /// pair could tell from a new write. Cutting by the dots' own age would not do: a version of long ago may have been
-    /// overwritten a moment ago, and come back as a false sibling from a replica that has not heard of it.
+    /// A pair's age is the time of the last write that affected it: one that issued a dot of its actor, overwrote or
+    /// deleted one of its versions, or brought the pair in with a client's context. Once that write is stable, every
+    /// owner has it, and no version of the pair is stored or in flight. The pair is then no longer needed to tell old
+    /// writes from new ones.
     ///
-    /// Ties go by actor, so that replicas that know the same prune the same.
+    /// Pruning by the age of the dots themselves would be wrong. A very old version may have been overwritten a moment
+    /// ago, and would come back as a false sibling from a replica that has missed the overwrite.
+    ///
+    /// Ties are broken by actor, so that replicas with the same state prune the same pairs.
     pub fn prune(&mut self, stable: Hlc, pairs_max: usize) -> usize {
         let excess = self.context.len().saturating_sub(pairs_max);
         if excess == 0 {
@@ -189,9 +196,12 @@ impl Siblings {
         gone.len()
     }
 
-    /// Versions that somebody who holds `known` of this key, and everything that was written up to `complete`, has not
-    /// heard of although it would have: they were removed and forgotten (INV-7). Returns this without them, and whether
-    /// there were any; the context stays, so that whoever still holds them learns that they are gone.
+    /// Removes the versions that the receiving replica has already deleted and forgotten (INV-7). That replica holds
+    /// `known` for this key and has received every write up to `complete`. So if a version is that old and `known` does
+    /// not cover it, it must have been forgotten.
+    ///
+    /// Returns the remaining siblings and whether any were removed. The context is kept, so that replicas that still
+    /// hold those versions learn that they are gone.
     pub fn without_forgotten(&self, known: Option<&Self>, complete: Hlc) -> (Self, bool) {
         let mut kept = self.clone();
         kept.versions.retain(|version| {
@@ -233,7 +243,7 @@ impl Siblings {
         self.written = self.written.max(written);
     }
 
-    /// Whether `other` has seen a version of this and no longer holds it.
+    /// Whether `other` has seen and removed one of this object's versions.
     fn loses_to(&self, other: &Self) -> bool {
         self.versions.iter().any(|version| other.has_removed(version.dot))
     }
@@ -254,7 +264,7 @@ impl Siblings {
         Self { context, ages, versions, written: self.written.max(other.written) }
     }
 
-    /// Has seen it, and holds it no more: it was overwritten, deleted or has expired.
+    /// Whether the write has been seen but is no longer held, because it was overwritten, was deleted or has expired.
     fn has_removed(&self, dot: Dot) -> bool {
         let holds = self.versions.binary_search_by_key(&dot, |version| version.dot).is_ok();
         !holds && self.context.contains(dot)
@@ -262,7 +272,7 @@ impl Siblings {
 }
 
 impl Version {
-    /// A value as a `siblings` or `lww` write makes it.
+    /// Creates an independent write of a value, without expiry, for a `siblings` or `lww` namespace.
     pub fn of_value(written: Hlc, dot: Dot, value: Bytes) -> Self {
         let created_ms = written.millis();
         let content = Content::Value(value);

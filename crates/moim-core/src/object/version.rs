@@ -1,86 +1,89 @@
-//! One write of one key.
+//! A version: the result of one write to one key, with its timestamp, expiry and value.
 
 use bytes::Bytes;
 
 use crate::clock::{Dot, Hlc};
 
-/// What a write left behind: with `()` for its bytes, only whether there is a value.
+/// The content of a version. With `V = ()`, it records only whether there is a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content<V = Bytes> {
     /// Opaque bytes.
     Value(V),
     /// A tombstone.
     Deleted,
-    /// The value expired and was given back; the header stays (INV-7).
+    /// The value expired and its space was reclaimed. The header stays (INV-7).
     Dropped,
 }
 
-/// When a write was made, and which it is: no two writes share one, and all are ordered by it.
+/// The time and identity of a write. Stamps are unique and put all writes in a total order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// In hybrid time.
+    /// The hybrid timestamp.
     pub written: Hlc,
-    /// Tells apart what was written in the same moment.
+    /// Distinguishes writes that have the same timestamp.
     pub dot: Dot,
 }
 
-/// An immutable version of a value, with its figures; with `()` for the value, only those.
+/// An immutable version of a value, with its metadata. With `V = ()`, it holds only the metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version<V = Bytes> {
-    /// When it was written, in hybrid time. Users see its 64 bits as the version number.
+    /// The hybrid timestamp of the write. Users see its 64 bits as the version number.
     pub written: Hlc,
-    /// Which write it is.
+    /// Identifies the write.
     pub dot: Dot,
-    /// When the key came into being, in Unix milliseconds, as far as the coordinator knew. A tombstone that deleted nothing
-    /// keeps something else here: see [`Version::unchanged_since`].
+    /// When the key was created, as far as the coordinator knew, in Unix milliseconds. A tombstone that deleted nothing
+    /// uses this field differently: see [`Version::unchanged_since`].
     pub created_ms: u64,
-    /// The absolute deadline in Unix milliseconds, 0 for none. Whoever serves a read judges it; nothing is sent.
+    /// The expiry deadline in Unix milliseconds, or 0 for none. The node that serves a read checks it, so expiry needs
+    /// no messages.
     pub expires_ms: u64,
-    /// The value, or what became of it.
+    /// The value, or the reason that there is none.
     pub content: Content<V>,
-    /// In `lww`, the independent write that this one goes back to, if it is a *revision*: one that was decided on the
-    /// strength of the version that it replaces (`EXPIRE`, `INCR`, `SET NX`). `None` if it is independent itself. Boxed,
-    /// because most are.
+    /// In `lww`, the independent write that a *revision* derives from. A revision is a write whose result depends on
+    /// the version that it replaces, such as `EXPIRE`, `INCR` or `SET NX`. The field is `None` for an independent
+    /// write, and is boxed because most writes are independent.
     pub base: Option<Box<Stamp>>,
 }
 
-/// Set in `created_ms` of a tombstone that deleted nothing. No time in milliseconds or in hybrid time has this bit.
+/// A flag in `created_ms` that marks a tombstone that deleted nothing. No real wall or hybrid time has this bit set.
 const DELETED_NOTHING: u64 = 1 << 63;
 
 impl<V> Version<V> {
-    /// If this tombstone deleted nothing, the time of the last write that did change the key; zero if none was known.
+    /// If this tombstone deleted nothing, returns the time of the last write that did change the key, or zero if none
+    /// was known.
     pub fn unchanged_since(&self) -> Option<Hlc> {
         let is_marked = self.value().is_none() && self.created_ms & DELETED_NOTHING != 0;
         is_marked.then(|| Hlc::from_u64(self.created_ms & !DELETED_NOTHING))
     }
 
-    /// Marks a tombstone as one that deleted nothing, because the key has been missing since this write.
+    /// Marks a tombstone as having deleted nothing, because the key has been absent since the write at `since`.
     pub fn mark_unchanged(&mut self, since: Hlc) {
         debug_assert!(self.value().is_none(), "only a deletion can leave a key unchanged");
         self.created_ms = since.as_u64() | DELETED_NOTHING;
     }
 
-    /// When the key came into being, in Unix milliseconds. For a tombstone that deleted nothing, when it was written.
+    /// Returns when the key was created, in Unix milliseconds. For a tombstone that deleted nothing, returns its write
+    /// time.
     pub fn creation_ms(&self) -> u64 {
         if self.unchanged_since().is_some() { self.written.millis() } else { self.created_ms }
     }
 
-    /// When it was written, and which write it is.
+    /// Returns the timestamp and dot of the write.
     pub fn stamp(&self) -> Stamp {
         Stamp { written: self.written, dot: self.dot }
     }
 
-    /// The independent write that it goes back to, which is itself unless it is a revision.
+    /// Returns the stamp of the independent write that a revision derives from, or the version's own stamp otherwise.
     pub fn base(&self) -> Stamp {
         self.base.as_deref().copied().unwrap_or_else(|| self.stamp())
     }
 
-    /// All of it but the value.
+    /// Returns the version without its value.
     pub fn header(&self) -> Version<()> {
         self.with_value(|| ())
     }
 
-    /// The same with another value, if it has one.
+    /// Returns a copy in which the value, if there is one, is replaced by the result of `value`.
     pub(super) fn with_value<W>(&self, value: impl FnOnce() -> W) -> Version<W> {
         let Self { written, dot, created_ms, expires_ms, .. } = *self;
         let content = match self.content {
@@ -91,7 +94,7 @@ impl<V> Version<V> {
         Version { written, dot, created_ms, expires_ms, content, base: self.base.clone() }
     }
 
-    /// The same version with its value given back.
+    /// Returns a copy whose content is [`Content::Dropped`].
     #[must_use]
     pub fn without_value(&self) -> Version {
         let Self { written, dot, created_ms, expires_ms, .. } = *self;
@@ -99,17 +102,17 @@ impl<V> Version<V> {
         Version { written, dot, created_ms, expires_ms, content, base }
     }
 
-    /// Whether it was decided on the strength of the version that it replaces.
+    /// Whether the write depended on the version that it replaced.
     pub fn is_revision(&self) -> bool {
         self.base.is_some()
     }
 
-    /// Whether `lww` chooses this version when it meets `other`.
+    /// Whether this version wins over `other` under `lww`.
     pub fn outranks(&self, other: &Self) -> bool {
         self.precedence() > other.precedence()
     }
 
-    /// The value, if there is one, expired or not.
+    /// Returns the value, if there is one, even if it has expired.
     pub fn value(&self) -> Option<&V> {
         match &self.content {
             Content::Value(value) => Some(value),
@@ -122,13 +125,14 @@ impl<V> Version<V> {
         self.expires_ms != 0 && self.expires_ms <= wall_ms
     }
 
-    /// Whether a reader may see the value at `wall_ms`.
+    /// Whether the version has a value that has not expired at `wall_ms`.
     pub fn is_live(&self, wall_ms: u64) -> bool {
         self.value().is_some() && !self.is_expired(wall_ms)
     }
 
-    /// The order in which `lww` chooses: by the independent write that a version goes back to, so that no revision of what
-    /// came before outranks a newer one, however late it is; then by its own stamp; then the copy whose value is already gone.
+    /// Returns the key by which `lww` picks a winner. The base comes first, so that a revision of an old write never
+    /// beats a newer independent write, however late the revision is. The version's own stamp comes next. Between
+    /// copies of the same version, the one whose value has been dropped wins.
     pub(super) fn precedence(&self) -> (Stamp, Stamp, bool) {
         (self.base(), self.stamp(), matches!(self.content, Content::Dropped))
     }

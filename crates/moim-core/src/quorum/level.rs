@@ -1,11 +1,11 @@
-//! Consistency levels by name, as Cassandra's users know them, or by number.
+//! Consistency levels, given as a number of replicas or by the names that Cassandra uses.
 
 use std::fmt;
 use std::str::FromStr;
 
 use super::COPIES_MAX;
 
-/// How many replicas a request wants to hear from, before N is known.
+/// How many replicas must reply to a request. [`Level::resolve`] turns it into a number once N is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
     /// This many replicas; `ONE`, `TWO` and `THREE` are 1, 2 and 3.
@@ -22,7 +22,7 @@ pub enum Level {
     EachQuorum,
 }
 
-/// Why a text names no level.
+/// The text is not a valid consistency level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "'{0}' is no consistency level: use ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM \
@@ -43,7 +43,7 @@ impl Level {
         matches!(self, Self::LocalOne | Self::LocalQuorum)
     }
 
-    /// What it means where the coordinator's data centre has no replica.
+    /// Returns the level to use when the coordinator's data centre has no replica.
     #[must_use]
     pub fn anywhere(self) -> Self {
         match self {
@@ -53,8 +53,8 @@ impl Level {
         }
     }
 
-    /// How many of `copies` replicas this level needs. May exceed `copies` for a number: such a request is
-    /// impossible and is told so, never quietly weakened. With one data centre the local levels are the plain ones.
+    /// Returns how many of `copies` replicas this level needs. A numeric level may exceed `copies`; such a request must
+    /// fail instead of being silently weakened. With one data centre, the local levels equal the plain ones.
     pub fn resolve(self, copies: u8) -> u8 {
         assert!(copies > 0, "a partition has at least one owner");
         match self {

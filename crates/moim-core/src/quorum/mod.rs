@@ -1,7 +1,7 @@
-//! N, R, W, named levels, and the counting of replies.
+//! Quorum sizes (N, R and W), consistency levels, and the counting of replies.
 //!
-//! A vote is pending, reached or impossible, never a bool: "not yet" and "never" are different facts, and a caller
-//! that knows "never" can answer at once instead of waiting for a deadline.
+//! A vote has three outcomes: pending, reached or impossible. A boolean would not distinguish "not yet" from "never",
+//! and a caller that knows that a quorum is impossible can fail at once instead of waiting for a timeout.
 
 mod level;
 mod verdict;
@@ -9,10 +9,10 @@ mod verdict;
 pub use level::{Level, LevelError};
 pub use verdict::Verdict;
 
-/// The largest N: more copies than this buy nothing and would make every message list unbounded.
+/// The largest N. More copies would bring no benefit, and the limit bounds the length of lists in messages.
 pub const COPIES_MAX: u8 = 16;
 
-/// Copies, and how many of them a read or a write needs to hear from.
+/// The number of copies (N), and how many of them must reply to a read (R) or a write (W).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorum {
     n: u8,
@@ -20,7 +20,7 @@ pub struct Quorum {
     w: u8,
 }
 
-/// Why three numbers are no quorum.
+/// The reason that N, R and W do not form a valid quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuorumError {
     /// N is zero or above [`COPIES_MAX`].
@@ -29,23 +29,23 @@ pub enum QuorumError {
     /// R is zero or above N.
     #[error("r = {r} must be between 1 and n = {n}")]
     Reads {
-        /// Replies asked for.
+        /// The requested R.
         r: u8,
-        /// Copies there are.
+        /// The number of copies.
         n: u8,
     },
     /// W is zero or above N.
     #[error("w = {w} must be between 1 and n = {n}")]
     Writes {
-        /// Acknowledgements asked for.
+        /// The requested W.
         w: u8,
-        /// Copies there are.
+        /// The number of copies.
         n: u8,
     },
 }
 
 impl Quorum {
-    /// Checks once, so that nobody has to check again.
+    /// Validates the three numbers, so that users of a `Quorum` do not have to.
     pub fn new(n: u8, r: u8, w: u8) -> Result<Self, QuorumError> {
         match () {
             () if n == 0 || n > COPIES_MAX => Err(QuorumError::Copies(n)),
@@ -55,27 +55,27 @@ impl Quorum {
         }
     }
 
-    /// Copies.
+    /// Returns the number of copies.
     pub fn n(self) -> u8 {
         self.n
     }
 
-    /// Replies that a read needs.
+    /// Returns the number of replies that a read needs.
     pub fn r(self) -> u8 {
         self.r
     }
 
-    /// Acknowledgements that a write needs.
+    /// Returns the number of acknowledgements that a write needs.
     pub fn w(self) -> u8 {
         self.w
     }
 
-    /// Whether every read quorum meets every write quorum (R + W > N).
+    /// Whether every read quorum overlaps every write quorum (R + W > N).
     pub fn overlaps(self) -> bool {
         self.r + self.w > self.n
     }
 
-    /// Whether any two write quorums meet (2W > N), so that a write learns of an acknowledged one before it.
+    /// Whether any two write quorums overlap (2W > N), so that a write finds out about earlier acknowledged writes.
     pub fn writes_overlap(self) -> bool {
         2 * self.w > self.n
     }

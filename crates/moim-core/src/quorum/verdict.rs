@@ -1,19 +1,19 @@
-//! What votes towards a level come to.
+//! Decides from the replies so far whether a quorum is reached, still pending or impossible.
 
-/// What is known about a vote so far.
+/// The state of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not enough yet, and still possible.
+    /// Too few have voted yes so far, but enough still can.
     Pending,
-    /// Enough.
+    /// Enough have voted yes.
     Reached,
-    /// Not enough, and never will be: too many can no longer answer yes.
+    /// Too many have voted no or can no longer reply.
     Impossible,
 }
 
 impl Verdict {
-    /// What it comes to when so many of the `voters` have said yes, and so many no or can no longer answer. `needed` may exceed the
-    /// voters: then it is impossible from the start.
+    /// Returns the state of a vote. `no` includes the voters that can no longer reply. If `needed` exceeds `voters`,
+    /// the vote is impossible from the start.
     pub fn of(voters: u8, needed: u8, yes: u8, no: u8) -> Self {
         assert!(needed > 0, "a vote on nothing is over before it begins");
         assert!(yes + no <= voters, "more votes than voters");
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The definition, over the list of votes.
+    /// A reference implementation that counts the individual votes.
     fn recount(needed: usize, votes: &[Option<bool>]) -> Verdict {
         let yes = votes.iter().filter(|&&vote| vote == Some(true)).count();
         let silent = votes.iter().filter(|vote| vote.is_none()).count();

@@ -1,13 +1,17 @@
-//! Dealing partitions out to members, so that any N consecutive ones lie on distinct machines (and zones, where there
-//! are enough), in numbers proportional to weight. Then the balance of copies follows from the balance of virtual
-//! nodes: the copies of a partition are simply its own owner and those of the next partitions.
+//! The initial assignment of partitions to members.
+//!
+//! Each member gets partitions in proportion to its weight, and any N consecutive partitions go to different machines
+//! (and different zones, if there are enough). The copies of a partition are stored by its owner and the owners of the
+//! following partitions, so balancing the partitions also balances the copies.
 
 use super::{Member, PartitionCount};
 
-/// Deals all partitions out to founding `members` for `copies` copies. Deterministic: no float, no hash, no chance.
+/// Assigns all partitions to the founding `members`, for N = `copies`. The result is deterministic: it uses no floating
+/// point, hashing or randomness.
 ///
-/// A smooth weighted round robin (each turn everybody gains credit by weight, the richest pays the total) that passes
-/// over members whose machine or zone was dealt within the last `copies - 1` partitions.
+/// The algorithm is a smooth weighted round robin. In each step, every member gains credit equal to its weight, and the
+/// member with the most credit takes the partition and pays the total weight. A member is skipped if its machine or
+/// zone received one of the last `copies - 1` partitions.
 pub fn claim(partitions: PartitionCount, members: &[Member], copies: u8) -> Vec<u16> {
     assert!(!members.is_empty(), "somebody must own the partitions");
     let reach = usize::from(copies.max(1)) - 1;
@@ -28,14 +32,15 @@ pub fn claim(partitions: PartitionCount, members: &[Member], copies: u8) -> Vec<
     owners
 }
 
-/// The owners within `reach` before position `at`, and after it where the ring has wrapped around.
+/// Returns the owners of the `reach` partitions before `at`, and of those after it where the ring wraps around.
 fn neighbours(owners: &[u16], at: usize, count: usize, reach: usize) -> Vec<usize> {
     let before = owners[at.saturating_sub(reach)..].iter();
     let wrapped = (at + reach + 1).saturating_sub(count).min(owners.len());
     before.chain(&owners[..wrapped]).map(|&owner| usize::from(owner)).collect()
 }
 
-/// The member with the most credit among those that keep zones apart; failing that, machines; failing that, nodes.
+/// Returns the member with the most credit whose zone differs from those of the `near` members. If there is none, it
+/// requires only a different machine, and then only a different node.
 fn richest(members: &[Member], credit: &[i64], near: &[usize]) -> usize {
     let apart = |rule: fn(&Member, &Member) -> bool| {
         let allowed =

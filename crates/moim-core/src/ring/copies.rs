@@ -1,4 +1,4 @@
-//! How many copies a namespace has: in all, or in each data centre.
+//! A namespace's replication factor, given either as a total or per data centre.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,17 +6,17 @@ use std::str::FromStr;
 
 use crate::quorum::COPIES_MAX;
 
-/// N, as a namespace has it.
+/// The number of copies (N) that a namespace is configured with.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Copies {
-    /// So many, whatever data centres there are.
+    /// This many copies, placed without regard to data centres.
     Anywhere(u8),
-    /// So many in each of these data centres, and none in others.
+    /// This many copies in each of the named data centres, and none elsewhere.
     Within(BTreeMap<String, u8>),
 }
 
 impl Copies {
-    /// In all.
+    /// Returns the number of copies across all data centres.
     pub fn total(&self) -> u8 {
         match self {
             Self::Anywhere(n) => *n,
@@ -50,22 +50,22 @@ impl fmt::Display for Copies {
     }
 }
 
-/// Why something is no number of copies.
+/// The reason that a number of copies is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopiesError {
-    /// It is neither a number nor a list of data centres.
+    /// The text is neither a number nor a list of data centres.
     #[error("a number is expected, as 3, or copies by data centre, as seoul:3,oregon:2")]
     Form,
     /// A data centre is named twice.
     #[error("data centre '{0}' is named twice")]
     Twice(String),
-    /// There is none, or there are more than [`COPIES_MAX`].
+    /// The number is zero or above [`COPIES_MAX`].
     #[error("1 to {COPIES_MAX} copies are possible, not {0}")]
     Count(u64),
 }
 
 impl Copies {
-    /// So many in each of these data centres.
+    /// Validates a number of copies for each data centre.
     pub fn within(centres: impl IntoIterator<Item = (String, u64)>) -> Result<Self, CopiesError> {
         let (mut within, mut total) = (BTreeMap::new(), 0_u64);
         for (centre, n) in centres {
@@ -82,7 +82,7 @@ impl Copies {
         Ok(Self::Within(within))
     }
 
-    /// So many, whatever data centres there are.
+    /// Validates a number of copies that is independent of data centres.
     pub fn anywhere(n: u64) -> Result<Self, CopiesError> {
         let count = u8::try_from(n).ok().filter(|count| (1..=COPIES_MAX).contains(count));
         count.map(Self::Anywhere).ok_or(CopiesError::Count(n))

@@ -1,15 +1,21 @@
-//! Which nodes hold which keys.
+//! The consistent-hashing ring, which determines the nodes that store each key.
 //!
-//! A key hashes to one of 16384 slots (Redis Cluster's function, so that its clients find the right node), a run of
-//! consecutive slots is a [`Partition`], and every partition is one virtual node of the member that claims it. The
-//! copies of a partition are the first N distinct machines clockwise, of distinct zones while zones remain: Dynamo's
-//! third strategy (section 6.2). The owner table is part of the ring, so all nodes agree on it by construction.
+//! A key hashes to one of 16384 slots, using Redis Cluster's hash function so that cluster clients find the right node.
+//! A range of consecutive slots forms a [`Partition`], and each partition is a virtual node of the member that owns it.
+//! The copies of a partition go to the first N different machines clockwise, preferring zones that have no copy yet.
+//! This is Dynamo's third strategy (section 6.2). The owner table is stored in the ring, so all nodes that have the
+//! same ring agree on it.
 //!
-//! Where members are in several data centres, each of these has a ring of its own beside the ring of all, for namespaces that
-//! say how many copies each holds ([`Copies::Within`]): what changes in one data centre moves nothing in another.
+//! If members are in several data centres, each data centre also has its own ring. Namespaces that set their copies per
+//! data centre ([`Copies::Within`]) use those rings, so a change in one data centre moves no data in another.
 //!
-//! Invariants: a preference list never names a machine twice; a node has virtual nodes in proportion to its weight;
-//! a ring is immutable, a change is a new one with a higher version. Left out: how versions are agreed on.
+//! Invariants:
+//!
+//! - A preference list never contains the same machine twice.
+//! - A member's number of virtual nodes is proportional to its weight.
+//! - A ring is immutable. A change produces a new ring with a higher version.
+//!
+//! How nodes agree on the next version is outside this module.
 
 mod claim;
 mod copies;
@@ -23,59 +29,60 @@ pub use slot::{Partition, PartitionCount, PartitionCountError, SLOTS, Slot, hash
 use crate::quorum::COPIES_MAX;
 use crate::{MachineId, NodeId};
 
-/// A member of the ring and what placement needs to know of it.
+/// A member of the ring, with the attributes that placement uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
+    /// The node's id.
     pub node: NodeId,
-    /// The failure domain that never holds two copies.
+    /// The node's machine. A machine never holds two copies of a key.
     pub machine: MachineId,
-    /// The rack or availability zone; copies spread over zones while there are enough.
+    /// The rack or availability zone. Copies go to different zones if there are enough.
     pub zone: String,
     /// The data centre.
     pub dc: String,
-    /// Capacity relative to the others; virtual nodes are in proportion to it. At least 1.
+    /// The capacity relative to other members, at least 1. The number of virtual nodes is proportional to it.
     pub weight: u32,
 }
 
-/// Members the ring can hold: its owner table counts them in sixteen bits, and gossip stays within a frame.
+/// The most members that a ring can have. Indexes into the owner table must fit in 16 bits, and gossip must fit in one
+/// frame.
 pub const MEMBERS_MAX: usize = 1_000;
 
-/// Copies that the ring of one data centre keeps apart best.
+/// The number of copies for which a data centre's own ring is laid out.
 const COPIES_WITHIN: u8 = 3;
 
-/// The table of owners at one version.
+/// One version of the assignment of partitions to members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     version: u64,
     partitions: PartitionCount,
     members: Vec<Member>,
-    /// Per partition, the index of the member whose virtual node it is.
+    /// For each partition, the index of the member that has it as a virtual node.
     owners: Vec<u16>,
-    /// Per partition, members in the order in which they are asked to hold a copy: lists of one length behind each
-    /// other, because every request looks here.
+    /// For each partition, the members in the order in which they are chosen to hold a copy. The lists have equal
+    /// length and are concatenated, because every request looks one up.
     preferences: Vec<u16>,
-    /// The rings of data centres, in the order of their names; none where there is only one.
+    /// The ring of each data centre, sorted by name. Empty if there is only one data centre.
     within: Vec<Self>,
 }
 
-/// Why parts do not make a ring.
+/// The reason that a ring is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// No members, or more than [`MEMBERS_MAX`].
+    /// There are no members, or more than [`MEMBERS_MAX`].
     #[error("a ring has 1 to {MEMBERS_MAX} members, not {0}")]
     Members(usize),
-    /// Two members with one node id.
+    /// Two members have the same node id.
     #[error("node {0} is in the ring twice")]
     Duplicate(NodeId),
-    /// The owner table is not one valid member per partition.
+    /// The owner table does not have exactly one valid member for each partition.
     #[error("the owner table does not name one member for each partition")]
     Owners,
 }
 
 impl Ring {
-    /// The first ring of a cluster: members in the order of their ids, partitions claimed by weight. The same members
-    /// give the same ring on every node.
+    /// Creates a cluster's first ring. Members are sorted by id and get partitions by weight, so every node computes
+    /// the same ring from the same members.
     pub fn found(
         partitions: PartitionCount,
         mut members: Vec<Member>,
@@ -87,7 +94,7 @@ impl Ring {
         Self::from_parts(1, partitions, members, owners)?.divided(None)
     }
 
-    /// The ring that this one becomes with other members, at a later version: as few copies move as the balance allows.
+    /// Returns a later version of this ring with different members. It moves as few copies as balance allows.
     pub fn with_members(
         &self,
         version: u64,
@@ -111,7 +118,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The same with a ring for each data centre if there are several, made of those that there were `before`.
+    /// Adds a ring for each data centre if there are several, starting from the corresponding rings in `before`.
     fn divided(mut self, before: Option<&Self>) -> Result<Self, RingError> {
         let mut centres: Vec<_> = self.members.iter().map(|member| &member.dc).collect();
         centres.sort_unstable();
@@ -132,12 +139,12 @@ impl Ring {
         Ok(self)
     }
 
-    /// A ring that was stored or sent without those of its data centres: they are as they were when it was founded.
+    /// Completes a ring that was stored or sent without its data centres' rings, by computing them as at founding.
     pub fn as_founded(self) -> Result<Self, RingError> {
         self.divided(None)
     }
 
-    /// The same ring with these for its data centres, in the order of their names.
+    /// Returns this ring with the given rings for its data centres, which must be sorted by name.
     pub fn with_centres(self, within: Vec<Self>) -> Result<Self, RingError> {
         let is_one = |ring: &Self| {
             let centre = ring.members.first().map(|member| &member.dc);
@@ -157,17 +164,17 @@ impl Ring {
         Ok(Self { within, ..self })
     }
 
-    /// The rings of its data centres; none where there is only one.
+    /// Returns the rings of the data centres, or none if there is only one data centre.
     pub fn centres(&self) -> &[Self] {
         &self.within
     }
 
-    /// The data centre of the first member: that of all, in the ring of one.
+    /// Returns the first member's data centre. In a data centre's own ring, all members share it.
     fn centre(&self) -> &str {
         &self.members[0].dc
     }
 
-    /// The ring of a data centre, if there is one of this name.
+    /// Returns the ring of the named data centre, if it has members.
     pub fn within(&self, centre: &str) -> Option<&Self> {
         if self.within.is_empty() {
             return (self.centre() == centre).then_some(self);
@@ -175,7 +182,7 @@ impl Ring {
         self.within.iter().find(|ring| ring.centre() == centre)
     }
 
-    /// A ring as it was stored or sent.
+    /// Rebuilds and validates a ring that was stored or received.
     pub fn from_parts(
         version: u64,
         partitions: PartitionCount,
@@ -196,32 +203,32 @@ impl Ring {
         Ok(Self { version, partitions, members, owners, preferences, within: Vec::new() })
     }
 
-    /// Counts the changes of the ring; the founding ring is 1.
+    /// Returns the version, which is 1 for the first ring and grows with each change.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// How many partitions there are, fixed for the life of the cluster.
+    /// Returns the number of partitions, which is fixed for the life of the cluster.
     pub fn partitions(&self) -> PartitionCount {
         self.partitions
     }
 
-    /// All members.
+    /// Returns all members.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// Per partition, the index in [`Self::members`] of the member whose virtual node it is.
+    /// Returns, for each partition, the index in [`Self::members`] of the member that has it as a virtual node.
     pub fn owners(&self) -> &[u16] {
         &self.owners
     }
 
-    /// The member with this id.
+    /// Returns the member with this id.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Distinct machines: no partition can have more copies than this.
+    /// Returns the number of different machines. No partition can have more copies than this.
     pub fn machines(&self) -> usize {
         let mut machines: Vec<_> = self.members.iter().map(|member| member.machine).collect();
         machines.sort_unstable();
@@ -229,17 +236,17 @@ impl Ring {
         machines.len()
     }
 
-    /// How many copies a namespace that asks for `n` gets on this ring: one a machine at the most.
+    /// Returns how many copies a namespace gets if it asks for `n`. There is at most one per machine.
     pub fn copies(&self, n: u8) -> u8 {
         u8::try_from(self.machines()).map_or(n, |machines| n.min(machines)).max(1)
     }
 
-    /// The partition of a key.
+    /// Returns the partition of a key.
     pub fn partition_of(&self, key: &[u8]) -> Partition {
         self.partitions.of(Slot::of_key(key))
     }
 
-    /// The owners of a partition for `n` copies: the head of its preference list.
+    /// Returns the owners of a partition for `n` copies: the first `n` members of its preference list.
     pub fn owners_of(
         &self,
         partition: Partition,
@@ -250,8 +257,8 @@ impl Ring {
         order[..count].iter().map(|&member| self.members[usize::from(member)].node)
     }
 
-    /// The owners of a partition in a namespace with these copies. A data centre without members holds none of them; if that is
-    /// so of all, there are as many anywhere.
+    /// Returns the owners of a partition in a namespace with these `copies`. A data centre without members holds none
+    /// of its copies. If none of the named data centres has members, the total number is placed anywhere.
     pub fn holders_of(
         &self,
         partition: Partition,
@@ -261,7 +268,8 @@ impl Ring {
         rings.flat_map(move |(ring, n)| ring.owners_of(partition, n))
     }
 
-    /// The rings that these copies are placed by, and how many by each: this one, or those of data centres.
+    /// Returns the rings that place these copies, each with its number of copies: either this ring, or those of the
+    /// data centres.
     fn rings_for(&self, copies: &Copies) -> impl Iterator<Item = (&Self, u8)> + Clone {
         let centres = match copies {
             Copies::Anywhere(_) => None,
@@ -284,8 +292,9 @@ impl Ring {
         &self.preferences[start..start + length]
     }
 
-    /// The fallbacks while owners of a partition are away, in the order in which they are asked: what follows the
-    /// owners in its preference list, so each on a machine of its own, and other zones first (Dynamo, section 4.6).
+    /// Returns the fallbacks for unavailable owners of a partition, in the order in which to try them. They follow the
+    /// owners in the preference list, so each is on a different machine and unused zones come first (Dynamo, section
+    /// 4.6).
     pub fn fallbacks_of(
         &self,
         partition: Partition,
@@ -296,7 +305,7 @@ impl Ring {
         order[owners..].iter().map(|&member| self.members[usize::from(member)].node)
     }
 
-    /// The same for owners in a namespace with these copies: the fallbacks of each data centre.
+    /// Returns the fallbacks in a namespace with these `copies`, for each data centre in turn.
     pub fn fallbacks_for(
         &self,
         partition: Partition,
@@ -324,7 +333,7 @@ fn check_members(members: &[Member]) -> Result<(), RingError> {
     }
 }
 
-/// Where members stand, as numbers: placement compares them millions of times.
+/// Each member's machine and zone as numbers, because placement compares them millions of times.
 struct Places {
     machine: Vec<MachineId>,
     zone: Vec<usize>,
@@ -344,9 +353,11 @@ impl Places {
     }
 }
 
-/// The preference lists of all partitions, behind each other. In each, clockwise from the partition, the first member of each machine:
-/// those of zones not yet used before the others. Last those whose weight is too small for a partition of their own: copies come to
-/// them only where there is nobody else.
+/// Builds the concatenated preference lists of all partitions.
+///
+/// Each list goes clockwise from its partition and takes the first member of each machine, with members of unused zones
+/// ahead of the others. Members whose weight is too small to own a partition come last, so they hold copies only if no
+/// other member can.
 fn preferences(places: &Places, owners: &[u16]) -> Vec<u16> {
     // Twice the largest N is enough to choose zones from, and keeps large rings cheap to build.
     let enough = places.machines.min(2 * usize::from(COPIES_MAX));
@@ -364,7 +375,8 @@ fn preferences(places: &Places, owners: &[u16]) -> Vec<u16> {
     lists
 }
 
-/// Clockwise, the first member of each machine: this one, and then those that there were.
+/// Puts `member` at the front of `nearest`, which lists the first member of each machine clockwise. It replaces any
+/// other member of the same machine.
 fn put_first(nearest: &mut Vec<u16>, member: u16, enough: usize, places: &Places) {
     let machine = |index: u16| places.machine[usize::from(index)];
     let known = nearest.iter().position(|&known| machine(known) == machine(member));
@@ -377,7 +389,8 @@ fn put_first(nearest: &mut Vec<u16>, member: u16, enough: usize, places: &Places
     nearest[0] = member;
 }
 
-/// Fills a preference list with the nearest members, the first of each zone before the others, and then with whom it lacks.
+/// Fills a preference list with the first of the `nearest` members in each zone, then the other nearest members, and
+/// then members of machines that are still missing.
 fn put_in_order(nearest: &[u16], places: &Places, list: &mut [u16]) {
     let zone = |index: u16| places.zone[usize::from(index)];
     let is_first = |at: usize| nearest[..at].iter().all(|&near| zone(near) != zone(nearest[at]));

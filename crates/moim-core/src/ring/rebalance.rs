@@ -1,22 +1,23 @@
-//! Dealing partitions anew when members come, go or change their weight, so that little moves.
+//! Reassigns partitions when members join, leave or change weight, while moving as little data as possible.
 //!
-//! Whoever has more virtual nodes than its share gives some to those that have fewer, and those of members that leave are dealt
-//! out. Virtual nodes stay in proportion to weight, and any N consecutive ones on distinct machines (and zones, where there
-//! are enough), as at the founding ([`super::claim`]): so the copies that move are those that the balance asks for.
+//! Members with more virtual nodes than their share give some to members with fewer, and the virtual nodes of departing
+//! members are distributed among the rest. The rules of the initial assignment ([`super::claim`]) still apply: virtual
+//! nodes are proportional to weight, and any N consecutive ones are on different machines (and different zones, if
+//! there are enough). Copies therefore move only where balance requires it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Member, PartitionCount, claim};
 
-/// Places are looked at in strides of so many thousandths of the ring, so that what a member takes is spread over all of it: the
-/// golden ratio leaves no large gaps.
+/// The stride with which positions are visited, in thousandths of the ring. The golden ratio leaves no large gaps, so
+/// the partitions that a member takes are spread around the ring.
 const STRIDE: usize = 618;
 
-/// How often members level out what they could not take at once.
+/// The number of extra rounds that even out the imbalance left by the first pass.
 const ROUNDS: usize = 16;
 
-/// The owners of all partitions once `members` are the ring's. `before` has who owns each now, as an index in `members`; `None`
-/// for somebody who leaves.
+/// Returns the owner of each partition in a ring of `members`. `before` holds each partition's current owner as an
+/// index into `members`, or `None` if that owner is leaving.
 pub(super) fn rebalance(
     partitions: PartitionCount,
     members: &[Member],
@@ -55,17 +56,17 @@ fn machines(members: &[Member]) -> usize {
     machines.collect::<BTreeSet<_>>().len()
 }
 
-/// The owners so far, and how many more each member is due.
+/// The assignment in progress, and how far each member is from its share.
 struct Table<'ring> {
     members: &'ring [Member],
     owners: Vec<Option<u16>>,
-    /// Virtual nodes that each is short of; below zero for those that have too many.
+    /// The number of virtual nodes that each member still needs. It is negative if the member has too many.
     short: Vec<i64>,
     reach: usize,
     order: Vec<usize>,
 }
 
-/// Whether a member may own the partition at a place, as far as its neighbours are concerned.
+/// Decides whether a member may own the partition at a position, given the owners of its neighbours.
 type Rule<'ring> = fn(&Table<'ring>, u16, usize) -> bool;
 
 impl<'ring> Table<'ring> {
@@ -78,7 +79,7 @@ impl<'ring> Table<'ring> {
         Self { members, owners: before.to_vec(), short, reach, order: scattered(before.len()) }
     }
 
-    /// The owners within reach on both sides of a place.
+    /// Returns the owners of the `reach` partitions on each side of a position.
     fn neighbours(&self, at: usize) -> impl Iterator<Item = &'ring Member> {
         let count = self.owners.len();
         let places =
@@ -104,14 +105,14 @@ impl<'ring> Table<'ring> {
         self.short[usize::from(owner)] -= 1;
     }
 
-    /// Members, those first that are short of most.
+    /// Returns the members, starting with the one that needs the most virtual nodes.
     fn by_need(&self) -> Vec<u16> {
         let mut all: Vec<_> = (0_u16..).take(self.members.len()).collect();
         all.sort_by_key(|&member| std::cmp::Reverse(self.short[usize::from(member)]));
         all
     }
 
-    /// Deals out what nobody owns.
+    /// Assigns the partitions that have no owner.
     fn fill_vacant(&mut self, rule: Rule<'ring>) {
         for at in 0..self.owners.len() {
             if self.owners[at].is_some() {
@@ -123,7 +124,8 @@ impl<'ring> Table<'ring> {
         }
     }
 
-    /// Those that are short take from others, as far as it `helps` by what both are short of.
+    /// Moves partitions to members that need more. `helps` decides on each move, given the shortfalls of the receiver
+    /// and the current owner.
     fn level(&mut self, rule: Rule<'ring>, helps: fn(i64, i64) -> bool) {
         for owner in self.by_need() {
             for turn in 0..self.order.len() {
@@ -141,8 +143,9 @@ impl<'ring> Table<'ring> {
     }
 }
 
-/// How many of so many virtual nodes each member is due: in proportion to its weight, but no more than can be kept apart. Of any
-/// `copies` consecutive ones a zone has one, if there are enough zones; so a small zone holds as much as a large one.
+/// Returns each member's share of `count` virtual nodes. Shares are proportional to weight, but capped at the number
+/// that can be kept apart. With enough zones, a zone gets at most one of any `copies` consecutive virtual nodes, so a
+/// small zone may hold as much as a large one.
 fn shares(members: &[Member], count: usize, copies: u8) -> Vec<i64> {
     let mut zones: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
     for (at, member) in members.iter().enumerate() {
@@ -162,7 +165,7 @@ fn shares(members: &[Member], count: usize, copies: u8) -> Vec<i64> {
     shares
 }
 
-/// Deals `total` out in proportion to weight, to each at most `most` while others can take the rest.
+/// Divides `total` in proportion to `weights`. Each share is capped at `most`, as long as others can take the rest.
 fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
     let mut shares = vec![0; weights.len()];
     let mut left = total;
@@ -188,7 +191,7 @@ fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
     shares
 }
 
-/// All places, each once, so that any run of them is spread over the ring.
+/// Returns every position once, in an order that spreads any consecutive part of it around the ring.
 fn scattered(count: usize) -> Vec<usize> {
     assert!(count.is_power_of_two(), "every odd stride is prime to the number of places");
     let stride = (count * STRIDE / 1_000) | 1;

@@ -1,54 +1,56 @@
-//! Slots and partitions: where a key lies on the ring.
+//! Maps a key to its hash slot, and a slot to its partition on the ring.
 
-/// Hash slots, as in Redis Cluster.
+/// The number of hash slots, which is the same as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
-/// One of the [`SLOTS`].
+/// A hash slot: a number below [`SLOTS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// CRC16 of the key, or of its hash tag, modulo [`SLOTS`].
+    /// Returns the CRC16 of the key, or of its hash tag, modulo [`SLOTS`].
     pub fn of_key(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key)) % SLOTS)
     }
 
-    /// The slot's number, if it is one.
+    /// Returns the slot with this number, or `None` if the number is out of range.
     pub fn new(number: u16) -> Option<Self> {
         (number < SLOTS).then_some(Self(number))
     }
 
-    /// The slot's number.
+    /// Returns the slot's number.
     pub fn get(self) -> u16 {
         self.0
     }
 }
 
-/// A run of consecutive slots: the unit of ownership, repair and streaming. Stored keys begin with it.
+/// A range of consecutive slots, and the unit of ownership, repair and streaming. Stored keys start with their
+/// partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition(u16);
 
 impl Partition {
-    /// The partition's number.
+    /// Returns the partition's number.
     pub fn get(self) -> u16 {
         self.0
     }
 }
 
-/// How many partitions the slots are cut into: a power of two from 256 to 16384, fixed when the cluster is founded.
+/// The number of partitions: a power of two from 256 to 16384, fixed when the cluster is founded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionCount(u16);
 
-/// The number is no power of two from 256 to 16384.
+/// The number is not a power of two from 256 to 16384.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("partitions = {0} must be a power of two from 256 to {SLOTS}")]
 pub struct PartitionCountError(pub u64);
 
 impl PartitionCount {
-    /// 4096 partitions of four slots: 0.24 GB each at 1 TB a node, and Merkle trees of 33 MB at three nodes.
+    /// 4096 partitions of four slots each. With 1 TB per node, a partition holds 0.24 GB. With three nodes, the Merkle
+    /// trees take 33 MB.
     pub const DEFAULT: Self = Self(4_096);
 
-    /// Checks the number.
+    /// Validates a number of partitions.
     pub fn new(count: u64) -> Result<Self, PartitionCountError> {
         match u16::try_from(count) {
             Ok(small @ 256..=SLOTS) if small.is_power_of_two() => Ok(Self(small)),
@@ -56,27 +58,27 @@ impl PartitionCount {
         }
     }
 
-    /// The number.
+    /// Returns the number of partitions.
     pub fn get(self) -> u16 {
         self.0
     }
 
-    /// The partition of a slot.
+    /// Returns the partition that contains a slot.
     pub fn of(self, slot: Slot) -> Partition {
         Partition(slot.0 >> (SLOTS.trailing_zeros() - self.0.trailing_zeros()))
     }
 
-    /// The partition with this number, if there is one.
+    /// Returns the partition with this number, or `None` if the number is out of range.
     pub fn partition(self, number: u16) -> Option<Partition> {
         (number < self.0).then_some(Partition(number))
     }
 
-    /// All partitions in order.
+    /// Returns all partitions in order.
     pub fn all(self) -> impl ExactSizeIterator<Item = Partition> {
         (0..self.0).map(Partition)
     }
 
-    /// First and last slot of a partition.
+    /// Returns the first and last slot of a partition.
     pub fn slots(self, partition: Partition) -> (Slot, Slot) {
         debug_assert!(partition.0 < self.0, "a partition of a cluster that has more of them");
         let width = SLOTS / self.0;
@@ -85,7 +87,8 @@ impl PartitionCount {
     }
 }
 
-/// The part of a key that is hashed: what stands between the first `{` and the next `}`, unless that is nothing.
+/// Returns the part of a key that is hashed: the bytes between the first `{` and the next `}` if there are any, and
+/// otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     // Most keys have none, which many bytes at once tell.
     if !key.contains(&b'{') {
@@ -99,8 +102,10 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// CRC16/XMODEM: polynomial 0x1021, no reflection, initial value 0. Four bytes at once ("slicing", Kounavis and Berry 2005):
-/// every key is hashed on every node that has to do with it, and a byte at a time each waits for the one before.
+/// Computes CRC16/XMODEM (polynomial 0x1021, no reflection, initial value 0).
+///
+/// Every node that handles a key hashes it, so speed matters. This processes four bytes at a time ("slicing", Kounavis
+/// and Berry 2005), because in a bytewise loop each step has to wait for the previous one.
 fn crc16(bytes: &[u8]) -> u16 {
     let (fours, rest) = bytes.as_chunks::<4>();
     let crc = fours.iter().fold(0_u16, |crc, [first, second, third, fourth]| {
@@ -116,7 +121,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     })
 }
 
-/// What a byte adds to the checksum when none, one, two and three follow it.
+/// Table `i` gives a byte's contribution to the checksum when `i` more bytes follow it.
 static CRC16_TABLES: [[u16; 256]; 4] = crc16_tables();
 
 #[expect(clippy::cast_possible_truncation, reason = "0..256 fits, and `try_from` is not const")]

@@ -16,7 +16,7 @@ fn members(count: u64, zones: u64, weight: impl Fn(u64) -> u32) -> Vec<Member> {
         .collect()
 }
 
-/// Copies per node, and how many partitions have two copies in one zone.
+/// Returns the copies per node, and the number of partitions that have two copies in one zone.
 fn load(ring: &Ring, n: u8) -> (BTreeMap<NodeId, u32>, usize) {
     let mut copies = BTreeMap::new();
     let mut shared_zones = 0;
@@ -64,8 +64,7 @@ fn copies_are_balanced_from_3_to_100_nodes() {
     }
 }
 
-/// A server of several nodes is one machine: however many it has, it never holds two copies of a key, nor stands in for
-/// itself.
+/// A server with several nodes is one machine. It never holds two copies of a key and is never its own fallback.
 #[test]
 fn nodes_of_a_machine_never_share_a_key_while_there_are_enough_machines() {
     for (machines, shards) in [(3, 2), (3, 4), (4, 8), (5, 3), (20, 2)] {
@@ -163,7 +162,7 @@ proptest! {
     }
 }
 
-/// Copies that a change moves, and the fewest that any ring with the same numbers of copies would.
+/// Returns the number of copies that a change moves, and the minimum for any ring with the same copies per node.
 fn moved(before: &Ring, after: &Ring, n: u8) -> (u32, u32) {
     let (old, new) = (load(before, n).0, load(after, n).0);
     let gained = |(node, &copies): (&NodeId, &u32)| {
@@ -212,7 +211,7 @@ fn a_member_takes_and_gives_as_its_weight_says() {
     }
 }
 
-/// Six members of two data centres, and of more in the second.
+/// Returns the members of two data centres, with `of_second` members in the second.
 fn two_centres(of_second: u64) -> Vec<Member> {
     let second = |member: Member| Member {
         node: NodeId(member.node.0 + 100),
@@ -273,7 +272,7 @@ fn a_second_data_centre_moves_nothing_in_the_first() {
     }
 }
 
-/// What a walk clockwise from a partition finds, said as plainly as it can be.
+/// A simple reference implementation of the preference list, which walks clockwise from a partition.
 fn walked(ring: &Ring, start: usize) -> Vec<NodeId> {
     let enough = ring.machines().min(2 * usize::from(COPIES_MAX));
     let place = |member: &Member| (member.dc.clone(), member.zone.clone());
