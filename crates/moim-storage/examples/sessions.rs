@@ -1,13 +1,22 @@
-//! What a write of a session costs an engine: CPU of the whole process, flushes and compactions included.
+//! Measures the CPU cost of writing a session to an engine, for the whole process, including flushes and compactions.
 //!
-//! 200,000 live sessions of 2 KB, half of it random. Four of five writes rewrite one (Zipf 0.9); the fifth begins a new one
-//! and lets the oldest expire. 32 batches of one write in a group. In the end every live session is read back.
+//! The workload has 200,000 live sessions of 2 KB, half of which is random data. Four of every five writes overwrite a
+//! session (Zipf 0.9). The fifth creates a new one and lets the oldest expire. A group has 32 batches of one write
+//! each. At the end, every live session is read back.
 //!
-//!     cargo run --release -p moim-storage --example sessions -- ENGINE [key=value …]
+//! ```text
+//! cargo run --release -p moim-storage --example sessions -- ENGINE [key=value …]
+//! ```
 //!
-//! ENGINE is `lsm` or `memory`. Keys: `writes` (2000000), `memtable_mb`, `sync` (`none`, `group`, or
-//! milliseconds between syncs by another thread), `group` (32), `reads` (`off`, `on`: a thread reads beside the writer),
-//! `rate` (writes a second, 0: as fast as it goes), `directory`.
+//! ENGINE is `lsm` or `memory`. The keys are:
+//!
+//! - `writes`: the number of writes (default 2000000).
+//! - `memtable_mb`: the size of the memory table.
+//! - `sync`: `none`, `group`, or the milliseconds between syncs by another thread.
+//! - `group`: the batches per group (default 32).
+//! - `reads`: `off`, or `on` to run a reader thread beside the writer.
+//! - `rate`: writes per second, or 0 for no limit.
+//! - `directory`: where to put the data.
 
 #![expect(clippy::disallowed_methods, reason = "it measures time, and is no part of a node")]
 #![expect(clippy::print_stdout, reason = "its result")]

@@ -1,6 +1,6 @@
-//! An engine that fails when it is told to: for tests of those who must live with the faults of a disk.
+//! An engine wrapper that fails on demand, for testing code that has to handle disk errors.
 //!
-//! Like a real one it fails before anything was done: a batch that is refused has left no trace.
+//! Like a real engine, it fails before changing anything, so a rejected batch leaves no trace.
 
 use std::ops::Range;
 use std::path::Path;

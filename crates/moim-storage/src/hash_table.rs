@@ -1,16 +1,17 @@
-//! Tables of cells found by a hash: open addressing with linear probing (Knuth, *The Art of Computer Programming* 6.4),
-//! at most three quarters full, growing a few cells at a time.
+//! A hash table that grows incrementally. It uses open addressing with linear probing (Knuth, *The Art of Computer
+//! Programming* 6.4) and is at most three quarters full.
 //!
-//! A table that has become too small moves into one of twice the size as more is inserted, as in Redis: at once it would
-//! keep everybody waiting for as long as the processor waits for that many cache lines, half a second for six million
-//! cells. It moves in the order of its cells, a run after the other, so
-//! - what has a home among the cells that have moved is in the new table, all else in the one before: a look goes to one;
-//! - the new table is met at two places at a time, a double home apart. Elsewhere its memory is not touched yet, and need
-//!   not be there: the kernel clears pages of 2 MiB at first touch, which for all of a large table takes another half
-//!   second.
+//! When the table becomes too small, each further insertion moves a few cells into a table of twice the size, as in
+//! Redis. Moving them all at once would stall the caller on cache misses, for half a second with six million cells.
+//! Cells move in index order, one run of occupied cells at a time, which has two benefits:
 //!
-//! A cell is an integer that is not 0. What it means is for whoever owns the table, who may give it another form in a table of
-//! another size.
+//! - A lookup searches only one table: the new one if the key's home cell has moved, and the old one otherwise.
+//! - The new table is filled at just two positions at a time, the two possible new homes of the cells being moved. The
+//!   rest of its memory is still untouched and need not be mapped. The kernel zeroes 2 MiB pages on first touch, which
+//!   would take another half second for all of a large table.
+//!
+//! A cell is a non-zero integer. The table's user defines its meaning, and may encode it differently for each table
+//! size.
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]

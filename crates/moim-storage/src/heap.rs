@@ -1,7 +1,7 @@
-//! What memory really takes, for those who keep within a budget.
+//! Estimates how much memory an allocation really takes, for code that has to stay within a memory budget.
 //!
-//! An allocator hands out blocks of fixed sizes, four to a doubling (mimalloc and jemalloc alike): 2,102 bytes take 2,560.
-//! Budgets that count lengths are therefore exceeded by up to a quarter.
+//! Allocators such as mimalloc and jemalloc round sizes up, with four size classes per doubling: 2,102 bytes take
+//! 2,560. A budget that counted only lengths would be exceeded by up to a quarter.
 
 /// Bytes of the part of a shared buffer that counts its owners, at the most.
 pub const SHARED_BYTES: usize = 48;

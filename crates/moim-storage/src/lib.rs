@@ -1,14 +1,19 @@
-//! Bytes on disk behind one small trait, [`Engine`]. Knows nothing of nodes, objects or rings.
+//! Stores keys and values on disk behind one small trait, [`Engine`]. This crate knows nothing about nodes, objects or
+//! rings.
 //!
-//! Two engines: [`memory::MemoryEngine`], the reference, which keeps nothing; and [`lsm::LsmEngine`], a commit log and memory
-//! tables above the sorted tables of [`tables::TableEngine`]. [`format1`] reads what the first release kept.
-//! [`faulty::FaultyEngine`] makes any of them fail for tests. One conformance suite (`tests/conformance.rs`) holds all to
-//! the same behaviour, also after a kill.
+//! There are two engines. [`memory::MemoryEngine`] is the reference implementation and persists nothing.
+//! [`lsm::LsmEngine`] combines a commit log and memory tables with the sorted tables of [`tables::TableEngine`].
+//! [`format1`] reads the data of the first release, and [`faulty::FaultyEngine`] injects failures into any engine for
+//! tests. One conformance suite (`tests/conformance.rs`) checks that all engines behave the same, including after a
+//! kill.
 //!
-//! Invariants: a batch is applied whole or not at all, and batches in the order given; after [`Engine::apply`] with
-//! [`Durability::Synced`] returns, the batch and all before it survive the machine; a read sees every batch applied
-//! before it; a range whose end is not after its start is empty, never an error.
-//! The trait says nothing about *how*.
+//! Invariants, which the trait leaves each engine free to implement in its own way:
+//!
+//! - Each batch is applied atomically, and batches are applied in the order given.
+//! - Once [`Engine::apply`] with [`Durability::Synced`] returns, the batch and all earlier ones survive a power
+//!   failure.
+//! - A read sees every batch that was applied before it.
+//! - A range whose end is not after its start is empty, not an error.
 
 pub mod faulty;
 pub mod files;

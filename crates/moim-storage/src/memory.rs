@@ -1,14 +1,16 @@
-//! The reference engine: ordered maps in memory. It keeps nothing past the process.
+//! The reference engine, which keeps ordered maps in memory and persists nothing.
 //!
-//! The simulator runs on it, and so does `moim dev` without C++; the conformance suite takes it as the measure of the
-//! other engine. It has no thread, clock or randomness: the same calls give the same answers.
+//! The simulator runs on it, `moim dev` can use it, and the conformance suite compares the LSM engine with it. It is
+//! deterministic, because it uses no threads, clocks or randomness.
 //!
-//! Invariants: a table that a snapshot or a copy still holds is never changed, the writer copies it first (so taking a
-//! snapshot costs nothing, and the first write after it pays); the engine owns what it stores, so that a small value
-//! never keeps the large network buffer alive that it arrived in.
+//! Invariants:
 //!
-//! Left out on purpose: files, and with them checkpoints and any difference between [`Durability`]s. Who wants a power
-//! cut keeps a [`MemoryEngine::contents_clone`] of the moment of the last sync.
+//! - A table that a snapshot or clone still refers to is never modified; the writer copies it first. Taking a snapshot
+//!   is therefore free, and the next write pays for it.
+//! - The engine copies what it stores, so a small value never keeps alive the large network buffer that it arrived in.
+//!
+//! The engine has no files, so it has no checkpoints and treats every [`Durability`] alike. To simulate a power
+//! failure, keep a [`MemoryEngine::contents_clone`] from the time of the last sync.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};

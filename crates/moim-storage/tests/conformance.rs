@@ -1,4 +1,5 @@
-//! One suite for every engine. A check is a function over how to open one; `conformance!` runs it on each.
+//! The conformance suite that every engine must pass. Each check is a function that is generic over how to open an
+//! engine, and `conformance!` runs it on each of them.
 
 #![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 

@@ -1,7 +1,7 @@
-//! What survives a kill, a torn log and a flipped byte.
+//! Tests recovery from a killed process, a torn log and a corrupted byte.
 //!
-//! A kill is a real one: the test starts itself as a child that writes as fast as it can and says which batch was
-//! acknowledged last, and kills it in the middle. Damage is done to copies of closed directories.
+//! The kills are real. The test starts itself as a child process that writes as fast as it can and reports its last
+//! acknowledged batch, and then kills the child. Corruption is applied to copies of closed directories.
 
 #![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 

@@ -1,5 +1,5 @@
-//! One flipped bit anywhere in what the engine keeps: it is harmless, or it is reported as corruption. It never makes a
-//! wrong value, a value that is missing without a word, or a panic.
+//! Tests that one flipped bit anywhere in the engine's files is either harmless or reported as corruption. It must
+//! never cause a wrong value, a silently missing value or a panic.
 
 #![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 #![expect(clippy::print_stdout, reason = "how many flips did what is worth a look")]

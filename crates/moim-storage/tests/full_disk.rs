@@ -1,8 +1,8 @@
-//! A disk without room: told apart from other faults, nothing acknowledged is lost, nothing refused is half there, and
-//! writes go on by themselves when there is room again.
+//! Tests the engine on a full disk. The error must be distinct from other faults, no acknowledged write may be lost, no
+//! rejected write may be partly applied, and writes must resume by themselves once there is space.
 //!
-//! Each test mounts a small file system of its own in memory, which only root may do; without that, it says so and
-//! shows nothing.
+//! Each test mounts its own small in-memory file system, which requires root. Without root, the test prints a notice
+//! and checks nothing.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]

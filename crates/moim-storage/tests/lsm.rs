@@ -1,5 +1,5 @@
-//! What the engine has that keeps a log of its own: refusing directories that are not its own or lack their log,
-//! checkpoints, a lock, and what reaches tables at all.
+//! Tests specific to the LSM engine: rejecting directories that are in another format or lack their log, checkpoints,
+//! the directory lock, and which data reaches the tables.
 
 #![expect(clippy::unwrap_used, reason = "a step that fails fails its test")]
 

@@ -1,5 +1,5 @@
-//! Bytes on their way past the operating system's cache: they begin at a block's beginning in memory as on the disk, and
-//! fill whole blocks.
+//! Buffers for direct IO, which bypasses the operating system's page cache. They start on a block boundary both in
+//! memory and on disk, and consist of whole blocks.
 
 /// What every disk takes as a block, or as several.
 pub(crate) const BLOCK_BYTES: usize = 4 << 10;

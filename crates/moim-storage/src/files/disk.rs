@@ -1,4 +1,4 @@
-//! Files of the operating system.
+//! The implementation of the file traits on a real file system.
 
 use std::fs::{self, OpenOptions, TryLockError};
 #[cfg(target_os = "linux")]

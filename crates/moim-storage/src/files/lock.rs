@@ -1,4 +1,4 @@
-//! A file by which one process at a time says that a directory is its own.
+//! A lock file that gives one process at a time exclusive use of a directory.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;

@@ -1,9 +1,13 @@
-//! Files in memory that fail as disks do: for property tests of recovery, and for the simulator.
+//! In-memory files that fail the way disks do, for property tests of recovery and for the simulator.
 //!
-//! Nothing here draws a random number: whoever crashes the disk says, sector by sector, what is kept (INV-1).
+//! This module uses no randomness (INV-1). The caller that simulates a crash decides for each sector what survives.
 //!
-//! Invariants: reads see every write; a crash keeps what was synced, and of the writes to each sector since then the first
-//! few, all or none; a file that was made, or removed, without a sync of the directory may be gone, or back.
+//! Invariants:
+//!
+//! - Reads see every write.
+//! - A crash keeps all synced data. Of the later writes to each sector it keeps a prefix, which may be all or none of
+//!   them.
+//! - Unless the directory was synced, a crash may lose a new file or bring back a removed one.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,11 +1,14 @@
-//! The files of an engine behind a small trait, so that its recovery can be put to every fault of a disk without one.
+//! A small trait for an engine's files, so that recovery can be tested against every kind of disk fault without a disk.
 //!
-//! [`disk::DiskFiles`] is a directory of the operating system; [`memory::MemoryFiles`] is one in memory that loses,
-//! tears, reorders and flips what was written to it, as told.
+//! [`disk::DiskFiles`] is a real directory. [`memory::MemoryFiles`] is an in-memory one that loses, tears, reorders and
+//! corrupts writes on demand.
 //!
-//! Invariants: what was written is kept only by a [`File::sync`] that came after it and succeeded; a file that was made
-//! is found again only after [`Files::sync`]. After a failed sync nobody knows what is kept, and a second one that
-//! succeeds says nothing of the first: the operating system may have dropped the pages in between.
+//! Invariants:
+//!
+//! - A write is durable only after a later [`File::sync`] has succeeded.
+//! - A new file is certain to survive a crash only after [`Files::sync`].
+//! - After a failed sync, it is unknown which writes are durable. A second, successful sync does not settle that,
+//!   because the operating system may have dropped the pages in between.
 
 pub(crate) mod blocks;
 pub mod disk;

@@ -1,7 +1,8 @@
-//! Blocks of a table: read, checked, unpacked, taken apart.
+//! Reads, verifies, decompresses and parses the blocks of a RocksDB table.
 //!
-//! Behind a block stand its kind of compression (1) and a checksum (4) over all that, to which the table's own number and
-//! the block's place are added: a block of another table, or from elsewhere in this one, does not pass for it.
+//! Each block is followed by its compression type (1 byte) and a checksum of both (4 bytes). The checksum also mixes in
+//! a number specific to the table and the block's offset, so a block from another table or another position fails the
+//! check.
 
 use std::sync::Arc;
 

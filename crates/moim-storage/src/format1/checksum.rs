@@ -1,5 +1,5 @@
-//! The checksum of RocksDB's logs: CRC-32C, and in disguise where it is stored, so that checksums of what contains
-//! checksums stay good.
+//! The checksum of RocksDB's logs: CRC-32C. It is stored masked, so that checksums remain reliable over data that
+//! itself contains checksums.
 
 /// Castagnoli's polynomial, reflected.
 const POLYNOMIAL: u32 = 0x82f6_3b78;

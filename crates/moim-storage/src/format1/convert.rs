@@ -1,11 +1,13 @@
-//! From RocksDB's tables to those of our own, in the same directory.
+//! Converts RocksDB tables to Moim's own tables, in the same directory.
 //!
-//! The new ones grow beside the old ones, which stay in force meanwhile: a program that knows only disk format 1 may still open
-//! them. So whoever calls this says durably that the new ones are in force after [`Conversion::run`] and before
-//! [`remove_old`]; Moim's own log stays where it is, and is replayed above either.
+//! The new tables are written next to the old ones, which remain authoritative during the conversion: a release that
+//! knows only disk format 1 can still open them. The caller must therefore durably record the switch to the new tables
+//! after [`Conversion::run`] and before [`remove_old`]. Moim's own commit log stays in place and can be replayed over
+//! either set of tables.
 //!
-//! What was interrupted goes on after the last table that was durable, unless somebody has opened the old ones since: RocksDB
-//! begins a new manifest each time, and the name of the one that is converted is kept beside it.
+//! An interrupted conversion resumes after the last durable table, unless the old tables have been opened in the
+//! meantime. To detect that, the conversion saves the name of the manifest that it started from; RocksDB starts a new
+//! manifest each time that it opens a directory.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

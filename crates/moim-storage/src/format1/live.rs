@@ -1,4 +1,4 @@
-//! What is live of a family: tables and log merged, the newest version of each key, nothing that was deleted.
+//! Merges a family's tables and log into its live records: the newest version of each key that has not been deleted.
 
 use std::sync::Arc;
 

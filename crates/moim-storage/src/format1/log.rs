@@ -1,9 +1,9 @@
-//! RocksDB's commit log: what is not in tables yet.
+//! Reads RocksDB's commit log, which holds the writes that have not reached its tables yet.
 //!
-//! It is not sorted and may be larger than memory. So it is read once for each part of the keys: as many as fit are kept,
-//! from the lowest on, and when they are used up it is read again for those that follow.
+//! The log is unsorted and may be larger than memory, so it is read in several passes. Each pass keeps the lowest
+//! remaining keys that fit in memory. Once those have been consumed, the log is read again for the keys that follow.
 //!
-//! A record is `sequence number (8) | writes (4)` and the writes, each with the next sequence number.
+//! A record is `sequence number (8) | writes (4)`, followed by the writes, which have consecutive sequence numbers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Which files hold what: RocksDB's `CURRENT`, which names a manifest, and that, a log of changes to a list of tables.
+//! Finds out which files of a RocksDB directory hold live data. The file `CURRENT` names a manifest, which is a log of
+//! changes to the list of tables.
 //!
-//! A change is a row of fields, each behind its tag. Fields that Moim's options never write are refused; those that RocksDB
-//! marks as of no account for whoever does not know them are passed over.
+//! A change is a sequence of tagged fields. Fields that RocksDB never writes with Moim's options are rejected, except
+//! for those that RocksDB marks as safe to ignore.
 
 use std::collections::BTreeMap;
 

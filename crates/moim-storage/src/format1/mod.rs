@@ -1,18 +1,22 @@
-//! Reads directories of disk format 1, whose tables are RocksDB's: just the part of its files that Moim's options wrote.
+//! Reads directories of disk format 1, which stored its tables in RocksDB. Only the parts of RocksDB's format that
+//! Moim's options produced are supported.
 //!
-//! RocksDB keeps, for each family, versions of keys with ascending sequence numbers: the newest in a log, the others in
-//! tables, in levels of which all but the first are sorted throughout. [`Format1`] finds out which files count
-//! (`manifest`), and [`LiveRecords`] merges them (`live`) into what a reader of that directory would have seen, in the
-//! order of keys and in bounded memory: a block for each level and a part of the log.
+//! For each family, RocksDB keeps versions of keys with increasing sequence numbers. The newest are in a log and the
+//! rest are in tables, which are arranged in levels. Every level except the first is fully sorted. [`Format1`] finds
+//! the live files (`manifest`), and [`LiveRecords`] merges them (`live`) into the records that RocksDB would have
+//! returned, in key order. Memory use is bounded: one block per level and one part of the log.
 //!
-//! Invariants: nothing is written; each length, place and checksum is looked at before what it speaks of; damage is an
-//! error that names the file, never a wrong or missing record. As RocksDB did for Moim, it forgives only a log whose end a
-//! crash has cut off.
+//! Invariants:
 //!
-//! Everything goes through [`Files`], so that tests can tear and flip it without a disk.
+//! - Reading never modifies the directory.
+//! - Every length, offset and checksum is validated before the data that it describes is used.
+//! - Corruption produces an error that names the file, never a wrong or missing record. The only damage that is
+//!   tolerated is a log truncated by a crash, which RocksDB also tolerated for Moim.
 //!
-//! Left out: what Moim never had written (merges, snapshots, dictionaries, other compressions and versions), filters, and
-//! reads of single keys.
+//! All access goes through [`Files`], so that tests can tear and corrupt files without a disk.
+//!
+//! Not supported: features that Moim never used (merges, snapshots, dictionaries, other compression types and format
+//! versions), filters, and lookups of single keys.
 
 mod block;
 mod checksum;

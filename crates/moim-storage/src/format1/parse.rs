@@ -1,4 +1,4 @@
-//! Numbers and texts as RocksDB writes them: little endian, `varint` in LEB128.
+//! Parses numbers and strings as RocksDB writes them: little-endian integers and LEB128 varints.
 
 /// Takes them off the front of some bytes; `None` where these end too soon.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Where a version of a key stands among all versions of all keys, and what of them deleted ranges cover.
+//! The sort order of RocksDB's key versions, and which versions a range deletion covers.
 
 use bytes::Bytes;
 use std::cmp::Ordering;

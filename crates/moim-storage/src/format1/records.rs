@@ -1,11 +1,13 @@
-//! The records of RocksDB's logs: its commit log and its manifest.
+//! Reads the record framing that RocksDB uses for both its commit log and its manifest.
 //!
-//! A file is blocks of 32 KiB, each with pieces of `checksum (4) | length (2) | kind (1) | payload`; a record is one whole
-//! piece, or a first, any number of middle ones and a last. Less than a head's room at the end of a block is left empty.
+//! A file consists of 32 KiB blocks, which contain fragments of the form `checksum (4) | length (2) | kind (1) |
+//! payload`. A record is either one whole fragment, or a first fragment, any number of middle ones and a last one. If
+//! the end of a block has no room for a fragment header, it is left empty.
 //!
-//! A crash may cut the end off; nothing else is forgiven. RocksDB believes a length before it looks at the checksum, and
-//! takes a piece that reaches beyond the file for one whose writer died. So does this reader, unless the checksum fits
-//! *some* shorter length: then the piece is whole and its length is damaged.
+//! A crash may truncate the file; any other damage is an error. RocksDB trusts a fragment's length before verifying its
+//! checksum, and treats a fragment that extends past the end of the file as cut off by a crash. This reader does the
+//! same, unless the checksum matches *some* shorter length. In that case the fragment is complete and its length field
+//! is corrupt.
 
 use std::sync::Arc;
 

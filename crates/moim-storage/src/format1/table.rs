@@ -1,7 +1,7 @@
-//! One sorted table: from its footer to its index, from there to its blocks.
+//! Reads one RocksDB table: the footer leads to the index, and the index to the data blocks.
 //!
-//! Blocks of entries lie one behind the other from the beginning of the file; the index names each. So a gap, like an
-//! entry less than the table says, is damage that no checksum of a block shows.
+//! Data blocks are contiguous from the start of the file, and the index lists each of them. A gap between blocks, or
+//! fewer entries than the table declares, is therefore reported as corruption, which block checksums alone would miss.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,16 @@
-//! The control file: which life of a segment is the newest, which is the oldest that is still needed, and how far the
-//! log was durable when that was written.
+//! The commit log's control file. It records the newest segment, the oldest segment that is still needed, and how much
+//! of the log was durable at the time. Segments are identified by their *life*, a number that is new each time a
+//! segment file is reused.
 //!
-//! Without it a lost newest segment would look like a log that ended earlier, and so would damage to what a start had
-//! found whole. Two slots, each in a block of its own, are written in turn, so that a torn write leaves the other:
-//! `MoimCtl1`, count of writes u64, newest life u64, oldest life needed u64, synced u64 (as in a record), CRC-32 u32.
+//! Without this file, losing the newest segment would look like a log that simply ended earlier. So would damage to
+//! records that an earlier start had found intact.
 //!
-//! Invariant: a segment takes records only after its life is the newest here; it is reused only after its life is older
-//! than the oldest here. Both durably.
+//! The file has two slots in separate blocks. They are written alternately, so that a torn write leaves one intact. A
+//! slot holds `MoimCtl1`, the write count (u64), the newest life (u64), the oldest needed life (u64), `synced` (u64, as
+//! in a record) and a CRC-32 (u32).
+//!
+//! Invariant: records are appended to a segment only after this file durably names its life as the newest. A segment is
+//! reused only after this file durably names a later life as the oldest.
 
 use std::sync::Arc;
 

@@ -1,30 +1,42 @@
-//! The commit log: every group of batches, in its order, before it counts as applied.
+//! The commit log. Every group of batches is appended here, in order, before it counts as applied.
 //!
-//! The log is a chain of segments of fixed size (`segment`), each with records (`record`), and a small file that says
-//! which of them count (`control`). A segment whose records are all in tables, or in later segments, is reused: a sync
-//! of blocks that were written before costs half of one that makes them a file's, and goes on when the disk is full. So
-//! segments are kept as long as the log grows, and given back when it is idle for long ([`CommitLog::trim`]); and before
-//! there are any to be reused, the next one can be filled with zeros ahead of need (`prepare`).
+//! The log is a chain of fixed-size segment files (`segment`) that contain records (`record`). A small control file
+//! (`control`) says which segments are live.
 //!
-//! Rules of replay (`replay`), with what cannot be told apart:
-//! - Records count up to the first that is missing or damaged.
-//! - If a later record of the same chain, or the control file, says that the missing one was durable, the log is
-//!   *damaged*: acknowledged writes are gone, and it refuses to open ([`StorageError::Corruption`]).
-//! - Otherwise the rest is what a crash left of writes that were never synced, whole, torn or in another order, and it is
-//!   dropped. What was dropped never comes back: the next segment names the number where it goes on.
-//! - A log that was closed in order ends with a mark, so its last records have a witness too. After a crash the last
-//!   synced group has none until another follows it: damage to just that one looks like a torn write.
+//! A segment is reused once all its data is in tables or in later segments. Syncing blocks that have been written
+//! before costs half as much as syncing newly allocated ones, and still works when the disk is full. Segments are
+//! therefore kept while the log is busy, and removed only after it has been idle for a long time ([`CommitLog::trim`]).
+//! Until there is a segment to reuse, the next one can be filled with zeros in advance (`prepare`).
 //!
-//! What is to be durable at once goes past the operating system's cache, in whole blocks (`files::blocks`): the block in
-//! which the last record ends is written again with the next, as a sync of the cache would. A record that touches one block
-//! fewer from the next block on begins there: a session that is synced alone then costs the disk one block, not one and a half.
-//! What is left out is less than the record.
+//! # Replay
 //!
-//! Invariants: a record is acknowledged as synced only after a sync of its file that came after its write, or after a
-//! write through to the disk, of it and all before it;
-//! after a failed sync nothing is written any more; segments together never exceed their bound.
+//! Recovery (`replay`) follows these rules:
 //!
-//! Left out: threads, and any notion of what the payload means beyond batches.
+//! - Records are replayed up to the first one that is missing or damaged.
+//! - If a later record in the chain or the control file shows that this record was durable, acknowledged writes have
+//!   been lost. The log then refuses to open ([`StorageError::Corruption`]).
+//! - Otherwise the rest of the log consists of unsynced writes that a crash left whole, torn or reordered, and is
+//!   discarded. Discarded records never come back, because the next segment states the sequence number at which the log
+//!   continues.
+//! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash, nothing
+//!   shows that for the last synced group unless another follows it, so damage to that group alone looks like a torn
+//!   write.
+//!
+//! # Direct writes
+//!
+//! Writes that must be durable at once bypass the page cache and go out in whole blocks (`files::blocks`). The block in
+//! which the previous record ends is written again with the new record, as it would be by a sync of the page cache. A
+//! record starts at the next block boundary if it then touches one block fewer. A session that is synced on its own
+//! thus costs one block instead of one and a half. The padding is always smaller than the record.
+//!
+//! # Invariants
+//!
+//! - A record is acknowledged as synced only after a later sync of its file, or after it and all earlier records have
+//!   been written through to the disk.
+//! - Nothing is written after a failed sync.
+//! - The total size of the segments never exceeds its limit.
+//!
+//! The log starts no threads, and knows nothing about its payload except that it consists of batches.
 
 mod control;
 mod prepare;

@@ -1,12 +1,12 @@
-//! Segments that are filled with zeros before they are needed, by whoever has the time.
+//! Fills new log segments with zeros in the background, before they are needed.
 //!
-//! A new file's space is set aside and not written, and each sync of records there must also make durable which of it now
-//! is: a commit of the file system's journal, half of what the sync costs and all that makes it wait for others' syncs. In
-//! its second life a segment has that behind it; this is for the first.
+//! The space of a new file is reserved but unwritten, so each sync of records there must also commit the file system's
+//! journal to record which blocks are now written. That is half the cost of the sync, and the only reason that it waits
+//! for other syncs. A reused segment does not have this cost, and writing zeros removes it for a segment's first use.
 //!
-//! A log that is hardly written to prepares nothing. While a segment is prepared the log goes on without it, with what
-//! it has: nobody ever waits for zeros. A crash leaves a segment without a life, or one whose life is over, with more or
-//! fewer zeros in it, and so one that is free.
+//! A log with few writes prepares no segments. While a segment is being prepared, the log continues with the segments
+//! that it has, so no writer ever waits for zeros. A crash leaves a partly zeroed segment that has no header or an
+//! obsolete one, and such a segment counts as free.
 
 use std::sync::Arc;
 

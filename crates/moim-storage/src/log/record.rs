@@ -1,23 +1,25 @@
-//! Records: how a group of batches lies in a segment.
+//! The format of a log record, which stores one group of batches in a segment.
 //!
-//! A record begins where the one before ends, at a multiple of [`ALIGN_BYTES`], or with the next block of 4 KiB. Its head has
-//! [`HEAD_BYTES`]:
+//! A record starts after the previous one, at a multiple of [`ALIGN_BYTES`], or at the next 4 KiB block. Its header is
+//! [`HEAD_BYTES`] long:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
-//! | 0 | 4 | CRC-32 of the segment's life (u64) and the rest of the head |
+//! | 0 | 4 | CRC-32 of the segment's life (u64) and the rest of the header |
 //! | 4 | 4 | CRC-32 of the payload |
 //! | 8 | 4 | length of the payload |
-//! | 12 | 4 | kind: 1 group, 2 close mark |
+//! | 12 | 4 | kind: 1 for a group, 2 for a close mark |
 //! | 16 | 8 | sequence number |
 //! | 24 | 8 | synced: all records below this number were durable when this one was written |
 //!
-//! The life is in the checksum, so that what a segment holds from a former life never passes for a record. Nor does a value
-//! that was made to look like one: the two checksums go on from the upper and the lower half of the life's salt, which no client
-//! knows. The head has a checksum of its own, so that a damaged payload can be stepped over and what follows it bears witness.
+//! The checksum covers the segment's life, so leftovers from an earlier use of the file are never mistaken for records.
+//! Neither is a value that a client crafted to look like a record: the two checksums are seeded with the upper and
+//! lower half of the segment's salt, which no client knows. The header has its own checksum so that replay can skip a
+//! damaged payload and learn from later records whether it was durable.
 //!
-//! The payload of a group is its writes one after the other: operation u8 (0 put, 1 delete, 2 delete range), family u8,
-//! length of key u32, length of value u32 (of the range's end; 0 for a deletion), key, value. All integers big endian.
+//! A group's payload is a sequence of writes. Each has an operation (u8: 0 put, 1 delete, 2 delete range), a family
+//! (u8), the key length (u32), the value length (u32), the key and the value. For a range deletion the value is the end
+//! of the range, and for a deletion it is empty. All integers are big-endian.
 
 use std::hint::black_box;
 

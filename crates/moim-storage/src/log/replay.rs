@@ -1,4 +1,5 @@
-//! Opening a log: which records count, and whether what is missing was ever promised. The rules are in [`super`].
+//! Recovers a log when it is opened: finds the valid records, and checks whether any missing record had been durable.
+//! [`super`] describes the rules.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

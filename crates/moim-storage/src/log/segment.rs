@@ -1,11 +1,13 @@
-//! Segments: the files that a log consists of, each reused in one life after the other.
+//! Segments, the files that make up the log. A segment file is reused many times, and each use is called a *life* and
+//! has its own number.
 //!
-//! A life begins with a header at the start of the file, alone in its block, so that no write to a record can tear it:
-//! `MoimLog2`, life u64, life of the segment before u64 (0: none), sequence number of the first record u64, synced u64
-//! (as in a record), bytes of the file u64, salt u64 (of its records' checksums), CRC-32 of all that u32. Segments are linked
-//! by life, so that one that is gone is missed, and so is the end of a file that was cut short.
+//! A life starts by writing a header at the start of the file. The header has a block to itself, so that writing a
+//! record cannot tear it. It holds `MoimLog2`, the life (u64), the previous segment's life (u64, 0 for none), the first
+//! record's sequence number (u64), `synced` (u64, as in a record), the file size (u64), the salt for record checksums
+//! (u64), and a CRC-32 of these fields (u32). The link to the previous life and the file size let replay detect a
+//! missing segment or a truncated file.
 //!
-//! Disk format 1 has `MoimLog1` and no salt, which reads as 0.
+//! Disk format 1 uses `MoimLog1` and has no salt, which is read as 0.
 
 use std::sync::Arc;
 

@@ -1,17 +1,18 @@
-//! Cleaning: the log's older part is given back without writing the memory table out.
+//! Log cleaning, which frees the older part of the log without flushing the memory table.
 //!
-//! When a table is rewritten faster than it grows, hardly anything that the older segments of the log hold is still wanted:
-//! each of its keys has been written again since. So the log is cleaned as a log-structured file system is (Rosenblum and
-//! Ousterhout, 1991): what is still wanted is appended once more, and the older segments are free. What is hot then never
-//! reaches the tables, which nobody has to write, compact and remove (as in TRIAD; Balmau et al., USENIX ATC 2017).
+//! When keys are overwritten faster than new ones arrive, almost everything in the older log segments is obsolete. The
+//! log is then cleaned like a log-structured file system (Rosenblum and Ousterhout, 1991): the entries that are still
+//! live are appended again, and the older segments are freed. Hot keys never reach the sorted tables, which saves
+//! writing, compacting and removing them (as in TRIAD; Balmau et al., USENIX ATC 2017).
 //!
-//! A *mark* parts the log: whatever lies in segments up to it was written before, and the entries of the active table that
-//! were not written since are *stale*. To clean is to append the stale entries, and then to release the segments up to the
-//! mark and set it anew. It is done each time the log has grown by [`ROUND_PART`] since. Where too much is stale, the table
-//! is flushed as a whole: then it is better off in the tables, once, than in the log again and again.
+//! A *mark* divides the log into older and newer segments. An entry of the active memory table is *stale* if it has not
+//! been written since the mark. Cleaning appends the stale entries, releases the segments up to the mark, and sets a
+//! new mark. It runs each time the log has grown by the fraction given by [`ROUND_PART`]. If too much is stale, the
+//! whole memory table is flushed instead, because writing that data to the tables once is cheaper than appending it
+//! again and again.
 //!
-//! Invariant: a segment up to the mark is released only when all entries of the active table were written, durably, in
-//! segments beyond the mark, and no table is frozen. So replaying what is left gives the same table.
+//! Invariant: a segment up to the mark is released only when every entry of the active table is durable in a segment
+//! after the mark, and no table is frozen. Replaying the remaining log therefore rebuilds the same table.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! The engine on disk: a commit log and sorted tables, each in a directory of its own.
+//! Opens the engine on disk, with one subdirectory for the commit log and one for the sorted tables.
 //!
-//! The tables are marked once a log belongs to them, so that the log's loss does not look like a fresh start; nor does the
-//! tables' loss, for they are there before any log.
+//! Losing either one is reported as corruption instead of being mistaken for a fresh start. The tables are marked as
+//! soon as they have a log, so a missing log is detected. The tables are created before the log, so missing tables are
+//! detected too.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
-//! From memory to tables: freezing, flushing, and writers that wait for it.
+//! Freezes full memory tables, flushes them to sorted tables, and makes writers wait when flushing falls behind.
 //!
-//! A flush that finds no room on the disk is tried again every [`AGAIN_AFTER`], and writers are refused with
-//! [`StorageError::Full`] once the log and the active table have taken what they may. Any other failure of a flush is the
-//! end of writing, as a failed sync is.
+//! If the disk is full, the flush is retried every [`AGAIN_AFTER`]. Once the log and the active table have reached
+//! their limits, writes fail with [`StorageError::Full`]. Any other flush error stops all further writes, as a failed
+//! sync does.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,12 @@
-//! When a memory table is full.
+//! Decides when a memory table is full and must be flushed.
 //!
-//! Values are shared with whoever wrote them (`memtable`), and what was written lately is in the node's cache of objects as
-//! well, where it counts. So a table is full not when it holds so much, but when it holds so much *alone*: sets
-//! that the cache has room for, and that are rewritten, then stay in memory (and in the log, see `clean`), where a table
-//! that counted all of it would be written out again and again.
+//! The memory table shares values with their writer (see `memtable`), and recently written values are also in the
+//! node's object cache, whose budget already counts them. The size limit therefore applies to the memory that *only*
+//! the table holds. A frequently overwritten working set that fits in the cache then stays in memory and in the log
+//! (see `clean`). If shared values counted, it would be flushed again and again.
 //!
-//! Who shares a value stands beside the value, so a few entries are asked, now and then.
+//! Whether a value is shared is recorded next to the value itself, so the shared amount is estimated by sampling a few
+//! entries from time to time.
 
 use super::tables::Tables;
 use super::{Inner, Writer};

@@ -1,4 +1,4 @@
-//! One page out of memory tables and the tables below them: what is newer hides what is older.
+//! Builds one page of a scan by merging the memory tables with the sorted tables. Newer entries hide older ones.
 
 use std::ops::Range;
 

@@ -1,23 +1,27 @@
-//! A log-structured merge engine: a commit log and memory tables of our own, above sorted tables of any kind.
+//! A log-structured merge engine: a commit log and memory tables on top of any implementation of sorted tables.
 //!
-//! A group of batches is one record of the log, then part of the active memory table. A full table is *frozen* and
-//! flushed: what is left of it, sorted, goes into the tables as new ones, and its segments of the log are free again. What
-//! is overwritten or expires before that never leaves memory and log. (After O'Neil et al., *The Log-Structured
-//! Merge-Tree*, 1996; the parts are those of Bigtable and `LevelDB`.) A table that is rewritten faster than it grows is not
-//! flushed at all: the log is cleaned of what it has overwritten (`clean`).
+//! A group of batches is appended to the log as one record and then applied to the active memory table. A full memory
+//! table is *frozen* and then flushed: its live entries are written as a sorted *run* of new tables, and its log
+//! segments are freed. Data that is overwritten or expires before the flush never reaches the tables. If keys are
+//! overwritten faster than the memory table grows, it is not flushed at all, and the log is cleaned instead (`clean`).
+//! The design follows O'Neil et al., *The Log-Structured Merge-Tree*, 1996, and has the same components as Bigtable and
+//! `LevelDB`.
 //!
 //! Invariants:
-//! - Log before memory table before answer; tables take only what the log has durably. So after a crash the log, replayed
-//!   over tables that may be anywhere between two flushes, gives the same state as without the crash.
-//! - A segment is reused only after what it holds is in tables, or in a later segment, durably. Runs enter the tables in
-//!   the order of the log.
-//! - Readers ask active, frozen, tables, in this order; a run is in the tables before the frozen table goes.
-//! - At most one table is frozen: writers wait for it when the active one is full as well, or the log.
-//! - No thread of its own unless one is started ([`LsmEngine::start_flusher`]): without it a full table is flushed by
-//!   the write that finds it full, and equal calls give equal answers.
 //!
-//! A snapshot holds on to the active table; the first write after that copies the tree (not the values), so snapshots are
-//! free to take, and dear to write beside. Scans need none. Left out: bounds on how long snapshots live.
+//! - A write goes to the log, then to the memory table, and is acknowledged last. Only data that is durable in the log
+//!   is flushed. Replaying the log after a crash therefore restores the same state, however far a flush had got.
+//! - A log segment is reused only after its data is durable in tables or in a later segment. Runs enter the tables in
+//!   log order.
+//! - Reads consult the active table, the frozen table and the sorted tables, in that order. A frozen table is dropped
+//!   only after its run is in the tables.
+//! - At most one table is frozen. Writers wait for its flush if the active table or the log is full too.
+//! - The engine has no thread unless [`LsmEngine::start_flusher`] starts one. Without it, the write that finds a table
+//!   full flushes it, and the engine is deterministic.
+//!
+//! A snapshot keeps a reference to the active table, and the next write copies the table's structure (but not its
+//! values). Taking a snapshot is thus free, but writing while it exists is expensive. Scans need no snapshot. The
+//! engine does not limit how long a snapshot lives.
 
 mod clean;
 mod directory;

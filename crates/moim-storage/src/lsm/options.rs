@@ -1,4 +1,4 @@
-//! What the engine is opened with.
+//! Configuration of the LSM engine.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the engine tells about itself: the tables' stats, and its own log and memory tables.
+//! Statistics of the LSM engine, which cover its log, its memory tables and the sorted tables.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

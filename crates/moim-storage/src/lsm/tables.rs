@@ -1,4 +1,4 @@
-//! What lies below the memory tables: sorted tables that take a whole memory table at once.
+//! The LSM engine's interface to the sorted tables, which ingest a whole memory table at a time.
 
 use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! Reading ranges of several tables as one.
+//! Reads key ranges from several tables as if they were one.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! The entries of a family, each in a line of the processor's caches, at positions that do not change.
+//! Storage for a family's memory table entries. Each entry fills one CPU cache line and never changes position.
 //!
-//! They lie in pieces, so that a table which grows is never copied.
+//! Entries are allocated in chunks, so a growing table is never copied.
 //!
-//! A bit beside each says whether it is *stale*: nothing was said of its key since the last mark. All bits of a table lie
-//! together, a few kilobytes, so that a write does not wait for its own, and what is stale is found without a look at
-//! what is not.
+//! Each entry has a bit that says whether it is *stale*, meaning that its key has not been written since the log's last
+//! cleaning mark. A table's bits are stored together in a few kilobytes. Updating one therefore rarely misses the CPU
+//! cache, and stale entries can be found without touching the others.
 
 use super::key::Key;
 use super::value::Value;

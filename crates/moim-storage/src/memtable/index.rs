@@ -1,8 +1,8 @@
-//! Where the entry of a key lies, by the key's hash: four bytes an entry and no pointers, so that all of it stays in the
-//! processor's second cache, and whoever looks for a key waits for the entry alone.
+//! A hash index from a key to the position of its entry. It uses four bytes per entry and no pointers, so it fits in
+//! the CPU's L2 cache and a lookup misses the cache only for the entry itself.
 //!
-//! A cell is a position plus one, and beside it as many bits of the hash as that leaves: entries of other keys are hardly
-//! ever looked at.
+//! A cell holds the position plus one, and fills its remaining bits with part of the hash. Lookups therefore rarely
+//! touch the entries of other keys.
 
 use crate::hash_table::IncrementalHashTable;
 

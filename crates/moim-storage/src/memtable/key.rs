@@ -1,8 +1,9 @@
-//! Keys that are compared without following a pointer.
+//! A key representation that can usually be compared without following a pointer.
 //!
-//! A search compares many keys, and each lies somewhere else in memory. So the first bytes of a key are kept as a number:
-//! keys of data begin with partition, namespace and hash, and hardly two are alike in all of that. What follows lies
-//! beside it if it is short, as all of a tree's cell does; only the rest of a longer key is an allocation of its own.
+//! A search compares many keys, and following a pointer for each would miss the CPU cache. The first bytes of a key are
+//! therefore stored inline as an integer. Data keys start with the partition, namespace and hash, so this prefix almost
+//! always decides the comparison. A short remainder is stored inline too, which covers the keys of Merkle tree cells.
+//! Only a longer remainder needs its own allocation.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 

@@ -1,13 +1,18 @@
-//! The memory table: what has been written since the last flush, in the order of keys, ahead of the tables.
+//! The memory table, which holds the writes since the last flush in key order. Reads consult it before the sorted
+//! tables.
 //!
-//! Invariants: what it says of a key is newer than what any older table says; a deletion is kept as such, because an
-//! older table may hold the key; a deleted range takes the entries here at once and is kept for the older tables.
+//! Invariants:
 //!
-//! A write finds its entry by the hash of the key (`index`), and takes its place if it has one: most writes are of keys
-//! that were written lately. Only new keys have to be put in order (`order`), and that is done for many at once. So a write
-//! waits for two lines of memory (`entries`) where a search in a tree waits for a dozen.
+//! - Its entry for a key is newer than the entry in any older table.
+//! - A deletion is stored as a tombstone, because an older table may hold the key.
+//! - A range deletion removes this table's entries at once, and is remembered so that it also hides those of older
+//!   tables.
 //!
-//! Values are shared with whoever wrote them, unless they fit in the entry; keys are copied.
+//! Most writes go to recently written keys. A write therefore finds its entry by hash (`index`) and overwrites it in
+//! place. Only new keys have to be sorted (`order`), which is done in batches. A write thus misses about two cache
+//! lines (`entries`), where a tree search would miss a dozen.
+//!
+//! Keys are copied. Values are shared with the writer, unless they are small enough to fit in the entry.
 
 mod entries;
 mod index;

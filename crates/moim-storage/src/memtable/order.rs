@@ -1,7 +1,9 @@
-//! The order of a family's keys. A new key is put down as it comes, and sorted in when that makes many, all at once: what
-//! is moved then lies side by side. Whoever reads a range meanwhile sorts the few that are in it.
+//! Keeps a family's keys in sorted order.
 //!
-//! Invariant: every key is in one of the two, once.
+//! A new key is appended to an unsorted list. Once that list is long enough, it is merged into the sorted list in one
+//! pass, which moves contiguous memory. Until then, a range read sorts the few new keys that fall in its range.
+//!
+//! Invariant: every key appears exactly once, in one of the two lists.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;

@@ -1,4 +1,4 @@
-//! Ranges of keys that are deleted in all older tables.
+//! A memory table's range deletions, which hide keys in all older tables.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

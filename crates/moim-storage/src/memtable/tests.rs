@@ -1,4 +1,4 @@
-//! A table against a model, and what it promises beside.
+//! Compares the memory table with a model, and tests its other guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! Values of a memory table: shared with whoever wrote them, the smallest in place.
+//! Values in a memory table. The smallest are stored inline, and the rest are shared with the writer.
 //!
-//! Half of all writes are counters of the trees, 16 bytes that are rewritten with every object: an allocation for each
-//! would be made by this thread, and missed in its caches when the next takes its place.
+//! Half of all writes are 16-byte Merkle tree cells, which are rewritten with every object. Without inline storage, the
+//! engine's thread would allocate for each of them, and take a cache miss when the next write replaces it.
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
-//! A machine whose disk can be handled wrongly: directories in memory that die together, and between them and the engine
-//! somebody who leaves out a sync, or does things in another order, and says that all is well.
+//! A simulated machine for mutation tests. Its in-memory directories crash together. A layer between them and the
+//! engine can skip a sync or reorder operations while still reporting success.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Random steps on the engine and on a model.
+//! Applies the same random operations to the engine and to a model.
 
 use std::time::Duration;
 

@@ -1,10 +1,12 @@
-//! Would the tests notice if the engine handled the disk wrongly? One history of writes, deletions, flushes, compactions,
-//! copies, failed syncs, and deaths of the process or the machine is played over honest files, where nothing acknowledged is
-//! lost, nothing deleted comes back and nothing half-written is seen; and over files, or in an engine, with one rule broken,
-//! where the same comparison has to fail.
+//! Mutation tests, which check that the tests would notice if the engine misused the disk.
 //!
-//! A seed is a history. `Machine` (`files`) breaks the rules that show between engine and disk, so that the engine has no
-//! switches for them; [`Mutation`] those that do not.
+//! A seed generates a history of writes, deletions, flushes, compactions, copies, failed syncs, and crashes of the
+//! process or the machine. On correct files, the history must lose no acknowledged write, bring back no deleted key and
+//! expose no partial write. The same check must fail when one rule is deliberately broken in the files or in the
+//! engine.
+//!
+//! `Machine` (in `files`) breaks the rules that are visible between the engine and the disk, so the engine needs no
+//! switches for those. [`Mutation`] breaks the others.
 
 mod files;
 mod history;

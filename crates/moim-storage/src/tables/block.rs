@@ -1,9 +1,11 @@
-//! Blocks: what is read from a table at once.
+//! The format of a block, the unit in which a table is read.
 //!
-//! A block is its entries in the order of keys, then where each begins (u32), then how many there are (u32). An entry is
-//! the length of its key and one more than that of its value (0: the key is deleted), both LEB128, key, value. On disk
-//! that follows a CRC-32 and the bytes that it has when unpacked (0: it is not compressed). The checksum also covers the
-//! table's number and the block's place, so a block that lies where another belongs is damage too.
+//! A block holds its entries in key order, then the offset of each entry (u32), then the number of entries (u32). An
+//! entry consists of the key length, the value length plus one (0 for a deletion), the key and the value. Both lengths
+//! are LEB128.
+//!
+//! On disk, a block is preceded by a CRC-32 and its uncompressed size (0 if it is not compressed). The checksum also
+//! covers the table's number and the block's position, so a misplaced block is detected as corruption.
 
 use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};

@@ -1,4 +1,4 @@
-//! Unpacked blocks in memory, within a budget that the tables' indexes and filters count in.
+//! A cache of decompressed blocks. The tables' indexes and filters count towards its memory budget.
 
 use foldhash::fast::FixedState;
 use quick_cache::sync::{Cache, DefaultLifecycle};

@@ -1,13 +1,14 @@
-//! What to compact next.
+//! Chooses the next compaction.
 //!
-//! The last level is as large as it is; each above it should have a tenth of the one below, down to a few times what level 0
-//! brings at once (dynamic level sizes, as RocksDB has them). So nine tenths of what is on disk are in the last level, where each
-//! key is once. Level 0 goes into the uppermost level that has anything, unless that is so much larger that its own runs are better
-//! merged with each other first.
+//! Level sizes are dynamic, as in RocksDB. The last level has no target size. Each level above it aims for a tenth of
+//! the size of the level below, down to a few times the amount that one compaction of level 0 adds. Nine tenths of the
+//! data is therefore in the last level, which stores each key once. Level 0 is compacted into the highest non-empty
+//! level, unless that is so much larger that it is better to merge the runs of level 0 with each other first.
 //!
-//! What costs least for what it moves goes first. After a time in which more was written than could be compacted, too much lies
-//! in upper levels: merging level 0 into that again and again would take all that the disk gives, and none of it would ever go
-//! down. Only when readers and writers would soon have to wait does level 0 go whatever it costs.
+//! The compaction with the lowest cost per byte moved goes first. This matters after a period in which writes outpaced
+//! compaction and the upper levels grew too large. Merging level 0 into them again and again would use all the disk's
+//! bandwidth, and no data would ever move down. Level 0 is compacted regardless of cost only when readers and writers
+//! would soon have to wait.
 
 use std::ops::Range;
 use std::sync::Arc;

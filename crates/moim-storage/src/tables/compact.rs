@@ -1,8 +1,8 @@
-//! Compacting, in small steps.
+//! Runs a compaction in small steps.
 //!
-//! A compaction goes through its tables in the order of keys. Each time that it has filled a table it puts that in force, and
-//! takes out of its sources what is up to there: so it gives space back on the way, and whoever ends it early loses one table
-//! at the most. What is deleted while it runs is deleted in what it makes as well.
+//! A compaction reads its input tables in key order. Each time it fills an output table, it installs that table and
+//! removes the keys up to that point from its inputs. It therefore frees space as it goes, and an interruption wastes
+//! at most one output table. A range that is deleted during the compaction is deleted from its output too.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};

@@ -1,6 +1,7 @@
-//! Going through tables in the order of keys.
+//! Cursors that iterate over tables in key order.
 //!
-//! A cursor reads ahead and leaves the cache alone: what scans and compactions see once, clients' reads need not make room for.
+//! A cursor reads ahead and bypasses the block cache, so that blocks that a scan or compaction reads once do not evict
+//! the blocks that clients' reads need.
 
 use std::ops::Range;
 use std::sync::Arc;

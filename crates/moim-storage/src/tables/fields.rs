@@ -1,4 +1,5 @@
-//! Numbers and texts within the files of tables, in big endian order. Whatever is cut off is `None`, never a panic.
+//! Encodes and decodes the big-endian integers and the strings in table files. Truncated input yields `None`, never a
+//! panic.
 
 /// What is left to be read.
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,5 @@
-//! Which keys a table cannot hold: a Bloom filter (1970) whose bits for one key lie in one line of the processor's cache
-//! (Putze, Sanders and Singler, 2007), so that to ask costs one access to memory.
+//! A Bloom filter (1970) that rules out keys that a table does not contain. All bits for one key are in the same CPU
+//! cache line (Putze, Sanders and Singler, 2007), so a query costs one memory access.
 
 use std::hint::black_box;
 

@@ -1,7 +1,8 @@
-//! Where the blocks of a table begin, and with which keys.
+//! A table's block index, which holds the offset and first key of each block.
 //!
-//! Of the first key of a block only so much is kept as tells it from the last of the block before. The first eight bytes
-//! stand apart as numbers: a search goes through few lines of the processor's cache, and seldom through the keys.
+//! Each first key is shortened to the prefix that distinguishes it from the previous block's last key. The first eight
+//! bytes of the keys are stored separately as integers, so a search touches few cache lines and rarely needs the keys
+//! themselves.
 
 use std::cmp::Ordering;
 use std::hint::black_box;

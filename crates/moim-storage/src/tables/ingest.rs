@@ -1,4 +1,5 @@
-//! Runs from memory tables, into level 0; and whole families at once, into the last level.
+//! Adds data to the tables. Runs flushed from memory tables go into level 0, and bulk loads of whole families go into
+//! the last level.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Looking for keys in the tables.
+//! Looks up individual keys in the tables.
 //!
-//! Whoever asks keeps what it is told, in less room than a block takes. So a block is kept here only if it brings many
-//! other entries as well, or had to be waited for; any other is unpacked where the next one will be.
+//! Callers cache the values that they read, which takes less memory than caching whole blocks. A block therefore enters
+//! the block cache only if it holds many other entries or the read had to wait for the disk. Any other block is
+//! decompressed into a reusable buffer.
 
 use std::ops::Range;
 

@@ -1,13 +1,17 @@
-//! The one file that says which tables count, in which level, and what of them is deleted.
+//! The manifest: the file that lists the live tables, their levels and their deleted ranges.
 //!
-//! It is written anew with every change, beside the old one, synced, and then takes its name. So there is never an older one
-//! that could come into force, and a crash leaves the state before the change or that after it. It holds everything twice:
-//! where one copy is damaged the other counts, and where both are, the tables are damaged.
+//! Every change writes a complete new manifest, syncs it and renames it over the old one. No older manifest remains
+//! that could take effect again, and a crash leaves the state either before or after the change. The file holds two
+//! copies of its contents. If one is damaged the other is used, and if both are, the tables are reported as corrupt.
 //!
-//! Each copy begins at half of the file: `MoimMan1`, length of what follows u32, then next number of a table u64, whether a
-//! commit log belongs to the tables u8, and for each family and level how many tables u32, and of each its number u64, bytes
-//! u64, how many ranges are deleted u32, and of each range where it begins and ends (length u32, bytes); and a CRC-32 of all
-//! that.
+//! Each copy takes half of the file and contains:
+//!
+//! - `MoimMan1` and the length of the rest (u32).
+//! - The next table number (u64), and whether the tables have a commit log (u8).
+//! - For each family and level, the number of tables (u32).
+//! - For each of those tables, its number (u64), its size (u64), the number of deleted ranges (u32), and the start and
+//!   end of each range (a u32 length followed by the bytes).
+//! - A CRC-32 of all of the above.
 
 use std::sync::Arc;
 

@@ -1,20 +1,23 @@
-//! Sorted tables of our own, beneath the log and memory tables of the `lsm` engine.
+//! Moim's sorted tables (`SSTables`), which lie beneath the commit log and memory tables of the `lsm` engine.
 //!
-//! Runs come one after the other, each newer than all before (`lsm`). So a table needs no log, no memory table and no numbers
-//! of writes: newer is what lies further up (`version`), a view is a list of tables, and a range is deleted by a note at
-//! each older table. (After O'Neil et al., *The Log-Structured Merge-Tree*, 1996, and `LevelDB`.)
+//! The `lsm` engine delivers sorted runs one at a time, each newer than all earlier ones. The tables therefore need no
+//! log, memory table or sequence numbers of their own. Data in a higher level is newer (`version`), a consistent view
+//! is just a list of tables, and a range is deleted by recording it on each older table. The design follows O'Neil et
+//! al., *The Log-Structured Merge-Tree*, 1996, and `LevelDB`.
 //!
 //! Invariants:
-//! - A table is whole and durable before the manifest names it, and stays until the manifest has ceased to name it, durably,
-//!   and nobody reads it any more.
-//! - There is one manifest, replaced as a whole: no older one can come into force (`manifest`).
-//! - Every byte that is read is covered by a checksum. Damage is told to whoever meets it, never answered with less.
-//! - No clock and no chance; no thread unless one is started ([`TableEngine::start_compactor`]): without it compactions go on
-//!   in [`TableEngine::step`], and where a run would have to wait for them.
 //!
-//! Whoever has the records of another store in order makes tables of them with [`TableEngine::load`].
+//! - A table is complete and durable before the manifest lists it. It is removed only after a durable manifest has
+//!   dropped it and no reader is using it.
+//! - There is only one manifest, which is replaced atomically, so an older one can never take effect (`manifest`).
+//! - Every byte that is read is covered by a checksum. Corruption is reported as an error, never hidden by returning
+//!   less data.
+//! - The tables use no clock or randomness, and no thread unless [`TableEngine::start_compactor`] starts one. Without
+//!   that thread, compactions advance in [`TableEngine::step`] and whenever a new run would have to wait for them.
 //!
-//! Left out: filters and indexes that do not fit in memory, which takes 30 bytes a block and ten bits a key.
+//! [`TableEngine::load`] builds tables from the sorted records of another store.
+//!
+//! All filters and indexes must fit in memory. They take 30 bytes per block and ten bits per key.
 
 mod block;
 mod cache;

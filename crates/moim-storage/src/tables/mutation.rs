@@ -1,5 +1,5 @@
-//! Faults that tests put into the engine where its files cannot tell, to see that they would notice (`crate::mutations`). There
-//! are none in any other build.
+//! Deliberate bugs that mutation tests (`crate::mutations`) switch on inside the engine, because they cannot be
+//! injected at the file layer. They exist only in test builds.
 
 /// One way to get it wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

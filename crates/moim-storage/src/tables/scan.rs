@@ -1,4 +1,4 @@
-//! Reading ranges, page by page.
+//! Reads key ranges from the tables, one page at a time.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! When compactions go on: by a thread of the tables' own, or by whoever asks for a step.
+//! Drives compactions, either on a background thread or one step at a time when the caller asks.
 //!
-//! Between two steps the thread rests as the owner's [`CompactionThrottle`] says, unless so many runs wait that writers
-//! would soon have to wait too. What finds no room on the disk is tried again; after any other failure nothing is
-//! compacted or written any more, and whoever writes hears why.
+//! The thread pauses between steps as the caller's [`CompactionThrottle`] directs, unless so many runs have piled up
+//! that writers would soon stall. A step that fails because the disk is full is retried. Any other error stops all
+//! compactions and writes, and is returned to later writers.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};

@@ -1,10 +1,12 @@
-//! Finding tables of which much has expired.
+//! Finds tables that hold a lot of expired data.
 //!
-//! What nobody writes to is not compacted, and what expires there would stay. So now and then a few blocks of the next table
-//! are shown to the rule: how much of them would go says which table is worth writing anew (`choose`).
+//! A key range that gets no writes is never compacted, so its expired values would stay on disk. A background patrol
+//! therefore visits the tables in turn and applies the reclaim rule to a few sample blocks of each. `choose` uses the
+//! share of reclaimable data to decide which tables are worth rewriting.
 //!
-//! Values become due in bursts, a slice of time at once, and in all tables alike. So where a table has more that has expired than at
-//! the last look, the next is looked at without a rest. Where nothing expires, that never happens.
+//! Values become reclaimable in bursts, one expiry slice at a time and in all tables at once. So if a table has more
+//! expired data than at the last visit, the patrol moves on to the next table without pausing. This never happens if
+//! nothing expires.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

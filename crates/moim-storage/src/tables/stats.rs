@@ -1,4 +1,4 @@
-//! What the tables tell about themselves.
+//! Statistics of the sorted tables.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,5 @@
-//! What readers, flushes and compactions share: the tables in force, and how others take their place.
+//! The state that readers, flushes and compactions share: the current set of tables, and the procedure for replacing
+//! it.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! One sorted table: a file that is written once, in the order of keys, and never changed.
+//! One sorted table: an immutable file that is written once, in key order.
 //!
-//! Blocks, then what finds them (index and filter), then how long that is and its checksum. Blocks are read when they are
-//! asked for; the rest is read once and stays in memory, for it says which block to read, and mostly that none is worth it.
+//! The file holds the data blocks, then the index and filter, and then their length and checksum. Data blocks are read
+//! on demand. The index and filter are read once and stay in memory, because they tell a lookup which block to read,
+//! or, more often, that it need not read any.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -1,9 +1,11 @@
-//! Which tables there are at one moment, and in which level.
+//! A version: the set of tables that exist at one moment, arranged in levels.
 //!
-//! Level 0 has runs as they came, the newest first; any of them may hold any key. A large one lies in several tables, in the order
-//! of keys, so that each can go as soon as it has been compacted. In each level below, every key belongs to
-//! one table at most, and the tables are in the order of keys. What is in an upper level is newer. So a version needs no
-//! numbers of writes: what is found first counts, and whoever holds a version has a view.
+//! Level 0 holds runs as they were flushed, newest first, and any run may contain any key. A large run is split by key
+//! into several tables, so that each can be removed as soon as it has been compacted. In every lower level, the tables
+//! are sorted by key and do not overlap.
+//!
+//! Data in a higher level is newer. A lookup therefore takes the first entry that it finds and needs no sequence
+//! numbers, and holding on to a version gives a consistent view.
 
 use std::ops::Range;
 use std::sync::Arc;

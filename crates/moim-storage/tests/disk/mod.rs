@@ -1,5 +1,5 @@
 #![allow(dead_code, reason = "shared by tests; none uses all of it")]
-//! The engine on disk and its files.
+//! Test helpers for the on-disk engine and its files.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Random batches on an engine and on a plain map, compared after every step.
+//! Applies random batches to an engine and to a plain map, and compares the two after every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! An engine under test: what it takes to open it, close it and make it reclaim, whichever it is.
+//! A common interface for opening and closing the engine under test, and for making it reclaim space.
 
 use moim_storage::files::memory::MemoryFiles;
 use moim_storage::lsm::{DiskLsm, LsmEngine, LsmOptions};

@@ -1,4 +1,4 @@
-//! What is written anew is what was there, wherever that was interrupted.
+//! Tests that conversion preserves all data, wherever it is interrupted.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -1,9 +1,10 @@
-//! Against directories that the released program wrote (`tests/format1`), whole and damaged.
+//! Tests that read directories written by the first release (`tests/format1`), both intact and damaged.
 //!
-//! Made with that program, the engine of the directory's name and `node.memtable_bytes=1048576`, `node.log_rest_ms=2000`:
-//! [`ROUNDS`] times started, written to as [`expected`] does it, besides three keys that expired at once, and stopped after
-//! a rest; at last killed (`lsm` in one more round, which is in Moim's own log). What is left out has no part in it: options,
-//! diaries, locks and that log.
+//! Each directory was created with the engine that it is named after, `node.memtable_bytes=1048576` and
+//! `node.log_rest_ms=2000`. The server was started [`ROUNDS`] times. In each round it received the writes that
+//! [`expected`] describes, plus three keys that expired at once, and was stopped after an idle period. In the end it
+//! was killed; for `lsm` that happened in an extra round, whose writes are in Moim's own log. Files that do not matter
+//! here are omitted: options, diagnostic logs, locks and Moim's own log.
 
 mod convert;
 

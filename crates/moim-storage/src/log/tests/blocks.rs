@@ -1,4 +1,4 @@
-//! Where a synced record begins: behind the one before, or with the next block.
+//! Tests of where a synced record starts: right after the previous record, or at the next block.
 
 use super::*;
 

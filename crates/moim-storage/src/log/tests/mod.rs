@@ -1,6 +1,6 @@
-//! Replay against random histories: groups, syncs, reuse of segments, crashes that lose, tear and reorder, flipped bits.
-//! What is recovered is a prefix of what was appended and has everything that was synced; or the log says that it is
-//! damaged; nothing else.
+//! Tests replay with random histories of appends, syncs, segment reuse, flipped bits, and crashes that lose, tear and
+//! reorder writes. The log must either recover a prefix of the appended records that includes every synced one, or
+//! report corruption.
 
 mod blocks;
 mod salt;

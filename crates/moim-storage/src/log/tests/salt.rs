@@ -1,5 +1,5 @@
-//! The salt of checksums: values that look like records, into which replay looks where a crash has torn the head before them,
-//! and logs that have none.
+//! Tests of the checksum salt. They cover values that look like records, which replay scans after a crash has torn the
+//! preceding header, and logs without a salt.
 
 use super::*;
 use crate::log::record::Checksums;

@@ -1,4 +1,5 @@
-//! The log is cleaned, or the table flushed where that is better, and nothing is lost by it; what is idle is written out.
+//! Tests that the engine cleans the log, or flushes when that is cheaper, without losing data, and that it flushes when
+//! idle.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! A table is full when it holds so much alone, or very much whoever else holds it.
+//! Tests that a memory table is full when its unshared memory reaches the limit, or its total memory reaches a higher
+//! one.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! The engine against a model that does one group after the other: with flushes that fail half-way, crashes at any moment,
-//! and snapshots that outlive both tables they look at.
+//! Compares the engine with a model that applies groups one by one. The tests include flushes that fail halfway,
+//! crashes at any point, and snapshots that outlive both of their memory tables.
 
 mod cleaning;
 mod flush_trigger;

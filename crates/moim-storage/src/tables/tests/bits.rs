@@ -1,5 +1,5 @@
-//! One flipped bit anywhere in the tables' files is harmless or told. It never makes a wrong value, a value that is missing
-//! without a word, or a panic.
+//! Tests that one flipped bit anywhere in the table files is either harmless or reported. It must never cause a wrong
+//! value, a silently missing value or a panic.
 
 use super::*;
 use crate::PageLimit;

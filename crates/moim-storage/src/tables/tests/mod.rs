@@ -1,5 +1,5 @@
-//! What the tables promise by themselves: each byte is guarded, space comes back, full disks lose nothing. The whole engine
-//! over them, with deaths in the middle of everything, is in `crate::mutations`.
+//! Tests of the sorted tables on their own: every byte is checksummed, space is reclaimed, and a full disk loses no
+//! data. `crate::mutations` tests the whole engine, with crashes at every point.
 
 mod bits;
 mod pace;

@@ -1,4 +1,4 @@
-//! What compactions achieve where they may go through just so much for each byte that is written.
+//! Tests how much space compactions reclaim when they may process only a fixed amount of data per byte written.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,4 +1,5 @@
-//! What the engine promises beyond answering right: space that comes back, disks that are full, what it begins and ends with.
+//! Tests of guarantees beyond correct reads: reclaiming space, surviving a full disk, and resuming an interrupted start
+//! or load.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
