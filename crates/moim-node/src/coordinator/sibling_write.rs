@@ -2,7 +2,7 @@
 //! whole object goes to the other owners.
 
 use moim_core::clock::VersionVector;
-use moim_core::object::Context;
+use moim_core::object::{Context, Header};
 
 use super::{Coordinator, Job, Origin, seen_by};
 use crate::admitted::NewVersion;
@@ -48,14 +48,23 @@ impl Coordinator {
         object: Option<&Stored>,
         turn: &mut Turn,
     ) {
-        let seen = match object.map(|object| object.header.context()) {
-            Some(Context::Siblings(seen)) => seen,
-            Some(Context::Lww(_)) | None => VersionVector::new(),
-        };
+        let seen = seen_in(object.map(|object| &object.header));
         self.have_made(job, NewVersion::deletion(), seen, turn);
     }
 
-    fn have_made(&mut self, mut job: Job, new: NewVersion, seen: VersionVector, turn: &mut Turn) {
+    fn have_made(&mut self, job: Job, new: NewVersion, seen: VersionVector, turn: &mut Turn) {
+        let wanted = self.want_sibling(job, new, seen, turn);
+        turn.tasks.push_back(Task::MakeSibling(Box::new(wanted)));
+    }
+
+    /// Records who waits for a new version, and returns the order for the replica.
+    pub(super) fn want_sibling(
+        &mut self,
+        mut job: Job,
+        new: NewVersion,
+        seen: VersionVector,
+        turn: &mut Turn,
+    ) -> NewSibling {
         debug_assert_eq!(
             job.admitted.conflict,
             Conflict::Siblings,
@@ -65,8 +74,7 @@ impl Coordinator {
         self.last_sibling += 1;
         let number = self.last_sibling;
         self.siblings.insert(number, job.origin);
-        let wanted = NewSibling { number, admitted: job.admitted, new, seen };
-        turn.tasks.push_back(Task::MakeSibling(Box::new(wanted)));
+        NewSibling { number, admitted: job.admitted, new, seen }
     }
 
     /// A version was made and is kept here, or could not be.
@@ -88,5 +96,13 @@ impl Coordinator {
             }
             Err(outcome) => self.finish(origin, outcome, turn),
         }
+    }
+}
+
+/// The versions that a read has seen in this object.
+pub(super) fn seen_in(held: Option<&Header>) -> VersionVector {
+    match held.map(Header::context) {
+        Some(Context::Siblings(seen)) => seen,
+        Some(Context::Lww(_)) | None => VersionVector::new(),
     }
 }

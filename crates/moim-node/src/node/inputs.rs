@@ -101,6 +101,7 @@ impl Node {
         let turn = &mut self.turn;
         match task {
             Task::MakeSibling(write) => self.replica.work(Work::MakeSibling(write), turn),
+            Task::MakeSiblings(writes) => self.replica.on_sibling_group(writes, turn),
             Task::SiblingMade(number, made) => {
                 self.coordinator.on_sibling_made(number, made, turn);
             }

@@ -1,19 +1,22 @@
 //! Stores the writes of one step in one batch, or refuses them all.
 //!
 //! Joining a write needs the header of the replica's copy. A group therefore waits until the headers of all its keys are
-//! in memory, and pins them there meanwhile.
+//! in memory, and pins them there meanwhile. In a `siblings` namespace the coordinator's own replica makes the versions
+//! first, and that waits in the same way.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::object::Header;
 
 use super::{HintRequest, Replica, Work};
 use crate::api::{BatchId, Why};
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
 use crate::stored::Stored;
 use crate::target::{Asker, Target};
-use crate::turn::{NOTHING, Turn};
+use crate::turn::{NOTHING, NewSibling, Turn};
 
 /// Groups that wait for keys to be read from disk, by number.
 #[derive(Debug, Default)]
@@ -31,12 +34,31 @@ impl Groups {
 
 #[derive(Debug)]
 struct Group {
-    asker: Asker,
-    fallback_for: Option<NodeId>,
-    writes: Vec<(OpId, Target, Stored)>,
+    writes: Writes,
+    /// When nobody waits for it any more.
+    until_mono_ms: u64,
     arrived: Hlc,
     /// Keys that are being read.
     awaited: usize,
+}
+
+#[derive(Debug)]
+enum Writes {
+    /// Objects that a coordinator has sent.
+    Sent { from: NodeId, fallback_for: Option<NodeId>, objects: Vec<(OpId, Target, Stored)> },
+    /// Versions of siblings that this node's coordinator wants made.
+    Wanted(Vec<NewSibling>),
+}
+
+impl Writes {
+    fn targets(&self) -> impl Iterator<Item = &Target> {
+        let (sent, wanted) = match self {
+            Self::Sent { objects, .. } => (&objects[..], &[][..]),
+            Self::Wanted(wanted) => (&[][..], &wanted[..]),
+        };
+        let sent = sent.iter().map(|(_, target, _)| target);
+        sent.chain(wanted.iter().map(|write| &write.admitted.target))
+    }
 }
 
 impl Replica {
@@ -57,13 +79,22 @@ impl Replica {
                 return answer(from, ops.map(|op| (op, result.clone())), reveals, turn);
             }
         };
-        let (fallback_for, arrived) = (group.fallback_for, turn.clock.last());
-        writes.iter().for_each(|(_, target, _)| turn.store.pin(&target.data_key));
+        let writes = Writes::Sent { from, fallback_for: group.fallback_for, objects: writes };
+        self.begin_group(writes, asker.until_mono_ms, turn);
+    }
+
+    /// This node's coordinator wants the versions of one step made.
+    pub(crate) fn on_sibling_group(&mut self, wanted: Vec<NewSibling>, turn: &mut Turn) {
+        let Some(first) = wanted.first() else { return };
+        let until_mono_ms = first.admitted.deadline_mono_ms;
+        self.begin_group(Writes::Wanted(wanted), until_mono_ms, turn);
+    }
+
+    fn begin_group(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
+        writes.targets().for_each(|target| turn.store.pin(&target.data_key));
         self.groups.last += 1;
-        let number = self.groups.last;
-        self.groups
-            .waiting
-            .insert(number, Group { asker, fallback_for, writes, arrived, awaited: 0 });
+        let (number, arrived) = (self.groups.last, turn.clock.last());
+        self.groups.waiting.insert(number, Group { writes, until_mono_ms, arrived, awaited: 0 });
         self.advance_group(number, turn);
     }
 
@@ -111,16 +142,21 @@ impl Replica {
     /// Stores a group if all its keys are in memory, and otherwise waits for those that are not.
     fn advance_group(&mut self, number: u64, turn: &mut Turn) {
         let Some(group) = self.groups.waiting.get_mut(&number) else { return };
-        let until_mono_ms = group.asker.until_mono_ms;
-        if until_mono_ms <= turn.now.mono_ms {
+        if group.until_mono_ms <= turn.now.mono_ms {
             turn.stats.expired += 1;
-            return drop(self.remove_group(number, turn));
+            // A coordinator that has sent objects gives up by its own clock.
+            if let Some(Writes::Wanted(wanted)) = self.remove_group(number, turn) {
+                for write in wanted {
+                    let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
+                    Self::not_made(&write, Why::NoAnswer(waited_ms), turn);
+                }
+            }
+            return;
         }
         let is_absent = |target: &&Target| {
             self.loads.has(&target.data_key) || !turn.store.knows(&target.data_key)
         };
-        let absent: Vec<Target> =
-            group.writes.iter().map(|(_, target, _)| target).filter(is_absent).cloned().collect();
+        let absent: Vec<Target> = group.writes.targets().filter(is_absent).cloned().collect();
         group.awaited = absent.len();
         if absent.is_empty() {
             return self.store_group(number, turn);
@@ -133,36 +169,57 @@ impl Replica {
     }
 
     fn store_group(&mut self, number: u64, turn: &mut Turn) {
-        let Some(Group { asker, fallback_for, writes, .. }) = self.groups.waiting.remove(&number)
-        else {
-            return;
+        let Some(group) = self.groups.waiting.remove(&number) else { return };
+        let (from, fallback_for, objects) = match group.writes {
+            Writes::Sent { from, fallback_for, objects } => (from, fallback_for, objects),
+            Writes::Wanted(wanted) => {
+                let writes = wanted.into_iter().map(|write| {
+                    let (held, _) = self.take_pinned(&write.admitted.target.data_key, turn);
+                    (write, held)
+                });
+                let writes = writes.collect();
+                return self.make_siblings(writes, turn);
+            }
         };
-        let (mut results, mut reveals) = (Vec::with_capacity(writes.len()), NOTHING);
-        for (op, target, incoming) in writes {
-            let data_key = target.data_key.clone();
-            let (held, batch) =
-                turn.store.header(&data_key, &mut turn.stats).expect("the key is pinned in memory");
-            let held = self.unless_left_over(held.as_ref(), &data_key, turn);
+        let (mut results, mut reveals) = (Vec::with_capacity(objects.len()), NOTHING);
+        for (op, target, incoming) in objects {
+            let (held, batch) = self.take_pinned(&target.data_key, turn);
             let (result, batch) =
-                self.join_write((target, fallback_for), (held, batch), incoming, turn);
-            turn.store.unpin(&data_key);
+                self.join_write((target, fallback_for), (held.as_ref(), batch), incoming, turn);
             results.push((op, result));
             reveals = reveals.max(batch);
         }
-        answer(asker.node, results.into_iter(), reveals, turn);
+        answer(from, results.into_iter(), reveals, turn);
+    }
+
+    /// Unpins a key, and returns its header and the batch that wrote it.
+    fn take_pinned(&mut self, key: &Bytes, turn: &mut Turn) -> (Option<Header>, BatchId) {
+        let (held, batch) =
+            turn.store.header(key, &mut turn.stats).expect("the key is pinned in memory");
+        turn.store.unpin(key);
+        (self.unless_left_over(held, key, turn), batch)
     }
 
     /// A key of a group could not be read.
     pub(super) fn refuse_group(&mut self, number: u64, why: &Why, turn: &mut Turn) {
-        let Some(group) = self.remove_group(number, turn) else { return };
-        let results = group.writes.iter().map(|(op, ..)| (*op, WriteResult::Refused(why.clone())));
-        answer(group.asker.node, results, NOTHING, turn);
+        match self.remove_group(number, turn) {
+            Some(Writes::Sent { from, objects, .. }) => {
+                let refused = |(op, ..): &(OpId, _, _)| (*op, WriteResult::Refused(why.clone()));
+                answer(from, objects.iter().map(refused), NOTHING, turn);
+            }
+            Some(Writes::Wanted(wanted)) => {
+                for write in wanted {
+                    Self::not_made(&write, why.clone(), turn);
+                }
+            }
+            None => {}
+        }
     }
 
-    fn remove_group(&mut self, number: u64, turn: &mut Turn) -> Option<Group> {
-        let group = self.groups.waiting.remove(&number)?;
-        group.writes.iter().for_each(|(_, target, _)| turn.store.unpin(&target.data_key));
-        Some(group)
+    fn remove_group(&mut self, number: u64, turn: &mut Turn) -> Option<Writes> {
+        let writes = self.groups.waiting.remove(&number)?.writes;
+        writes.targets().for_each(|target| turn.store.unpin(&target.data_key));
+        Some(writes)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::VersionVector;
 use moim_core::object::{
-    Content, Context, OBJECT_BYTES_MAX, Object, SIBLINGS_MAX, Siblings, Version,
+    Content, Context, Header, OBJECT_BYTES_MAX, Object, SIBLINGS_MAX, Siblings, Version,
 };
 
 use super::Replica;
@@ -22,6 +22,16 @@ use crate::turn::{NewSibling, SiblingMade, Task};
 /// else wrote at the same moment.
 const SIBLINGS_BYTES_MAX: u64 = OBJECT_BYTES_MAX as u64 - PAIR_BYTES_MAX - (1 << 20);
 
+/// An object with a new version that is not kept yet.
+struct SiblingDraft {
+    number: u64,
+    admitted: Admitted,
+    stored: Stored,
+    context: VersionVector,
+    /// The owner that this node stands in for.
+    away: Option<NodeId>,
+}
+
 impl Replica {
     /// Makes a version, keeps it here, and tells the coordinator.
     pub(super) fn make_sibling(
@@ -31,21 +41,55 @@ impl Replica {
         turn: &mut Turn,
     ) {
         let number = write.number;
-        let made = self.made_sibling(write, held, turn).map(Box::new);
-        turn.tasks.push_back(Task::SiblingMade(number, made));
+        match self.draft_sibling(write, held.map(|held| held.header), 0, turn) {
+            Ok(draft) => self.keep_sibling(draft, turn),
+            Err(outcome) => turn.tasks.push_back(Task::SiblingMade(number, Err(outcome))),
+        }
     }
 
-    fn made_sibling(
+    /// Makes the versions of one step, each from the header beside it, and keeps them in one batch. If one cannot be made,
+    /// none is kept.
+    pub(super) fn make_siblings(
+        &mut self,
+        writes: Vec<(NewSibling, Option<Header>)>,
+        turn: &mut Turn,
+    ) {
+        let numbers: Vec<u64> = writes.iter().map(|(write, _)| write.number).collect();
+        let mut bytes = 0;
+        let drafts = writes.into_iter().map(|(write, held)| {
+            let draft = self.draft_sibling(write, held, bytes, turn)?;
+            bytes += draft.stored.encoded.len();
+            Ok(draft)
+        });
+        match drafts.collect::<Result<Vec<_>, Outcome>>() {
+            Ok(drafts) => drafts.into_iter().for_each(|draft| self.keep_sibling(draft, turn)),
+            Err(outcome) => {
+                let refuse = |number| Task::SiblingMade(number, Err(outcome.clone()));
+                turn.tasks.extend(numbers.into_iter().map(refuse));
+            }
+        }
+    }
+
+    fn keep_sibling(&mut self, draft: SiblingDraft, turn: &mut Turn) {
+        let SiblingDraft { number, admitted, stored, context, away } = draft;
+        let batch = self.keep(admitted.target.clone(), stored.clone(), away, turn);
+        let made = SiblingMade { admitted, stored, context: Context::Siblings(context), batch };
+        turn.tasks.push_back(Task::SiblingMade(number, Ok(Box::new(made))));
+    }
+
+    /// Makes a version and checks that it may be kept beside `other_bytes` of the same step.
+    fn draft_sibling(
         &mut self,
         write: NewSibling,
-        held: Option<Stored>,
+        held: Option<Header>,
+        other_bytes: usize,
         turn: &mut Turn,
-    ) -> Result<SiblingMade, Outcome> {
-        let NewSibling { admitted, new, seen, .. } = write;
+    ) -> Result<SiblingDraft, Outcome> {
+        let NewSibling { number, admitted, new, seen } = write;
         if turn.placement.is_switching(admitted.target.namespace) {
             return Err(Outcome::Failed(Failure::NotReady(NotReady::Switching)));
         }
-        let siblings = match held.map(|held| held.header) {
+        let siblings = match held {
             None => Siblings::new(),
             Some(Object::Siblings(siblings)) => siblings,
             Some(Object::Lww(_)) => return Err(Outcome::Failed(Failure::BadContext)),
@@ -61,9 +105,8 @@ impl Replica {
         if let Object::Siblings(kept) = &stored.header {
             context.retain(|actor| kept.context().get(actor) > 0);
         }
-        let away = self.may_keep(&admitted, &stored, turn)?;
-        let batch = self.keep(admitted.target.clone(), stored.clone(), away, turn);
-        Ok(SiblingMade { admitted, stored, context: Context::Siblings(context), batch })
+        let away = self.may_keep(&admitted, other_bytes + stored.encoded.len(), turn)?;
+        Ok(SiblingDraft { number, admitted, stored, context, away })
     }
 
     /// The siblings with a new version in the place of those that its writer has seen, and what it covers.
@@ -117,7 +160,7 @@ impl Replica {
     fn may_keep(
         &mut self,
         admitted: &Admitted,
-        stored: &Stored,
+        bytes: usize,
         turn: &mut Turn,
     ) -> Result<Option<NodeId>, Outcome> {
         let own = turn.own();
@@ -128,7 +171,7 @@ impl Replica {
             admitted.owners.iter().copied().filter(|&owner| !turn.can_ask(owner)).collect();
         let mut missing: Vec<_> = away.iter().map(|&owner| (owner, turn.why_not(owner))).collect();
         if admitted.sloppy {
-            match self.hint_room(&admitted.target, stored.encoded.len(), turn) {
+            match self.hint_room(&admitted.target, bytes, turn) {
                 Ok(()) => return Ok(away.first().copied()),
                 Err(Why::HintsFull(limit)) => {
                     let failure = Failure::Overloaded { queue: Queue::HintStore, limit };

@@ -16,6 +16,8 @@ use crate::target::Target;
 pub(crate) enum Task {
     /// The replica is to make a version of siblings.
     MakeSibling(Box<NewSibling>),
+    /// The replica is to make the versions of one step, all of them or none.
+    MakeSiblings(Vec<NewSibling>),
     /// The coordinator's version of siblings, by its number: made and kept here, or why not.
     SiblingMade(u64, Result<Box<SiblingMade>, Outcome>),
     /// An owner lacks an object, of a request that began at this time.

@@ -14,12 +14,13 @@ use super::StepPart;
 use super::step::Step;
 use crate::admitted::{Admitted, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, Why};
+use crate::coordinator::sibling_write::seen_in;
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
 use crate::stored::Stored;
-use crate::turn::Turn;
+use crate::turn::{Task, Turn};
 
 /// How often a step runs before it gives up. Each repetition means that another node's write came first.
 const ATTEMPTS_MAX: u32 = 16;
@@ -119,6 +120,7 @@ impl Coordinator {
         let group = is_grouped.then(|| self.outbox.next_group());
         step.awaited = edits.len();
         let is_alone = edits.len() == 1;
+        let mut siblings = Vec::new();
         for edit in edits {
             let mut job = step.job(&edit.key, is_alone && !edit.independent);
             job.admitted.group = group;
@@ -132,8 +134,11 @@ impl Coordinator {
                 None => NewVersion::deletion(),
             };
             match conflict {
+                Conflict::Siblings if is_grouped => {
+                    siblings.push(self.want_sibling(job, new, seen_in(held), turn));
+                }
                 Conflict::Siblings => {
-                    self.begin_sibling_write(job, new, held.map(Header::context), turn)
+                    self.begin_sibling_write(job, new, held.map(Header::context), turn);
                 }
                 Conflict::Lww => {
                     new.base = if edit.independent { None } else { base_of(&job, held, turn) };
@@ -150,6 +155,9 @@ impl Coordinator {
                     self.begin_lww(job, new, turn);
                 }
             }
+        }
+        if !siblings.is_empty() {
+            turn.tasks.push_back(Task::MakeSiblings(siblings));
         }
     }
 
