@@ -286,7 +286,7 @@ pub enum Mutation {
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 26] = [
+pub const MUTATIONS: [Mutation; 27] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -313,4 +313,5 @@ pub const MUTATIONS: [Mutation; 26] = [
     Mutation::NextOwnersIgnored,
     Mutation::MovedAtOnce,
     Mutation::LateReadersJoin,
+    Mutation::StepsKeyByKey,
 ];

@@ -7,7 +7,7 @@ use moim_core::quorum::Level;
 use moim_node::api::{Inspection, ReplicaCopy};
 
 use crate::abilities;
-use crate::check::Property;
+use crate::check::{Property, bundle, by_key};
 use crate::history::{Answer, Call, Key, Operation, Use, Value};
 use crate::run::Stage;
 use crate::workload::Intention;
@@ -53,7 +53,19 @@ impl Stage {
         self.read_everything()?;
         self.converge()?;
         self.agree()?;
+        self.check_bundles();
         self.keep_clocks_small()
+    }
+
+    /// The keys that a program wrote are all there, or none is.
+    fn check_bundles(&mut self) {
+        let levels = self.conditions().levels;
+        for (key, operations) in by_key(&self.world.history) {
+            if matches!(key.usage, Use::Bundle | Use::SiblingBundle) {
+                let left = |part: &str| self.world.left_of(key, part);
+                bundle::check(&operations, (&left, levels), &mut self.findings);
+            }
+        }
     }
 
     /// Disks come to hold nothing of namespaces that were deleted.

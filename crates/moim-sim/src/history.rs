@@ -12,6 +12,8 @@ use moim_core::clock::{Dot, Hlc, VersionVector};
 use moim_node::program::Watched;
 use moim_node::update::{Reply, Update, UpdateError};
 
+use crate::step::{Form, Task};
+
 /// A point of the run: true time, and the number of the event, which orders what happens in one microsecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
@@ -80,6 +82,12 @@ pub enum Use {
     Counter,
     /// One value that every command changes, by several clients at once (`lww`).
     Text,
+    /// Keys of one slot that are written together, once (`lww`). See [`crate::step`].
+    Bundle,
+    /// The same in a `siblings` namespace.
+    SiblingBundle,
+    /// Accounts of one slot whose sum stays zero (`lww`).
+    Bank,
 }
 
 /// A key, and by which rules its namespace keeps it.
@@ -147,6 +155,8 @@ pub enum Call {
         /// The same as the client knows it: the text, if there was one, and its deadline.
         read: Option<(Bytes, u64)>,
     },
+    /// To run programs on the keys of a bundle or bank; as a pipeline if there are several. Answers [`Answer::Ran`].
+    Run(Vec<(Task, Form)>),
 }
 
 /// A live version as a client saw it.
@@ -203,6 +213,9 @@ pub enum Answer {
     Sum(i64),
     /// What [`Call::Edit`] answered, or why it does not fit the text.
     Edited(Result<Reply, UpdateError>),
+    /// The replies to the first programs of a [`Call::Run`]; the others were not run. A reply is a list of texts, with an
+    /// empty text for a null. `None` stands for a program that was refused.
+    Ran(Vec<Option<Vec<String>>>),
     /// It was not done, and never will be.
     Refused(String),
     /// It may have been done, or may yet be.
@@ -301,7 +314,7 @@ impl Operation {
                 Some(value)
             }
             Call::Edit(Update::Set { ref value, .. }) => Value::of_digits(value),
-            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) => None,
+            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) | Call::Run(_) => None,
         }
     }
 
@@ -314,6 +327,7 @@ impl Operation {
             | Call::PutIfMissing { .. }
             | Call::Add(_)
             | Call::Edit(_)
+            | Call::Run(_)
             | Call::Exec { .. } => 0,
         }
     }
@@ -324,8 +338,21 @@ impl Operation {
             Answer::Written { .. } | Answer::Deleted { .. } | Answer::Sum(_) => true,
             Answer::Edited(ref reply) => reply.is_ok(),
             Answer::Set { applied, .. } => applied,
+            Answer::Ran(_) => self.replies().any(|(task, it)| task != Task::Audit && it.is_some()),
             Answer::None | Answer::Read { .. } | Answer::Refused(_) | Answer::Unknown(_) => false,
         }
+    }
+
+    /// The tasks of a [`Call::Run`].
+    pub fn tasks(&self) -> impl Iterator<Item = Task> {
+        let programs = if let Call::Run(programs) = &self.call { &programs[..] } else { &[] };
+        programs.iter().map(|&(task, _)| task)
+    }
+
+    /// The tasks that were answered, each with its reply; `None` if it was refused.
+    pub fn replies(&self) -> impl Iterator<Item = (Task, Option<&[String]>)> {
+        let replies = if let Answer::Ran(replies) = &self.answer { &replies[..] } else { &[] };
+        self.tasks().zip(replies.iter().map(Option::as_deref))
     }
 
     /// Whether its client was not told what it asked for.
@@ -374,6 +401,7 @@ impl fmt::Display for Call {
             Self::PutIfMissing { value } => write!(f, "put {value} if missing"),
             Self::Add(delta) => write!(f, "add {delta}"),
             Self::Edit(update) => write!(f, "{update:?}"),
+            Self::Run(programs) => write!(f, "run {programs:?}"),
             Self::Exec { value, read: Some((text, _)), .. } => {
                 write!(f, "put {value} if still \"{}\"", text.escape_ascii())
             }
@@ -411,6 +439,7 @@ impl fmt::Display for Answer {
             Self::Sum(sum) => write!(f, "came to {sum}"),
             Self::Edited(Ok(reply)) => write!(f, "{reply:?}"),
             Self::Edited(Err(error)) => write!(f, "does not fit: {error}"),
+            Self::Ran(replies) => write!(f, "{replies:?}"),
             Self::Refused(why) => write!(f, "refused ({why})"),
             Self::Unknown(why) => write!(f, "outcome unknown ({why})"),
         }

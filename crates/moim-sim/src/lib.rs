@@ -10,6 +10,7 @@
 //! | [`profile`], [`plan`], [`nemesis`] | kinds of runs, what one of them is like, what goes wrong in it |
 //! | `world` | machines, network, clients and faults, moved by one queue of events |
 //! | `workload` | what clients do |
+//! | [`step`] | programs on several keys of one slot |
 //! | [`history`] | what clients asked and were told |
 //! | [`check`] | what must hold, and who says so |
 //! | [`freshness`] | how often readers meet several versions |
@@ -18,7 +19,7 @@
 //! | [`gossip`] | gossip alone, at a thousand members |
 //! | [`random`] | chance, from the seed |
 //!
-//! Invariants: checkers look at the history alone (one of them at disks, `world/holders.rs`); they never ask a node what
+//! Invariants: checkers look at the history alone (two of them also at disks: `world/holders.rs`, `world/bundles.rs`); they never ask a node what
 //! it meant to do; every promise is judged by the levels of the requests involved; a checker has a test in which it
 //! fails.
 
@@ -34,6 +35,7 @@ pub mod profile;
 pub mod random;
 pub mod run;
 pub mod sessions;
+pub mod step;
 pub mod trace;
 mod workload;
 mod world;

@@ -23,6 +23,9 @@ const WIDE: u32 = 500;
 /// Runs of a thousand in which clients are rivals.
 const RIVALS: u32 = 300;
 
+/// Runs of a thousand in which clients run programs on several keys.
+const STEPS: u32 = 200;
+
 /// Runs of rivals of a thousand in which they rest for a while.
 const LULLS: u32 = 300;
 
@@ -72,6 +75,8 @@ pub enum Workload {
     Usual,
     /// All change the same text at once, by every command.
     Rivals,
+    /// They run programs on several keys of one slot.
+    Steps,
 }
 
 impl Workload {
@@ -80,6 +85,7 @@ impl Workload {
         match self {
             Self::Usual => "usual",
             Self::Rivals => "rivals",
+            Self::Steps => "steps",
         }
     }
 }
@@ -94,8 +100,9 @@ impl FromStr for Workload {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = [Self::Usual, Self::Rivals].into_iter().find(|of| of.name() == name);
-        found.ok_or_else(|| format!("'{name}' is no workload: use usual or rivals"))
+        let found =
+            [Self::Usual, Self::Rivals, Self::Steps].into_iter().find(|of| of.name() == name);
+        found.ok_or_else(|| format!("'{name}' is no workload: use usual, rivals or steps"))
     }
 }
 
@@ -203,6 +210,22 @@ fn add_changes(nemesis: &mut Nemesis, (profile, shape): (Profile, &Shape), rando
     }
 }
 
+/// What clients do: the workload that the profile needs, or else the one that is wanted, or else any.
+fn draw_workload(
+    (profile, wanted): (Profile, Option<Workload>),
+    rivals: &mut Random,
+    random: &Random,
+) -> Workload {
+    let drawn = if rivals.chance(RIVALS) { Workload::Rivals } else { Workload::Usual };
+    let drawn = if random.fork("steps").chance(STEPS) { Workload::Steps } else { drawn };
+    match profile {
+        Profile::Contention => Workload::Rivals,
+        // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
+        Profile::Namespaces | Profile::HourOff => Workload::Usual,
+        _ => wanted.unwrap_or(drawn),
+    }
+}
+
 /// What the profile asks for, with the levels of rivals, and sometimes fewer copies than nodes that may be away.
 fn draw_shape(
     (profile, workload): (Profile, Workload),
@@ -215,7 +238,7 @@ fn draw_shape(
             Shape { n: 3, r: 2, w: 2, ..shape }
         }
         (_, Workload::Rivals) => shape.at_other_levels(rivals),
-        (_, Workload::Usual) => shape,
+        (_, Workload::Usual | Workload::Steps) => shape,
     }
 }
 
@@ -241,13 +264,7 @@ impl Plan {
         let drawn = Profile::draw(random);
         let profile = settings.profile.unwrap_or(drawn);
         let rivals = &mut random.fork("rivals");
-        let drawn = if rivals.chance(RIVALS) { Workload::Rivals } else { Workload::Usual };
-        let workload = match profile {
-            Profile::Contention => Workload::Rivals,
-            // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
-            Profile::Namespaces | Profile::HourOff => Workload::Usual,
-            _ => settings.workload.unwrap_or(drawn),
-        };
+        let workload = draw_workload((profile, settings.workload), rivals, random);
         let shape = draw_shape((profile, workload), rivals, random);
         let requests_per_text = usize::from(*rivals.pick(&[12_u8, 25, 60]));
         let texts_max = *rivals.pick(&[4, 12, usize::MAX]);

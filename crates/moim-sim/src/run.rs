@@ -184,7 +184,7 @@ impl Stage {
         }
     }
 
-    fn conditions(&self) -> Conditions {
+    pub(crate) fn conditions(&self) -> Conditions {
         let shape = self.world.plan.shape;
         let levels = Levels {
             healed_from: self.audit_from,

@@ -124,7 +124,33 @@ fn every_rule_that_is_switched_off_is_noticed() {
         assert!(caught, "{mutation:?} went unnoticed");
     }
     let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len();
-    assert_eq!(MUTATIONS.len(), 13 + elsewhere, "a mutation without a test");
+    assert_eq!(MUTATIONS.len(), 14 + elsewhere, "a mutation without a test");
+}
+
+#[test]
+fn a_step_whose_keys_travel_one_by_one_is_noticed() {
+    let caught = (1..=40).any(|seed| {
+        let (workload, mutation) = (Some(Workload::Steps), Some(Mutation::StepsKeyByKey));
+        let report = run(Settings { workload, mutation, ..short(seed, Profile::Blackouts) });
+        report.violations.iter().any(|violation| violation.property == Property::StepsAreWhole)
+    });
+    assert!(caught, "a step that was stored in part went unnoticed");
+}
+
+#[test]
+fn updates_travel_in_every_form_and_steps_in_groups() {
+    for (workload, forms) in [
+        (Workload::Rivals, ["typed updates", "programs", "pipelines"]),
+        (Workload::Steps, ["pipelines", "groups sent to owners", "groups sent to fallbacks"]),
+    ] {
+        let has_all = (1..=20).any(|seed| {
+            let settings = Settings { workload: Some(workload), ..short(seed, Profile::StandIns) };
+            let report = run(settings);
+            assert_eq!(report.violations, [], "{}", report.reproduce());
+            forms.iter().all(|form| report.tally.contains_key(form))
+        });
+        assert!(has_all, "no run of {workload} had all of {forms:?}");
+    }
 }
 
 /// Rules of revisions, and a seed of contention at which each is missed. Another workload draws other stories: look for new
@@ -132,9 +158,9 @@ fn every_rule_that_is_switched_off_is_noticed() {
 const REVISIONS: [(Mutation, u64); 6] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
-    (Mutation::RestampAtOnce, 14),
-    (Mutation::DisplacedForgotten, 24),
-    (Mutation::ReadsContent, 186),
+    (Mutation::RestampAtOnce, 80),
+    (Mutation::DisplacedForgotten, 9),
+    (Mutation::ReadsContent, 267),
     (Mutation::RevisionsOfNothingFirst, 219),
 ];
 
@@ -148,16 +174,16 @@ const SELDOM: [Mutation; 5] = [
 ];
 
 /// Rules of changes of the ring, and a seed at which each is missed.
-const RING_CHANGES: [(Mutation, Profile, u64); 2] = [
-    (Mutation::NextOwnersIgnored, Profile::LostDisks, 2),
-    (Mutation::MovedAtOnce, Profile::Crashes, 97),
+const RING_CHANGES: [(Mutation, Profile, Workload, u64); 2] = [
+    (Mutation::NextOwnersIgnored, Profile::LostDisks, Workload::Rivals, 2),
+    (Mutation::MovedAtOnce, Profile::Crashes, Workload::Usual, 97),
 ];
 
 #[test]
 fn a_ring_that_changes_needs_its_rules() {
-    for (mutation, profile, seed) in RING_CHANGES {
-        let (profile, ring_changes) = (Some(profile), Some(true));
-        let settings = Settings { profile, ring_changes, ..Settings::of_seed(seed) };
+    for (mutation, profile, workload, seed) in RING_CHANGES {
+        let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
+        let settings = Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) };
         let report = run(Settings { mutation: Some(mutation), ..settings });
         assert!(!report.violations.is_empty(), "{mutation:?} went unnoticed");
     }

@@ -111,79 +111,111 @@ const FOUND: &[(u64, Profile, &str)] = &[
 ];
 
 /// The same where nodes come and go.
-const FOUND_IN_CHANGES: &[(u64, Profile, &str)] = &[
-    (3, Profile::Mixed, "requests failed, and went in circles, while nodes had different records"),
+const FOUND_IN_CHANGES: &[(u64, Profile, Workload, &str)] = &[
+    (
+        3,
+        Profile::Mixed,
+        Workload::Rivals,
+        "requests failed, and went in circles, while nodes had different records",
+    ),
     (
         24,
         Profile::Clocks,
+        Workload::Usual,
         "what came for one namespace was taken for held, because the node had others there",
     ),
     (
         69,
         Profile::Contention,
+        Workload::Rivals,
         "a node was added again that had left, by somebody who still remembered its wish",
     ),
     (
         99,
         Profile::Calm,
+        Workload::Rivals,
         "an owner that had given a partition away and got it back called what it did not know deleted",
     ),
     (
         145,
         Profile::LostDisks,
+        Workload::Rivals,
         "a member that leaves waited for ever to hand over to one that was gone for good",
     ),
-    (231, Profile::Partitions, "what had waited for a read went on with the owners of before"),
+    (
+        231,
+        Profile::Partitions,
+        Workload::Usual,
+        "what had waited for a read went on with the owners of before",
+    ),
     (
         544,
         Profile::StandIns,
+        Workload::Usual,
         "what a node kept for absent owners went with the rest of a tree that it lost",
     ),
     (
         1698,
         Profile::Calm,
+        Workload::Usual,
         "a put of siblings was refused that had been sent to one that owned the key no more",
     ),
     (
         4585,
         Profile::Weak,
+        Workload::Usual,
         "a member that was cut off did not know that it had left, and what it took meanwhile went with it",
     ),
     (
         1415,
         Profile::Nemesis,
+        Workload::Usual,
         "a joiner that had lost its disk came into force without a vote, and the next lost disk left too few for ever",
     ),
     (
         16152,
         Profile::Nemesis,
+        Workload::Usual,
         "a node that had left was started with an empty disk, joined again, and was ended as one that had left",
     ),
     (
         16777,
         Profile::Calm,
+        Workload::Rivals,
         "updates waited for a node that was only about to join to hand over keys",
     ),
     (
         443,
         Profile::Lossy,
+        Workload::Usual,
         "a node that had given a partition away and got it back issued a dot again, and the put was lost",
     ),
-    (1036, Profile::OneCopy, "a write that owed its level to a fallback was not counted as sloppy"),
-    (1286, Profile::StandIns, "the same, where a sibling seemed lost"),
-    (656, Profile::HourOff, "a read of all owners was expected to do without one of them"),
+    (
+        1036,
+        Profile::OneCopy,
+        Workload::Usual,
+        "a write that owed its level to a fallback was not counted as sloppy",
+    ),
+    (1286, Profile::StandIns, Workload::Usual, "the same, where a sibling seemed lost"),
+    (
+        656,
+        Profile::HourOff,
+        Workload::Usual,
+        "a read of all owners was expected to do without one of them",
+    ),
     (
         2456,
         Profile::Centres,
+        Workload::Usual,
         "an update that met one from another data centre ended in a timeout before the owners there had answered",
     ),
 ];
 
 #[test]
 fn what_was_found_while_the_ring_changed_stays_fixed() {
-    for &(seed, profile, found) in FOUND_IN_CHANGES {
-        let (profile, ring_changes) = (Some(profile), Some(true));
-        let report = run(Settings { profile, ring_changes, ..Settings::of_seed(seed) });
+    for &(seed, profile, workload, found) in FOUND_IN_CHANGES {
+        let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
+        let report = run(Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) });
         let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
         let violations = violations.join("\n");
         assert!(violations.is_empty(), "{}\n{found}\n{violations}", report.reproduce());

@@ -9,11 +9,15 @@
 //! | [`grants`] | writes on condition that there is no value |
 //! | [`text`] | keys that every command changes: answers have an order (`order`) |
 //! | [`lineage`] | the same keys when everything has healed: what their texts go back to |
+//! | [`bundle`] | keys that one program wrote, when everything has healed: all or none |
+//! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //!
 //! What is promised depends on the levels of the very requests involved ([`Levels`]): a read and a write that meet in
 //! no replica promise each other nothing. What breaks without having been promised is counted, not reported: the
 //! `levels` command shows it.
 
+pub mod bank;
+pub mod bundle;
 pub mod cart;
 pub mod counter;
 pub mod deadline;
@@ -62,6 +66,14 @@ pub enum Property {
     AnswersHaveAnOrder,
     /// An acknowledged write that asked for nothing gives way to no older one, and to nothing that was made of one.
     WritesStand,
+    /// After healing, the keys that one program wrote are all written, or none is.
+    StepsAreWhole,
+    /// While nothing fails, a program sees all of another program or nothing of it.
+    ProgramsAreIsolated,
+    /// The programs of a pipeline take effect in their order.
+    PipelinesKeepOrder,
+    /// A program that is refused changes nothing.
+    RefusedLeavesNothing,
     /// Without failures every request succeeds, and so it does when all have noticed who is away, if enough owners are left; after
     /// healing every request succeeds again.
     RequestsSucceed,
@@ -105,6 +117,10 @@ impl Property {
             Self::GrantsExclude => "a key is granted once",
             Self::AnswersHaveAnOrder => "answers have an order",
             Self::WritesStand => "acknowledged writes stand",
+            Self::StepsAreWhole => "steps are whole",
+            Self::ProgramsAreIsolated => "programs are isolated",
+            Self::PipelinesKeepOrder => "pipelines keep their order",
+            Self::RefusedLeavesNothing => "refused programs leave nothing",
             Self::RequestsSucceed => "requests succeed",
             Self::CopiesConverge => "copies converge",
             Self::TreesAgree => "trees agree",
@@ -195,14 +211,19 @@ impl Conditions {
     }
 }
 
-/// Judges a whole history, key by key.
-pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
+/// The requests for each key, in the order in which they began.
+pub(crate) fn by_key(history: &[Operation]) -> BTreeMap<&Key, Vec<&Operation>> {
     let mut keys: BTreeMap<&Key, Vec<&Operation>> = BTreeMap::new();
     for operation in history {
         keys.entry(&operation.key).or_default().push(operation);
     }
+    keys
+}
+
+/// Judges a whole history, key by key.
+pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
     let mut findings = Findings::default();
-    for (key, operations) in keys {
+    for (key, operations) in by_key(history) {
         let levels = Levels { sloppy: key.sloppy, ..conditions.levels };
         let undisturbed = conditions.undisturbed || (conditions.owners_stay && !key.sloppy);
         let conditions = Conditions { levels, undisturbed, ..conditions };
@@ -228,6 +249,11 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
                 }
                 lineage::check(&operations, conditions.levels, &mut findings);
             }
+            Use::Bank => {
+                bank::check(&operations, conditions.orders_answers(&operations), &mut findings);
+            }
+            // The audit judges them by what the disks hold.
+            Use::Bundle | Use::SiblingBundle => {}
         }
     }
     findings

@@ -8,6 +8,7 @@ mod register;
 mod rival;
 mod sequence;
 mod shopper;
+mod steps;
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;
@@ -17,6 +18,7 @@ use crate::history::{Call, Key, Operation, Use, Value};
 use crate::plan::{Plan, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
+use crate::step::{ACCOUNTS, key_of};
 
 /// A client.
 #[derive(Debug)]
@@ -46,6 +48,8 @@ enum Habit {
     Counter(counter::Counter),
     Shopper(shopper::Shopper),
     Rival(rival::Rival),
+    Bundler(Box<steps::Bundler>),
+    Banker,
 }
 
 /// What a client knows of the cluster.
@@ -92,7 +96,7 @@ impl Intention {
                 *value = next();
             }
             Call::Edit(Update::Set { value, .. }) => *value = next().digits(),
-            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) => {}
+            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) | Call::Run(_) => {}
         }
     }
 }
@@ -144,6 +148,11 @@ impl Client {
     fn new(plan: &Plan, random: &Random, (index, sloppy): (usize, bool)) -> Self {
         let habit = match index % 9 {
             _ if plan.workload == Workload::Rivals => Habit::Rival(rival::Rival::new(plan)),
+            1 | 4 | 7 if plan.workload == Workload::Steps => Habit::Banker,
+            at if plan.workload == Workload::Steps => {
+                let usage = if at % 3 == 0 { Use::Bundle } else { Use::SiblingBundle };
+                Habit::Bundler(Box::new(steps::Bundler::new(usage)))
+            }
             // What may go wrong there is that two nodes add to the same value.
             1 | 3 if plan.profile == Profile::Restarts => Habit::Counter(counter::Counter),
             0 => Habit::Register(register::Register::new(plan.registers)),
@@ -168,6 +177,8 @@ impl Client {
         let names = match plan.workload {
             Workload::Usual => Self::usual_names(plan),
             Workload::Rivals => (0..plan.texts).map(|at| (Use::Text, rival::key(at))).collect(),
+            // Bundles are too many to read through every node. They are looked up on the disks.
+            Workload::Steps => ACCOUNTS.map(|part| (Use::Bank, key_of(steps::BANK, part))).into(),
         };
         let in_space = |&sloppy: &bool| {
             let key = move |(usage, name): &(Use, String)| Key {
@@ -206,7 +217,10 @@ impl Client {
     pub(crate) fn next(&mut self, view: &View) -> Intention {
         let mut intention = self.habitual(view);
         intention.key.sloppy = self.sloppy;
-        if matches!(self.habit, Habit::Sequence(_) | Habit::Counter(_) | Habit::Shopper(_)) {
+        if matches!(
+            self.habit,
+            Habit::Sequence(_) | Habit::Counter(_) | Habit::Shopper(_) | Habit::Banker
+        ) {
             return intention;
         }
         let random = &mut self.random;
@@ -233,6 +247,8 @@ impl Client {
             Habit::Sequence(sequence) => sequence.next(view, random),
             Habit::Shopper(shopper) => shopper.next(view, random),
             Habit::Rival(rival) => rival.next(view, random),
+            Habit::Bundler(bundler) => bundler.next(view, random),
+            Habit::Banker => steps::banker(view, random),
             Habit::Counter(_) => counter::Counter::next(view, random),
         }
     }
@@ -246,7 +262,8 @@ impl Client {
             Habit::Register(register) => register.learns(operation),
             Habit::Shopper(shopper) => shopper.learns(operation),
             Habit::Rival(rival) => rival.learns(operation),
-            Habit::Session(_) | Habit::Counter(_) => {}
+            Habit::Bundler(bundler) => bundler.learns(operation),
+            Habit::Session(_) | Habit::Counter(_) | Habit::Banker => {}
         }
     }
 }

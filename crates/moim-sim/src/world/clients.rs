@@ -7,15 +7,17 @@ use moim_core::NamespaceId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
+use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 use moim_node::program::Program;
 use moim_node::update::{Condition, Reply, Update};
 use moim_node::{Input, Outcome, Request, RequestId};
 
-use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, request_id};
+use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, commands, request_id};
 use crate::history::{AUDITOR, Answer, Call, Clocks, Key, Operation, Seen, Use, Value};
 use crate::nemesis::Fault;
 use crate::plan::Lull;
+use crate::step;
 use crate::workload::{Intention, View};
 
 /// A client that has no answer after this long, in microseconds, goes on without one. Well above the time that nodes
@@ -106,14 +108,13 @@ impl World {
             Some(Context::Lww(version)) => version,
             Some(Context::Siblings(_)) | None => Hlc::ZERO,
         };
-        let request = Request {
-            namespace: namespace(&key),
-            key: Bytes::from(key.name.clone()),
-            action: action(&call, context, &key, id),
-            r,
-            w,
-            timeout_ms,
+        let action = self.sendable(action(&call, context, &key, id), coordinator);
+        let first = match &action {
+            Action::Run(program) => program.keys[0].clone(),
+            Action::Pipeline(programs) => programs[0].keys[0].clone(),
+            _ => Bytes::from(key.name.clone()),
         };
+        let request = Request { namespace: namespace(&key), key: first, action, r, w, timeout_ms };
         let levels = self.plan.levels();
         self.history.push(Operation {
             id,
@@ -137,6 +138,22 @@ impl World {
         self.queue.plan(at_us, Event::Ask { operation: id, request: Box::new(request) });
         self.queue.plan(self.now_us + PATIENCE_US, Event::GiveUp { operation: id });
         id
+    }
+
+    /// Counts the form of an action. Below the feature level for pipelines, only the first program of one is sent.
+    fn sendable(&mut self, action: Action, coordinator: usize) -> Action {
+        let node = self.servers[coordinator].node.as_ref();
+        let has_pipelines = node.is_some_and(|node| node.feature_level() >= FeatureLevel::STEPS);
+        match action {
+            Action::Pipeline(mut programs) if !has_pipelines || programs.len() == 1 => {
+                return self.sendable(Action::Run(Box::new(programs.swap_remove(0))), coordinator);
+            }
+            Action::Pipeline(_) => self.count("pipelines"),
+            Action::Run(_) => self.count("programs"),
+            Action::Update(_) => self.count("typed updates"),
+            _ => {}
+        }
+        action
     }
 
     pub(super) fn ask(&mut self, operation: u64, request: Request) {
@@ -188,10 +205,9 @@ impl World {
     pub(super) fn answer(&mut self, operation: u64, outcome: Outcome) {
         if operation >= LOOKS_FROM {
             self.looked = Some((operation, outcome));
-        } else {
-            let is_edit =
-                self.entry(operation).is_some_and(|entry| matches!(entry.call, Call::Edit(_)));
-            self.conclude(operation, if is_edit { edited(outcome) } else { answer_of(outcome) });
+        } else if let Some(entry) = self.entry(operation) {
+            let answer = answer_to(&entry.call, outcome);
+            self.conclude(operation, answer);
         }
     }
 
@@ -345,10 +361,10 @@ impl World {
 /// The name of a key's namespace.
 pub(super) fn namespace_name(key: &Key) -> &'static str {
     match (key.usage, key.sloppy) {
-        (Use::Register | Use::Counter | Use::Text, false) => "0",
-        (Use::Register | Use::Counter | Use::Text, true) => SLOPPY,
-        (Use::Cart, false) => CARTS,
-        (Use::Cart, true) => SLOPPY_CARTS,
+        (Use::Cart | Use::SiblingBundle, false) => CARTS,
+        (Use::Cart | Use::SiblingBundle, true) => SLOPPY_CARTS,
+        (_, false) => "0",
+        (_, true) => SLOPPY,
     }
 }
 
@@ -364,20 +380,20 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
             let bytes = if key.usage == Use::Text { value.digits() } else { value.bytes() };
             Action::Put { value: bytes.into(), expiry, context }
         }
-        // As Redis clients do it, every other time.
         Call::Delete { .. }
-            if context.is_none() && key.usage != Use::Cart && operation.is_multiple_of(2) =>
+            if context.is_some() || key.usage == Use::Cart || !operation.is_multiple_of(2) =>
         {
-            Action::Update(Update::Delete)
+            Action::Delete { context }
         }
-        Call::Delete { .. } => Action::Delete { context },
-        Call::PutIfMissing { value } => Action::Update(Update::Set {
-            value: value.bytes(),
-            expiry: Some(Expiry::Default),
-            condition: Condition::IfMissing,
-        }),
-        Call::Add(delta) => Action::Update(Update::Add(*delta)),
-        Call::Edit(update) => Action::Update(update.clone()),
+        // The checks of registers use the value that a deletion found, which `DEL` does not return.
+        Call::Delete { .. } if key.usage != Use::Text => Action::Update(Update::Delete),
+        Call::Delete { .. } | Call::PutIfMissing { .. } | Call::Add(_) | Call::Edit(_) => {
+            let update = update_of(call).expect("these calls are updates");
+            commands::action_of(update, &key.name, operation)
+        }
+        Call::Run(programs) => {
+            Action::Pipeline(programs.iter().map(|&it| step::program(&key.name, it)).collect())
+        }
         Call::Exec { value, watched, .. } => {
             let name = Bytes::from(key.name.clone());
             let code =
@@ -387,11 +403,33 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
     }
 }
 
-fn edited(outcome: Outcome) -> Answer {
-    match outcome {
-        Outcome::Updated(reply) => Answer::Edited(Ok(reply)),
-        Outcome::Failed(Failure::Update(error)) => Answer::Edited(Err(error)),
-        other => answer_of(other),
+/// The update that does what a call asks, if there is one.
+fn update_of(call: &Call) -> Option<Update> {
+    match call {
+        Call::Delete { .. } => Some(Update::Delete),
+        Call::PutIfMissing { value } => Some(Update::Set {
+            value: value.bytes(),
+            expiry: Some(Expiry::Default),
+            condition: Condition::IfMissing,
+        }),
+        Call::Add(delta) => Some(Update::Add(*delta)),
+        Call::Edit(update) => Some(update.clone()),
+        Call::Read | Call::Put { .. } | Call::Exec { .. } | Call::Run(_) => None,
+    }
+}
+
+fn answer_to(call: &Call, outcome: Outcome) -> Answer {
+    let outcome = match update_of(call) {
+        Some(update) => commands::outcome_of(&update, outcome),
+        None => outcome,
+    };
+    match (call, outcome) {
+        (Call::Edit(_), Outcome::Updated(reply)) => Answer::Edited(Ok(reply)),
+        (Call::Edit(_), Outcome::Failed(Failure::Update(error))) => Answer::Edited(Err(error)),
+        (Call::Run(_), outcome) => {
+            commands::replies_of(&outcome).map_or_else(|| answer_of(outcome), Answer::Ran)
+        }
+        (_, outcome) => answer_of(outcome),
     }
 }
 

@@ -1,7 +1,6 @@
 //! From an event to the node's turn, and from the node's effects to events.
 
 use bytes::Bytes;
-use moim_commands::program::NoScripts;
 use moim_node::api::ReadId;
 use moim_node::membership::Hello;
 use moim_node::message::Message;
@@ -10,6 +9,7 @@ use moim_storage::Family;
 
 use super::network::{Connection, Link};
 use super::{Event, World};
+use crate::step::CommandLists;
 
 /// A node that wants to be woken at once is woken after this long: a real loop takes time as well.
 const WAKE_US_MIN: u64 = 50;
@@ -56,7 +56,7 @@ impl World {
         }
         let mut effects = Vec::new();
         if let Some(running) = &mut server.node {
-            running.turn(now, &mut inputs, &mut effects, &mut NoScripts);
+            running.turn(now, &mut inputs, &mut effects, &mut CommandLists);
         }
         self.watch_fallbacks(node);
         let mut batches = 0;
@@ -198,6 +198,10 @@ impl World {
         let Some(peer) = self.index_of(to) else { return };
         let Some(&connection) = self.servers[node].peers.get(&peer) else { return };
         self.count("messages sent");
+        if let Message::WriteGroup(group) = &message {
+            let is_hint = group.fallback_for.is_some();
+            self.count(if is_hint { "groups sent to fallbacks" } else { "groups sent to owners" });
+        }
         let link = (node, peer);
         for delivery in self.network.send(self.now_us, link, connection, message) {
             self.plan_arrival(link, delivery);

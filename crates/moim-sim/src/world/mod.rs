@@ -10,18 +10,22 @@
 //! | `disk`, `clock`, `network` | what machines have, and how it fails |
 //! | `delivery` | from an event to the node's turn, and from its effects to events |
 //! | `clients` | requests on their way, and what comes back |
+//! | `commands` | requests as programs of Redis commands |
 //! | `faults` | what goes wrong, and when it is mended |
 //! | `availability` | whether a request that failed had to succeed |
 //! | `holders` | who holds what is being acknowledged |
+//! | `bundles` | what disks hold of keys that were written together |
 //! | `fallbacks` | in which requests others than owners may have counted |
 //! | `clocks` | whether owners' version vectors are small |
 //! | `trees` | whether owners' Merkle trees are equal |
 //! | `watch` | whether members that are heard are held down |
 
 mod availability;
+mod bundles;
 mod clients;
 mod clock;
 mod clocks;
+mod commands;
 mod delivery;
 pub(crate) mod disk;
 mod fallbacks;
@@ -140,6 +144,7 @@ pub(crate) struct World {
     /// Nodes whose disks were lost or replaced, and that may not yet hold again what they held.
     failed_copies: std::collections::BTreeSet<usize>,
     old_disks: OldDisks,
+    lost_keys: bundles::LostKeys,
     /// Deadlines up to here were past by more than the grace period when some disk compacted, in Unix milliseconds.
     reclaimed_ms: u64,
     /// Requests outside of the history so far, and the answer to the last.
@@ -219,6 +224,7 @@ impl World {
             power_cut_armed: false,
             failed_copies: std::collections::BTreeSet::new(),
             old_disks: OldDisks::default(),
+            lost_keys: bundles::LostKeys::new(),
             reclaimed_ms: 0,
             looks: 0,
             looked: None,

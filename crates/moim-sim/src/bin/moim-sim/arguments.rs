@@ -28,7 +28,8 @@ Options:
   --operations N    how many requests clients make [2000]
   --plot FILE       where gossip writes a plot (SVG)
   --profile NAME    the kind of run; otherwise drawn from the seed
-  --workload NAME   what clients do, usual or rivals (all change the same key at once); otherwise drawn from the seed
+  --workload NAME   what clients do: usual, rivals (all change the same key at once) or steps (programs on several keys);
+                    otherwise drawn from the seed
   --ring KIND       whether nodes come and go, changes or fixed; otherwise drawn from the seed
   --mutation NAME   a rule of the node to switch off
   --keep-going      a sweep goes on after a failure

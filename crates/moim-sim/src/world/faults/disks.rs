@@ -105,6 +105,7 @@ impl World {
         self.count_fault(if by_old { "old disks restored" } else { "disks lost" });
         let backup = if by_old { self.servers[node].backup.copy() } else { Disk::default() };
         let durable = self.durable_batch(node);
+        self.note_lost_keys(node);
         self.servers[node].disk.replace(backup);
         self.disk_was_replaced(node, durable);
         self.disk_lost_us = Some(self.now_us);

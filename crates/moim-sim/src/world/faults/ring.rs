@@ -49,6 +49,7 @@ impl World {
         };
         self.count_fault("members lost");
         self.crash_now(lost, true);
+        self.note_lost_keys(lost);
         self.servers[lost].part = Part::Lost;
         self.disk_lost_us = Some(self.now_us);
         self.plan_sequel(NOTICED_US, Sequel::Remove(lost));

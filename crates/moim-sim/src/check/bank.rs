@@ -1,0 +1,93 @@
+//! Banks: programs see each other whole and in order ([`crate::step`]).
+//!
+//! The programs of one pipeline always take effect in their order. The rest is promised while all nodes agree on who serves the
+//! slot, and until a request ends with an unknown outcome, because its step may then be on too few replicas. Until then the
+//! accounts add up to zero, and the serial number counts exactly the transfers that ran.
+
+use super::{Findings, Property};
+use crate::history::{Answer, Operation};
+use crate::step::Task;
+
+/// Judges one bank. `is_ordered` says whether all nodes agreed on who serves it, at levels whose reads meet their writes.
+pub fn check(operations: &[&Operation], is_ordered: bool, findings: &mut Findings) {
+    let is_unknown = |it: &&&Operation| matches!(it.answer, Answer::None | Answer::Unknown(_));
+    let first_unknown = operations.iter().find(is_unknown);
+    let transfers: Vec<i64> = operations.iter().map(|it| transfers_of(it)).collect();
+    let count = |is_counted: &dyn Fn(&Operation) -> bool| -> i64 {
+        operations.iter().zip(&transfers).filter(|(it, _)| is_counted(it)).map(|it| it.1).sum()
+    };
+    for &operation in operations {
+        let is_promised = is_ordered && first_unknown.is_none_or(|it| operation.before(it));
+        let mut last = None;
+        for (task, reply) in operation.replies() {
+            if reply.is_none() != (task == Task::Overstep) {
+                let what = format!("{task:?} was answered with {reply:?}");
+                findings.add(true, Property::RefusedLeavesNothing, what, &[operation]);
+            }
+            let numbers = reply.into_iter().flatten().map(|text| text.parse().unwrap_or(0));
+            let numbers: Vec<i64> = numbers.collect();
+            let Some((&serial, accounts)) = numbers.split_last() else { continue };
+            let sum: i64 = accounts.iter().sum();
+            if task == Task::Audit && sum != 0 {
+                let what = format!("the accounts add up to {sum}");
+                findings.add(is_promised, Property::ProgramsAreIsolated, what, &[operation]);
+            }
+            let own = i64::from(task != Task::Audit);
+            if last.replace(serial).is_some_and(|last| serial != last + own) {
+                let what = format!("{task:?} came to the serial number {serial}");
+                findings.add(true, Property::PipelinesKeepOrder, what, &[operation]);
+            }
+        }
+        let Some(serial) = last else { continue };
+        let least = count(&|other| other.before(operation)) + transfers_of(operation);
+        let most = count(&|other| !operation.before(other));
+        if !(least..=most).contains(&serial) {
+            let what = format!("the serial number is {serial} after {least} to {most} transfers");
+            findings.add(is_promised, Property::ProgramsAreIsolated, what, &[operation]);
+        }
+    }
+}
+
+/// How many transfers of a request are known to have run.
+fn transfers_of(operation: &Operation) -> i64 {
+    operation.replies().map(|(task, _)| i64::from(matches!(task, Task::Transfer { .. }))).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::tests::{Story, unknown};
+    use crate::history::Call;
+    use crate::step::Form;
+
+    const TRANSFER: Task = Task::Transfer { between: (0, 1), amount: 5 };
+
+    /// The promises that requests break, one after the other. Each has tasks with their replies; `?` is an unknown outcome.
+    fn broken(requests: &[&[(Task, &str)]]) -> Vec<Property> {
+        let mut story = Story::default();
+        for (at, programs) in (0..).zip(requests) {
+            let call = Call::Run(programs.iter().map(|it| (it.0, Form::Command)).collect());
+            let words = |reply: &str| Some(reply.split(' ').map(str::to_owned).collect());
+            let replies = Answer::Ran(programs.iter().map(|it| words(it.1)).collect());
+            let answer = if programs[0].1 == "?" { unknown() } else { replies };
+            story.tell((2 * at, 2 * at + 1), call, answer);
+        }
+        story.judge(|operations, _, findings| check(operations, true, findings)).0
+    }
+
+    #[test]
+    fn an_audit_sees_every_transfer_whole() {
+        let audit = |reply| broken(&[&[(TRANSFER, "-5 5 1")], &[(Task::Audit, reply)]]);
+        assert_eq!(audit("-5 5 0 1"), []);
+        for wrong in ["-5 0 0 1", "0 0 0 0", "-10 10 0 2"] {
+            assert_eq!(audit(wrong), [Property::ProgramsAreIsolated], "{wrong}");
+        }
+        assert_eq!(broken(&[&[(TRANSFER, "?")], &[(Task::Audit, "-5 0 0 1")]]), []);
+    }
+
+    #[test]
+    fn a_pipeline_runs_in_order_whatever_has_failed() {
+        let pipeline = [(TRANSFER, "-10 10 2"), (TRANSFER, "-5 5 1")];
+        assert_eq!(broken(&[&[(TRANSFER, "?")], &pipeline]), [Property::PipelinesKeepOrder]);
+    }
+}

@@ -1,0 +1,65 @@
+//! What the disks hold of bundles ([`crate::step`]), and which of their keys were lost with a disk.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::object::Object;
+use moim_node::keyspace;
+use moim_storage::Family;
+
+use super::World;
+use super::clients::namespace;
+use super::server::Server;
+use crate::check::bundle::Left;
+use crate::history::Key;
+use crate::plan::Workload;
+use crate::step::key_of;
+
+/// Keys whose latest write was on one disk only when that disk was lost or rolled back.
+pub(super) type LostKeys = BTreeSet<(NamespaceId, Bytes)>;
+
+impl World {
+    /// Records the keys that are lost with a node's disk. Call it before the disk is replaced.
+    pub(super) fn note_lost_keys(&mut self, node: usize) {
+        if self.plan.workload != Workload::Steps {
+            return;
+        }
+        // A node erases an old copy of its disk as soon as it notices it.
+        let stays = |&other: &usize| {
+            other != node && self.servers[other].is_used() && !self.has_unnoticed_disk(other)
+        };
+        let others: Vec<usize> = (0..self.servers.len()).filter(stays).collect();
+        for (data_key, bytes) in self.servers[node].disk.all(Family::Data) {
+            let Ok(object) = Object::decode(bytes) else { continue };
+            let has_it = |&other: &usize| {
+                let held = self.servers[other].disk.get_synced(Family::Data, &data_key);
+                let held = held.and_then(|held| Object::decode(held).ok());
+                held.is_some_and(|held| held.covers(&object))
+            };
+            if !others.iter().any(has_it)
+                && let Some((namespace, _, key)) = keyspace::split_data_key(&data_key)
+            {
+                self.lost_keys.insert((namespace, key));
+            }
+        }
+    }
+
+    /// What is left of one key of a bundle. All owners must hold the same by now.
+    pub(crate) fn left_of(&self, bundle: &Key, part: &str) -> Left {
+        let (namespace, key) = (namespace(bundle), Bytes::from(key_of(&bundle.name, part)));
+        let record = self.latest_record().expect("the cluster has healed");
+        let policy = self.nodes().find_map(|node| node.namespaces().get(namespace));
+        let copies = &policy.expect("no namespace is deleted beside bundles").n;
+        let partition = record.ring.partition_of(&key);
+        let data_key = keyspace::data_key(partition, namespace, &key);
+        let has_value = |server: &Server| {
+            let held = server.disk.get(Family::Data, &data_key);
+            let held = held.and_then(|held| Object::decode(held).ok());
+            held.is_some_and(|held| held.live(0).next().is_some())
+        };
+        let is_owner = |server: &&Server| record.ring.holds(server.id(), partition, copies);
+        let exists = self.servers.iter().filter(is_owner).any(has_value);
+        Left { exists, was_lost: self.lost_keys.contains(&(namespace, key)) }
+    }
+}
