@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use moim_commands::program::NoScripts;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
@@ -21,7 +20,7 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_node::api::{
     Action, BatchId, DiskRoom, Effect, Expiry, Failure, HeatAnswer, Input, NotReady, Outcome,
-    ReplicaCopy, Request,
+    ReadId, ReplicaCopy, Request,
 };
 use moim_node::exchange::{Ask, Repair};
 use moim_node::keyspace::{StoredTrees, TREES_END};
@@ -43,6 +42,8 @@ struct Machine {
     /// Batches handed over and not yet synced.
     unsynced: VecDeque<(BatchId, moim_storage::Batch)>,
     holds_disk: bool,
+    /// Reads of keys that the disk has not answered yet, while a script holds them.
+    held_reads: Option<VecDeque<(ReadId, Family, Bytes)>>,
     skew_ms: i64,
     inputs: Vec<Input>,
     starts: u64,
@@ -58,10 +59,34 @@ impl Machine {
             disk: MemoryEngine::new(None),
             unsynced: VecDeque::new(),
             holds_disk: false,
+            held_reads: None,
             skew_ms: 0,
             inputs: Vec::new(),
             starts: 0,
             address,
+        }
+    }
+
+    fn load(&mut self, (read, family, key): (ReadId, Family, Bytes)) {
+        let found = self.disk.get(family, &key).expect("memory does not fail");
+        self.inputs.push(Input::Loaded(read, Ok(found)));
+    }
+
+    /// `reads NODE hold` keeps the disk's answers back. `one` answers the oldest read, `fail` fails it, and `free` answers all.
+    fn steer_reads(&mut self, verb: &str) {
+        let oldest = |machine: &mut Self| machine.held_reads.as_mut()?.pop_front();
+        match verb {
+            "hold" => self.held_reads = Some(VecDeque::new()),
+            "free" => self.held_reads.take().into_iter().flatten().for_each(|it| self.load(it)),
+            "one" => {
+                let read = oldest(self).expect("a read is held");
+                self.load(read);
+            }
+            "fail" => {
+                let (read, ..) = oldest(self).expect("a read is held");
+                self.inputs.push(Input::Loaded(read, Err("unreadable".to_owned())));
+            }
+            other => panic!("no command 'reads {other}'"),
         }
     }
 }
@@ -88,6 +113,8 @@ struct World {
     /// Nodes on each machine, by their numbers.
     shards: u64,
     trace: bool,
+    /// Whether requests are collected, so that a node takes them in one turn.
+    collects: bool,
     /// Bytes of comparisons on the wire.
     exchanged_bytes: usize,
     out: String,
@@ -143,6 +170,7 @@ impl World {
             founders: usize::try_from(count).expect("a few"),
             shards,
             trace: false,
+            collects: false,
             exchanged_bytes: 0,
             out: String::new(),
         };
@@ -224,7 +252,7 @@ impl World {
         let mut inputs = std::mem::take(&mut machine.inputs);
         let Some(node) = &mut machine.node else { return };
         let mut effects = Vec::new();
-        node.turn(now, &mut inputs, &mut effects, &mut NoScripts);
+        node.turn(now, &mut inputs, &mut effects, &mut programs::SlowScripts);
         for effect in effects {
             self.apply(id, effect);
         }
@@ -234,10 +262,10 @@ impl World {
         let machine = self.machines.get_mut(&id).expect("known");
         match effect {
             Effect::Commit(batch, writes) => machine.unsynced.push_back((batch, writes)),
-            Effect::Load(read, family, key) => {
-                let found = machine.disk.get(family, &key).expect("memory does not fail");
-                machine.inputs.push(Input::Loaded(read, Ok(found)));
-            }
+            Effect::Load(read, family, key) => match &mut machine.held_reads {
+                Some(held) => held.push_back((read, family, key)),
+                None => machine.load((read, family, key)),
+            },
             Effect::List { id: read, family, from, to, limit } => {
                 let limit = PageLimit { entries_max: limit, bytes_max: 1 << 20 };
                 let page =
@@ -351,6 +379,9 @@ impl World {
         let id = RequestId(self.next_request);
         let key = String::from_utf8_lossy(&request.key).into_owned();
         self.input(node, Input::Request(id, request));
+        if self.collects {
+            return format!("(#{})", id.0);
+        }
         self.settle();
         match self.answers.remove(&id) {
             Some(outcome) => self.show(&key, outcome),
@@ -465,6 +496,7 @@ impl World {
         };
         match words[0] {
             "trace" => self.trace = words[1] == "on",
+            "collect" => self.collects = true,
             "remember" => {
                 let context = self.contexts[words[1]].clone();
                 self.contexts.insert(words[2].to_owned(), context);
@@ -498,6 +530,8 @@ impl World {
                 self.machines.insert(node(1), Machine::new(node(1)));
                 self.start(node(1));
             }
+            "submit" => self.collects = false,
+            "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
             "crash" => self.crash(node(1)),
             "start" => self.start(node(1)),
             "begin-anew" => self.begin_anew(node(1), node(2)),
@@ -776,9 +810,10 @@ impl World {
             other => panic!("no command '{other}'"),
         };
         let namespace = self.namespace(node, option("ns").unwrap_or("0"));
+        let key = if let Action::Run(it) = &action { it.keys[0].clone() } else { bytes(key) };
         let request = Request {
             namespace,
-            key: bytes(key),
+            key,
             action,
             r: level("r"),
             w: level("w"),
@@ -830,6 +865,10 @@ fn name(message: &Message) -> String {
         Message::WriteReply { result, .. } => {
             format!(" {}", format!("{result:?}").split(['(', ' ']).next().unwrap_or(""))
         }
+        Message::WriteGroup(group) => format!(" of {}", group.writes.len()),
+        Message::WriteGroupReply(results) => {
+            format!(" {:?}", results.iter().map(|(_, result)| result).collect::<Vec<_>>())
+        }
         Message::Read { want, .. } => format!(" {want:?}"),
         Message::Exchange { ask, .. } => match &**ask {
             Ask::Spans(spans) => format!(" {} spans", spans.len()),
@@ -857,6 +896,7 @@ fn run(script: &str) -> String {
             let mut options = Options { staleness_one_in: 0, ..Options::default() };
             match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
+                Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
                 Some(("unsynced_bytes_max", Ok(bytes))) => options.unsynced_bytes_max = bytes,
                 Some(("sweep_page_keys", Ok(keys))) => {
                     options.sweep_page_keys = keys.try_into().unwrap();

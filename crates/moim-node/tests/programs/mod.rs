@@ -4,9 +4,21 @@
 //! the words of a command.
 
 use bytes::Bytes;
-use moim_commands::program::Code;
-use moim_commands::{OwnedArguments, split_array};
+use moim_commands::program::{Code, ScriptCall, ScriptEngine};
+use moim_commands::{Keys, OwnedArguments, Reply, number, split_array, strings};
 use moim_node::program::{Program, Watched};
+
+/// Runs scripts whose text is a number: the script increments its key and claims to have taken that many milliseconds.
+pub(crate) struct SlowScripts;
+
+impl ScriptEngine for SlowScripts {
+    fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
+        let took_ms = number::integer(call.script).expect("a number of milliseconds");
+        keys.note_script_time(took_ms.unsigned_abs() * 1_000_000);
+        let key = call.keys().next().expect("a key");
+        strings::add(keys, key, 1).map_or_else(|error| error, Reply::Integer)
+    }
+}
 
 pub(crate) fn parse(verb: &str, words: &[&str], watched: Option<(Bytes, Watched)>) -> Program {
     let command = |word: &&str| match verb {
