@@ -41,6 +41,9 @@ pub(crate) struct Admitted {
     pub(crate) begun: Hlc,
     /// Set for a write that replicas must store together with the other writes of its step.
     pub(crate) group: Option<GroupId>,
+    /// Whether a peer that does not answer in time has missed a deadline. Of the keys that a step reads or writes together only
+    /// the first counts. Otherwise one request with a short timeout would get healthy peers skipped.
+    pub(crate) counts_misses: bool,
 }
 
 /// Names the writes of one step.

@@ -77,6 +77,7 @@ impl Coordinator {
             started_mono_ms,
             begun: turn.clock.last(),
             group: None,
+            counts_misses: true,
         })
     }
 

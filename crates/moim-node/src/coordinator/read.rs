@@ -438,7 +438,7 @@ impl Coordinator {
         let waited_ms = read.job.admitted.waited_ms(turn.now.mono_ms);
         self.observe_late(&read, turn);
         for holder in &read.holders {
-            if let HolderReply::Asked(..) = holder.reply {
+            if matches!(holder.reply, HolderReply::Asked(..)) && read.job.admitted.counts_misses {
                 turn.missed_deadline(holder.node);
             }
         }

@@ -462,7 +462,9 @@ impl Coordinator {
     pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let waited_ms = op.admitted.waited_ms(turn.now.mono_ms);
         for node in op.slots.close(&Why::NoAnswer(waited_ms)) {
-            turn.missed_deadline(node);
+            if op.admitted.counts_misses {
+                turn.missed_deadline(node);
+            }
         }
         if let Some(answer) = op.take_answer(WriteOp::failure) {
             self.give_answer(answer, turn);

@@ -51,7 +51,7 @@ impl World {
         let record = self.latest_record().expect("the cluster has healed");
         let policy = self.nodes().find_map(|node| node.namespaces().get(namespace));
         let copies = &policy.expect("no namespace is deleted beside bundles").n;
-        let partition = record.ring.partition_of(&key);
+        let partition = record.partition_of(namespace, &key);
         let data_key = keyspace::data_key(partition, namespace, &key);
         let has_value = |server: &Server| {
             let held = server.disk.get(Family::Data, &data_key);

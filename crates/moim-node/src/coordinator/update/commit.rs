@@ -121,9 +121,9 @@ impl Coordinator {
         step.awaited = edits.len();
         let is_alone = edits.len() == 1;
         let mut siblings = Vec::new();
-        for edit in edits {
+        for (at, edit) in edits.into_iter().enumerate() {
             let mut job = step.job(&edit.key, is_alone && !edit.independent);
-            job.admitted.group = group;
+            (job.admitted.group, job.admitted.counts_misses) = (group, at == 0);
             let held = step.held(&edit.key);
             // A deletion below an implausible stamp is refused by the replicas, and this node's clock stays where it is.
             if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {

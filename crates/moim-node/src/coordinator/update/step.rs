@@ -418,14 +418,13 @@ impl Coordinator {
 
     fn read_parts(&mut self, step: &mut Step, turn: &mut Turn) {
         let end = step.parts.len().min(step.asked + STEP_KEYS);
-        for at in std::mem::replace(&mut step.asked, end)..end {
+        let first = std::mem::replace(&mut step.asked, end);
+        for at in first..end {
             let origin = Origin::Step(StepPart { queue: step.queue, at, runs_again: false });
             let target = step.parts[at].target.clone();
             step.awaited += 1;
-            self.begin_read(
-                Job { origin, admitted: Admitted { target, ..step.admitted.clone() } },
-                turn,
-            );
+            let admitted = Admitted { target, counts_misses: at == first, ..step.admitted.clone() };
+            self.begin_read(Job { origin, admitted }, turn);
         }
     }
 
