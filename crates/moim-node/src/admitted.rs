@@ -39,6 +39,8 @@ pub(crate) struct Admitted {
     pub(crate) started_mono_ms: u64,
     /// When it began in hybrid time: whatever it sends was stamped or read later (see `stability`).
     pub(crate) begun: Hlc,
+    /// Whether its reads count as a use of the key.
+    pub(crate) is_use: bool,
     /// Set for a write that replicas must store together with the other writes of its step.
     pub(crate) group: Option<GroupId>,
     /// Whether a peer that does not answer in time has missed a deadline. Of the keys that a step reads or writes together only

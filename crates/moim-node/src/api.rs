@@ -62,6 +62,10 @@ pub struct Request {
 pub enum Action {
     /// All live versions and the context. Answers [`Outcome::Found`].
     Get,
+    /// As [`Self::Get`], but it does not count as a use of the key.
+    Peek,
+    /// For how long no client has read the key. Answers [`Outcome::Idle`].
+    Idle,
     /// Writes a value whatever was there. In `siblings`, replaces just what `context` covers. Answers
     /// [`Outcome::Written`].
     Put {
@@ -152,6 +156,11 @@ pub enum Outcome {
     Ran(Option<Bytes>),
     /// The outcomes of the first programs of an [`Action::Pipeline`], at least one. The others were not run.
     Pipeline(Vec<Self>),
+    /// No client has read the key for at least this long.
+    Idle {
+        /// The time.
+        seconds: u32,
+    },
     /// Each owner's copy.
     Inspected(Inspection),
     /// Keys of a partition.

@@ -127,6 +127,8 @@ pub enum Message {
         key: Bytes,
         /// How much of it.
         want: Want,
+        /// Whether a client uses the key with this read.
+        is_use: bool,
         /// Milliseconds that the asker still waits.
         budget_ms: u32,
     },
@@ -356,6 +358,8 @@ pub enum Want {
     Digest,
     /// All of it, from a node that is no owner but may keep it for one.
     Hinted,
+    /// Only for how long no client has read it.
+    Idle,
 }
 
 /// What a replica holds.
@@ -365,6 +369,11 @@ pub enum ReadResult {
     Object(Option<Bytes>),
     /// The digest, `None` if never written.
     Digest(Option<u128>),
+    /// No client has read it there for at least this long.
+    Idle {
+        /// The time.
+        seconds: u32,
+    },
     /// The replica did not say.
     Refused(Why),
 }

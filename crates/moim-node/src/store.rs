@@ -24,6 +24,9 @@ use crate::target::Prefetched;
 /// Entries looked at for eviction in one insertion, so that a turn stays short.
 const EVICTION_STEPS_MAX: usize = 64;
 
+/// The unit of the time at which a key was last read, in milliseconds. 32 bits of it last for 13 years.
+const READ_TICK_MS: u64 = 100;
+
 /// What is known of a key.
 #[derive(Debug)]
 pub(crate) enum Looked {
@@ -183,6 +186,23 @@ impl Store {
     /// What is in memory of its header.
     pub(crate) fn peek_header(&self, key: &Bytes) -> Option<Header> {
         self.peek_at(key).and_then(|entry| entry.object.header())
+    }
+
+    /// A client has read `key`, which was just looked up.
+    pub(crate) fn note_read(&mut self, key: &Bytes, uptime_ms: u64) {
+        if let Some(at) = self.find_again(key) {
+            self.cache.get_mut(at).read_tick =
+                u32::try_from(uptime_ms.div_ceil(READ_TICK_MS)).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// Seconds for which no client has read `key` here, at least.
+    pub(crate) fn unread_s(&self, key: &Bytes, uptime_ms: u64) -> u32 {
+        let tick = self
+            .peek_at(key)
+            .map_or_else(|| self.cache.evicted_read_tick(), |entry| entry.read_tick);
+        let unread_ms = uptime_ms.saturating_sub(u64::from(tick) * READ_TICK_MS);
+        u32::try_from(unread_ms / 1_000).unwrap_or(u32::MAX)
     }
 
     /// Whether [`Self::header`] would answer.

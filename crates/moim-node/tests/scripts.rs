@@ -433,6 +433,7 @@ impl World {
                 self.contexts.insert(format!("{key}'"), context);
                 "written".to_owned()
             }
+            Outcome::Idle { seconds } => format!("unread for {seconds} s"),
             Outcome::Ran(None) => "changed meanwhile".to_owned(),
             Outcome::Pipeline(outcomes) => {
                 let shown = outcomes.into_iter().map(|outcome| self.show(key, outcome));
@@ -796,6 +797,8 @@ impl World {
                 Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
             }
             "append" => Action::Update(Update::Append(bytes(words[3]))),
+            "peek" => Action::Peek,
+            "idle" => Action::Idle,
             "inspect" => Action::Inspect,
             "heat" => Action::Heat,
             "keys" => {

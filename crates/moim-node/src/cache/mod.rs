@@ -81,6 +81,8 @@ pub(crate) struct CacheEntry {
     pub(crate) object: CachedObject,
     /// The last batch that changed the key. A reply about the key must wait until this batch is durable.
     pub(crate) batch: BatchId,
+    /// When a client last read it, or a later time, in ticks since the node started.
+    pub(crate) read_tick: u32,
     /// The number of further rounds of the hand that the entry survives without being used.
     rounds: u8,
     /// Whether its value has been loaded from disk since the hand last passed.
@@ -115,6 +117,7 @@ pub(crate) struct Cache {
     bytes: u64,
     hand: u32,
     used_last: At,
+    evicted_read_tick: u32,
     /// The header of the most recently loaded value, kept until it is decided whether the value stays.
     set_aside: Option<CachedObject>,
     hasher: FixedState,
@@ -131,6 +134,7 @@ impl Cache {
             len: 0,
             bytes: 0,
             hand: 0,
+            evicted_read_tick: 0,
             used_last: At(0),
             set_aside: None,
             hasher: FixedState::with_seed(seed),
@@ -176,6 +180,11 @@ impl Cache {
     pub(crate) fn find(&self, key: &[u8]) -> Option<At> {
         let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
         self.index.find(self.tag(key), is_it).map(At)
+    }
+
+    /// The latest [`CacheEntry::read_tick`] of all entries that were removed. It stands for keys that are not here.
+    pub(crate) fn evicted_read_tick(&self) -> u32 {
+        self.evicted_read_tick
     }
 
     pub(crate) fn get(&self, at: At) -> &CacheEntry {
@@ -230,8 +239,15 @@ impl Cache {
     pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
         assert!(self.find(key).is_none(), "the hand would visit a key twice");
         let tag = self.tag(key);
-        let mut entry =
-            CacheEntry { key: Key::new(key), tag, object, batch, rounds: 0, was_missed: false };
+        let mut entry = CacheEntry {
+            key: Key::new(key),
+            tag,
+            object,
+            batch,
+            read_tick: self.evicted_read_tick,
+            rounds: 0,
+            was_missed: false,
+        };
         entry.note_use();
         self.bytes += entry.bytes();
         let at = self.take_place();
@@ -280,6 +296,7 @@ impl Cache {
         let entry = self.place_mut(at.0).and_then(Option::take);
         let entry = entry.expect("an entry stands where it was found until it is removed");
         self.index.remove(entry.tag, at.0);
+        self.evicted_read_tick = self.evicted_read_tick.max(entry.read_tick);
         self.free.push(at.0);
         self.len -= 1;
         self.bytes -= entry.bytes();

@@ -76,6 +76,7 @@ impl Coordinator {
             deadline_mono_ms,
             started_mono_ms,
             begun: turn.clock.last(),
+            is_use: !matches!(request.action, Action::Peek),
             group: None,
             counts_misses: true,
         })
@@ -226,12 +227,16 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Result<(), Failure> {
     let copies = sets.in_force;
     let asked = match action {
-        Action::Get => [Some((Intent::Read, r)), None],
+        Action::Get | Action::Peek => [Some((Intent::Read, r)), None],
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
         Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
             [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
         }
-        Action::Inspect | Action::Keys { .. } | Action::Count { .. } | Action::Heat => [None, None],
+        Action::Idle
+        | Action::Inspect
+        | Action::Keys { .. }
+        | Action::Count { .. }
+        | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
         let needed = level.resolve(copies);
@@ -253,6 +258,8 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         Action::Put { value, .. } => value.value().len() as u64,
         Action::Update(update) => update.bytes_at_least(),
         Action::Get
+        | Action::Peek
+        | Action::Idle
         | Action::Delete { .. }
         | Action::Run(_)
         | Action::Pipeline(_)

@@ -120,6 +120,7 @@ pub(super) struct ReadQuestion {
     pub(super) namespace: NamespaceId,
     pub(super) key: Bytes,
     pub(super) want: Want,
+    pub(super) is_use: bool,
     pub(super) deadline_mono_ms: u64,
 }
 
@@ -235,6 +236,7 @@ impl ReadOp {
         self.set(node, HolderReply::Asked(want, mono_ms));
         let Admitted { target, deadline_mono_ms, .. } = self.admitted();
         ReadQuestion {
+            is_use: self.job.admitted.is_use,
             namespace: target.namespace,
             key: target.shared_key(),
             want,
@@ -466,6 +468,7 @@ pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, Why> {
             .map(|stored| HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))))
             .map_err(|_damaged| Why::Unsupported),
         ReadResult::Digest(digest) => Ok(HolderReply::Digest(digest)),
+        ReadResult::Idle { .. } => Err(Why::Unsupported),
         ReadResult::Refused(why) => Err(why),
     }
 }

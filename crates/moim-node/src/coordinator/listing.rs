@@ -136,8 +136,14 @@ impl Coordinator {
         for owner in owners {
             if turn.can_ask(owner) {
                 let (namespace, key) = (target.namespace, target.shared_key());
-                let message =
-                    Message::Read { op: id, namespace, key, want: Want::Object, budget_ms };
+                let message = Message::Read {
+                    op: id,
+                    namespace,
+                    key,
+                    want: Want::Object,
+                    is_use: false,
+                    budget_ms,
+                };
                 turn.send_plain(owner, message);
             } else {
                 self.inspect_refused(id, owner, turn.why_not(owner), turn);
@@ -161,7 +167,9 @@ impl Coordinator {
                 ),
                 Err(_) => ReplicaCopy::Unknown(Why::Unsupported),
             },
-            ReadResult::Digest(_) => ReplicaCopy::Unknown(Why::Unsupported),
+            ReadResult::Digest(_) | ReadResult::Idle { .. } => {
+                ReplicaCopy::Unknown(Why::Unsupported)
+            }
             ReadResult::Refused(why) => ReplicaCopy::Unknown(why),
         };
         self.inspected(from, id, copy, turn);

@@ -20,6 +20,7 @@
 //! | `sibling_write` | writes of which a replica makes the version first |
 //! | `update` | requests that read and write: one queue for each slot, at one node |
 //! | `heat` | how busy all members are |
+//! | `idle` | for how long a key has not been read |
 //! | `listing` | pages of keys, and every replica's copy for people |
 
 mod admission;
@@ -28,6 +29,7 @@ mod fallback;
 mod heat;
 mod hedge;
 mod holders;
+mod idle;
 mod listing;
 mod operations;
 mod read;
@@ -53,7 +55,7 @@ use crate::admitted::{Admitted, OwnWrite, unavailable};
 use crate::api::{
     Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, Request, RequestId, Why,
 };
-use crate::message::{Message, OpId};
+use crate::message::{Message, OpId, ReadResult};
 use crate::overload::Shedding;
 use crate::status::StalenessView;
 use crate::stored::Stored;
@@ -271,6 +273,8 @@ impl Coordinator {
         }
         match action {
             Action::Get => self.read_or_share(job, turn),
+            Action::Peek => self.begin_read(job, turn),
+            Action::Idle => self.begin_idle(job, turn),
             Action::Put { value, expiry, context } => {
                 self.begin_put(job, (value, expiry), context, turn);
             }
@@ -364,6 +368,7 @@ impl Coordinator {
             Some(Operation::Inspect(inspect)) => self.inspect_deadline(*inspect, turn),
             Some(Operation::Counting(counting)) => self.counting_deadline(*counting, turn),
             Some(Operation::Heat(heat)) => self.heat_deadline(*heat, turn),
+            Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
             None => return false,
         }
@@ -388,6 +393,7 @@ impl Coordinator {
                 Some(Operation::Inspect(inspect)) => inspect.waits_for(node),
                 Some(Operation::Counting(counting)) => counting.waits_for(node),
                 Some(Operation::Heat(heat)) => heat.waits_for(node),
+                Some(Operation::Idle(idle)) => idle.waits_for(node),
                 Some(Operation::Staleness(check)) => check.waits_for(node),
                 None => false,
             };
@@ -407,6 +413,7 @@ impl Coordinator {
             Some(Operation::Inspect(_)) => self.inspect_refused(id, node, why, turn),
             Some(Operation::Counting(_)) => self.on_count_reply(node, id, Err(why), turn),
             Some(Operation::Heat(_)) => self.on_heat_reply(node, id, Err(why), turn),
+            Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
             None => return false,
         }

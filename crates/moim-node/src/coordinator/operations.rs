@@ -3,7 +3,7 @@
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
-use super::{counting, heat, holders, listing, staleness, update, write};
+use super::{counting, heat, holders, idle, listing, staleness, update, write};
 use crate::message::OpId;
 use crate::stored::Stored;
 use crate::target::Target;
@@ -18,6 +18,7 @@ pub(crate) enum Operation {
     Listing(Box<listing::ListingOp>),
     Inspect(Box<listing::InspectOp>),
     Counting(Box<counting::CountingOp>),
+    Idle(Box<idle::IdleOp>),
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
 }
@@ -57,6 +58,7 @@ impl Operation {
             | Self::Listing(_)
             | Self::Inspect(_)
             | Self::Counting(_)
+            | Self::Idle(_)
             | Self::Heat(_)
             | Self::Staleness(_) => None,
         }

@@ -40,7 +40,7 @@ impl Coordinator {
         let mut read =
             Box::write(Box::new_uninit(), ReadOp::new(job, owners, own, sampled_wall_ms));
         let id = turn.next_op();
-        if read.job.origin.is_asked() {
+        if read.job.origin.is_asked() && read.job.admitted.is_use {
             self.sharing.note(&read.job.admitted.target, id);
         }
         let is_asked = Self::ask_first(id, &mut read, turn);
@@ -168,6 +168,7 @@ impl Coordinator {
                 self.drive_read(id, turn);
             }
             Some(Operation::Inspect(_)) => self.inspect_reply(from, id, result, turn),
+            Some(Operation::Idle(_)) => self.idle_reply(from, id, &result, turn),
             Some(Operation::Staleness(_)) => self.staleness_reply(from, id, result, turn),
             _ => {}
         }
@@ -271,9 +272,9 @@ impl Coordinator {
     }
 
     fn send_question(op: OpId, node: NodeId, question: ReadQuestion, turn: &mut Turn) {
-        let ReadQuestion { namespace, key, want, deadline_mono_ms } = question;
+        let ReadQuestion { namespace, key, want, is_use, deadline_mono_ms } = question;
         let budget_ms = turn.budget_ms(deadline_mono_ms);
-        turn.send_plain(node, Message::Read { op, namespace, key, want, budget_ms });
+        turn.send_plain(node, Message::Read { op, namespace, key, want, is_use, budget_ms });
     }
 
     fn fetch(&mut self, id: OpId, nodes: &[NodeId], turn: &mut Turn) {

@@ -211,7 +211,10 @@ impl Coordinator {
         let Some(Operation::Staleness(op)) = self.operations.get_mut(id) else { return };
         let (namespace, key) = (op.target.namespace, op.target.shared_key());
         let budget_ms = turn.options.request_timeout_ms;
-        turn.send_plain(owner, Message::Read { op: id, namespace, key, want, budget_ms });
+        turn.send_plain(
+            owner,
+            Message::Read { op: id, namespace, key, want, is_use: false, budget_ms },
+        );
     }
 
     /// An owner has answered a check.
@@ -233,7 +236,7 @@ impl Coordinator {
             ReadResult::Object(None) => Heard::Holds(None),
             ReadResult::Object(Some(encoded)) => Stored::decode(encoded)
                 .map_or(Heard::Failed, |stored| Heard::Holds(Some(stored.header))),
-            ReadResult::Refused(_) => Heard::Failed,
+            ReadResult::Refused(_) | ReadResult::Idle { .. } => Heard::Failed,
         };
         self.hear_staleness(id, from, heard);
     }

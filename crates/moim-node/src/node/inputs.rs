@@ -149,10 +149,10 @@ impl Node {
             Message::WriteGroupReply(results) => {
                 results.into_iter().for_each(|(op, result)| self.on_write_reply(from, op, result));
             }
-            Message::Read { op, namespace, key, want, budget_ms } => {
+            Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);
-                self.on_read(asker, (namespace, &key), want);
+                self.on_read(asker, (namespace, &key), (want, is_use));
             }
             Message::ReadReply { op, result, from_disk } => {
                 self.coordinator.on_read_reply(from, op, (result, from_disk), turn);
@@ -253,9 +253,10 @@ impl Node {
         self.on_write(asker, (write.namespace, &write.key), write.object);
     }
 
-    fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: Want) {
+    /// `want` also says whether the read is a use of the key.
+    fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (Want, bool)) {
         // What this node keeps for others is no copy that it owns.
-        let is_own = asker.node == self.turn.own() && want != Want::Hinted;
+        let is_own = asker.node == self.turn.own() && want.0 != Want::Hinted;
         let turn = &mut self.turn;
         match is_own.then(|| self.coordinator.read_target(asker.op)).flatten() {
             Some(own) => {

@@ -90,7 +90,7 @@ pub(crate) enum Work {
     /// Tell a group of writes that this key's header is in memory.
     GroupKey { number: u64, target: Target },
     /// Tell `from` of it.
-    Read { asker: Asker, target: Target, want: Want, from_disk: bool },
+    Read { asker: Asker, target: Target, want: Want, is_use: bool, from_disk: bool },
     /// Make a new version of it.
     MakeSibling(Box<NewSibling>),
     /// Hand it over to an owner that it was kept for.
@@ -243,12 +243,12 @@ impl Replica {
         &mut self,
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
-        want: Want,
+        want: (Want, bool),
         turn: &mut Turn,
     ) {
-        let target = match want {
+        let target = match want.0 {
             Want::Hinted => Self::hinted_target(namespace, key, turn),
-            Want::Object | Want::Digest => Self::local_target(namespace, key, turn),
+            Want::Object | Want::Digest | Want::Idle => Self::local_target(namespace, key, turn),
         };
         self.read(asker, target, want, turn);
     }
@@ -258,19 +258,31 @@ impl Replica {
         &mut self,
         asker: Asker,
         target: Target,
-        want: Want,
+        want: (Want, bool),
         turn: &mut Turn,
     ) {
         let target = Self::check_served(&target, turn).map(|()| target);
         self.read(asker, target, want, turn);
     }
 
-    fn read(&mut self, asker: Asker, target: Result<Target, Why>, want: Want, turn: &mut Turn) {
+    fn read(
+        &mut self,
+        asker: Asker,
+        target: Result<Target, Why>,
+        (want, is_use): (Want, bool),
+        turn: &mut Turn,
+    ) {
         match target {
             Ok(target) if !turn.copies.is_filled(target.partition) => {
                 Self::refuse_read(asker, Why::NotReady, turn);
             }
-            Ok(target) => self.work(Work::Read { asker, target, want, from_disk: false }, turn),
+            Ok(target) if want == Want::Idle => {
+                let seconds = turn.store.unread_s(&target.data_key, turn.uptime_ms());
+                Self::reply_read(asker, ReadResult::Idle { seconds }, (false, NOTHING), turn);
+            }
+            Ok(target) => {
+                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn)
+            }
             Err(why) => Self::refuse_read(asker, why, turn),
         }
     }
@@ -387,7 +399,10 @@ impl Replica {
                     self.join_write((target, fallback_for), (held, batch), incoming, turn);
                 turn.send(asker.node, reveals, Message::WriteReply { op: asker.op, result });
             }
-            Work::Read { asker, from_disk, .. } => {
+            Work::Read { asker, target, is_use, from_disk, .. } => {
+                if is_use {
+                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                }
                 Self::reply_read(
                     asker,
                     ReadResult::Digest(held.map(Header::digest)),
@@ -448,7 +463,10 @@ impl Replica {
                 };
                 Self::answer_exchange(asker, answer, reveals, turn);
             }
-            Work::Read { asker, from_disk, .. } => {
+            Work::Read { asker, target, is_use, from_disk, .. } => {
+                if is_use {
+                    turn.store.note_read(&target.data_key, turn.uptime_ms());
+                }
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
                 Self::reply_read(asker, result, (from_disk, batch), turn);
             }

@@ -271,7 +271,10 @@ mod tests {
         let read = |budget_ms| {
             let (op, key) = (crate::message::OpId(1), bytes::Bytes::new());
             let (namespace, want) = (moim_core::NamespaceId(0), crate::message::Want::Digest);
-            Outgoing::Message(NodeId(1), Message::Read { op, namespace, key, want, budget_ms })
+            Outgoing::Message(
+                NodeId(1),
+                Message::Read { op, namespace, key, want, is_use: true, budget_ms },
+            )
         };
         for outgoing in [read(50), read(51), founding] {
             gate.hold(100, BatchId(1), outgoing);

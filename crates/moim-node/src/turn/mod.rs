@@ -60,6 +60,7 @@ use timer::Timers;
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub(crate) now: Now,
+    started_mono_ms: u64,
     /// How long the oldest input of this turn had waited for it, in milliseconds.
     pub(crate) queued_ms: u32,
     pub(crate) options: Options,
@@ -152,6 +153,7 @@ impl Turn {
             prefetcher: Prefetcher::default(),
             listings: BTreeSet::new(),
             last_op: OpId(boot.run),
+            started_mono_ms: now.mono_ms,
             queued_ms: 0,
             stats: NodeStats::default(),
             peers: Peers::default(),
@@ -174,6 +176,11 @@ impl Turn {
             gossip,
             copies,
         })
+    }
+
+    /// Milliseconds since this node started.
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.now.mono_ms - self.started_mono_ms
     }
 
     /// This node.

@@ -161,6 +161,7 @@ mod tests {
             namespace: moim_core::NamespaceId(2),
             key: vec![b'k'; KEY_BYTES_MAX + 1].into(),
             want: crate::message::Want::Digest,
+            is_use: true,
             budget_ms: 3,
         };
         let mut all = all_messages();

@@ -35,10 +35,10 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             put_head(out, kind::WRITE_REPLY, *op);
             put_write_result(out, result);
         }
-        Message::Read { op, namespace, key, want, budget_ms } => {
+        Message::Read { op, namespace, key, want, is_use, budget_ms } => {
             put_head(out, kind::READ, *op);
             put_target(out, *namespace, key, *budget_ms);
-            put_want(out, *want);
+            put_want(out, *want, *is_use);
         }
         Message::ReadReply { op, result, from_disk } => {
             put_head(out, kind::READ_REPLY, *op);
@@ -140,12 +140,16 @@ fn put_of_keyspace(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
-fn put_want(out: &mut Vec<u8>, want: Want) {
+fn put_want(out: &mut Vec<u8>, want: Want, is_use: bool) {
     out.put_u8(match want {
         Want::Digest => 0,
         Want::Object => 1,
         Want::Hinted => 2,
+        Want::Idle => 3,
     });
+    if !is_use {
+        out.put_u8(1);
+    }
 }
 
 /// Messages that nobody answers by name.
@@ -244,9 +248,11 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
             let want = match reader.u8("wanted part")? {
                 0 => Want::Digest,
                 2 => Want::Hinted,
+                3 => Want::Idle,
                 _ => Want::Object,
             };
-            Ok(Message::Read { op, namespace, key, want, budget_ms })
+            let is_use = reader.remaining() == 0 || reader.u8("no use")? == 0;
+            Ok(Message::Read { op, namespace, key, want, is_use, budget_ms })
         }
         kind::READ_REPLY => {
             let (result, from_disk) = read_result(reader)?;
@@ -362,6 +368,10 @@ fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool) {
             out.put_u8(disk | 3);
             out.put_u128(*digest);
         }
+        ReadResult::Idle { seconds } => {
+            out.put_u8(disk | 5);
+            out.put_u32(*seconds);
+        }
         ReadResult::Refused(why) => {
             out.put_u8(disk | 4);
             outcome::put_why(out, why);
@@ -378,6 +388,7 @@ fn read_result(mut reader: Reader) -> Result<(ReadResult, bool), DecodeError> {
         2 => ReadResult::Digest(None),
         3 => ReadResult::Digest(Some(reader.u128("digest")?)),
         4 => ReadResult::Refused(outcome::why(&mut reader)?),
+        5 => ReadResult::Idle { seconds: reader.u32("idle time")? },
         _ => return Err(DecodeError::Invalid("read result")),
     };
     Ok((result, first & FROM_DISK != 0))

@@ -40,6 +40,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
             outcomes.iter().for_each(|outcome| put(out, outcome));
         }
         Outcome::Found(_)
+        | Outcome::Idle { .. }
         | Outcome::Inspected(_)
         | Outcome::Keys(_)
         | Outcome::Counts(_)

@@ -48,6 +48,8 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
             programs.iter().for_each(|program| put_program(out, program));
         }
         Action::Get
+        | Action::Peek
+        | Action::Idle
         | Action::Inspect
         | Action::Keys { .. }
         | Action::Count { .. }

@@ -234,9 +234,31 @@ pub(super) fn messages() -> Vec<Message> {
         Message::WriteReply { op, result: superseded() },
         Message::WriteReply { op, result: WriteResult::Refused(Why::Overloaded) },
         Message::WriteReply { op, result: WriteResult::Refused(Why::HintsFull(1 << 40)) },
-        Message::Read { op, namespace, key: key.clone(), want: Want::Object, budget_ms: 2 },
-        Message::Read { op, namespace, key: key.clone(), want: Want::Digest, budget_ms: 2 },
-        Message::Read { op, namespace, key: key.clone(), want: Want::Hinted, budget_ms: 2 },
+        Message::Read {
+            op,
+            namespace,
+            key: key.clone(),
+            want: Want::Object,
+            is_use: true,
+            budget_ms: 2,
+        },
+        Message::Read {
+            op,
+            namespace,
+            key: key.clone(),
+            want: Want::Digest,
+            is_use: true,
+            budget_ms: 2,
+        },
+        Message::Read {
+            op,
+            namespace,
+            key: key.clone(),
+            want: Want::Hinted,
+            is_use: true,
+            budget_ms: 2,
+        },
+        Message::ReadReply { op, result: ReadResult::Idle { seconds: 3 }, from_disk: false },
         Message::ReadReply { op, result: ReadResult::Object(None), from_disk: false },
         Message::ReadReply { op, result: ReadResult::Object(Some(object)), from_disk: true },
         Message::ReadReply { op, result: ReadResult::Digest(None), from_disk: true },
@@ -622,4 +644,17 @@ proptest! {
         drop(decode_proof(&body(&frame)));
         drop(decode(&Bytes::from(fields)));
     }
+}
+
+#[test]
+fn a_read_that_is_no_use_ends_in_a_byte_that_older_nodes_ignore() {
+    let frames = [true, false].map(|is_use| {
+        let (op, namespace, key) = (OpId(1), NamespaceId(2), Bytes::from_static(b"key"));
+        let read = Message::Read { op, namespace, key, want: Want::Idle, is_use, budget_ms: 2 };
+        let mut frame = Vec::new();
+        encode(&read, &mut frame);
+        assert_eq!(decode(&Bytes::copy_from_slice(&frame[LENGTH_BYTES..])), Ok(read));
+        frame.split_off(FRAME_FRONT_BYTES)
+    });
+    assert_eq!(frames[1], [&frames[0][..], &[1]].concat());
 }

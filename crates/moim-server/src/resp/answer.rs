@@ -33,8 +33,6 @@ pub(crate) enum Shape {
     Script(Box<Plan>),
     /// What this function makes of the answer to an update.
     Updated(fn(update::Reply) -> Reply),
-    /// The seconds since the key was last used.
-    IdleTime,
     /// The context of a write of this key.
     Context(Bytes),
     /// Context and siblings of this key.
@@ -64,13 +62,6 @@ impl Shape {
                     .unwrap_or_else(|refused| self.reply(refused, namespace, store))
             }
             (Self::Updated(answer), Outcome::Updated(reply)) => answer(reply),
-            (Self::IdleTime, Outcome::Found(found)) => {
-                found.versions.last().map_or(Reply::Null, |version| {
-                    Reply::count(
-                        store.now().wall_ms.saturating_sub(version.written.millis()) / 1_000,
-                    )
-                })
-            }
             (Self::Context(key), Outcome::Written { context, .. }) => {
                 Reply::text(context_text::encode(namespace, key, &context))
             }

@@ -62,7 +62,7 @@ impl Job {
 
     fn usage(&self) -> Usage {
         match self.request.action {
-            Action::Get => Usage::Read(moim_core::fingerprint(&self.request.key)),
+            Action::Get | Action::Peek => Usage::Read(moim_core::fingerprint(&self.request.key)),
             Action::Put { .. } => Usage::Write(moim_core::fingerprint(&self.request.key)),
             _ => Usage::Alone,
         }
@@ -251,7 +251,7 @@ impl Connection {
         let command = match (&job.request.action, &job.shape) {
             (Action::Run(program), _) => return Some((**program).clone()),
             (Action::Get, Shape::Value) => OwnedArguments::of(&[b"get", key]),
-            (Action::Get, Shape::Read(command)) => command.clone(),
+            (Action::Get | Action::Peek, Shape::Read(command)) => command.clone(),
             // In a `siblings` namespace a plain write adds a sibling, which no program does.
             (Action::Put { value, expiry, .. }, Shape::Ok) if conflict() == Some(Conflict::Lww) => {
                 let value = value.value();

@@ -453,6 +453,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         Outcome::Ran(reply) => Answer::Set { applied: reply.is_some(), previous: None },
         unasked @ (Outcome::Inspected(_)
         | Outcome::Pipeline(_)
+        | Outcome::Idle { .. }
         | Outcome::Keys(_)
         | Outcome::Counts(_)
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),

@@ -64,7 +64,8 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     let (first, count) = (keys().next().unwrap_or_default(), keys().len());
     let template = connection.request(first, Action::Get);
     if count == 1 && !command.has(Flag::WRITE) && command.name != "mget" {
-        return Ok(Step::One(Job::plain(template, Shape::Read(OwnedArguments::copy(arguments)))));
+        let request = Request { action: read_of(command), ..template };
+        return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
     let lane = connection.lane_of(template.namespace, first);
     let is_one_slot = keys().skip(1).all(|key| connection.lane_of(template.namespace, key) == lane);
@@ -90,6 +91,13 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
         job.shape = Shape::Values;
     }
     Ok(Step::One(job))
+}
+
+/// The read for a command. As in Redis, asking about a key does not count as using it.
+fn read_of(command: &Command) -> Action {
+    let asks_about =
+        matches!(command.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime");
+    if asks_about || command.parent().is_some() { Action::Peek } else { Action::Get }
 }
 
 /// Whether a command that can be split may run as one program.
@@ -151,7 +159,7 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
                 )
             }
             Together::Sum if !command.has(Flag::WRITE) => {
-                Job::plain(request(Action::Get), Shape::Read(alone()))
+                Job::plain(request(read_of(command)), Shape::Read(alone()))
             }
             Together::Sum if is_old => first_release::deletion(request(Action::Get)),
             Together::Sum => program_job(&connection, &template, command, alone()),

@@ -1,7 +1,7 @@
 //! Commands: how one is found, checked, run and answered.
 //!
 //! There is one table of commands (`table`). Dispatch, arity errors and every `COMMAND …` answer come from it. A handler
-//! looks at the arguments and returns a [`Step`]; it never waits. Most steps are one request and the [`Shape`] of its
+//! looks at the arguments and returns a [`Step`]; it never waits. Most steps are one request and the shape of its
 //! reply. A command that takes several requests in turn is a [`Task`], which runs while nothing else of its connection does.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
@@ -15,6 +15,7 @@ mod conversation;
 mod counts;
 mod data;
 mod first_release;
+mod idle;
 mod info;
 mod introspect;
 mod many;
@@ -39,7 +40,6 @@ use moim_commands::{not_an_integer, syntax_error, wrong_arity};
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 
-use super::answer::Shape;
 use super::arguments::Arguments;
 use super::connection::Connection;
 use super::dispatch::Job;

@@ -20,11 +20,6 @@ pub(super) fn nothing(_call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Array(Vec::new())))
 }
 
-pub(super) fn idletime(call: &Call<'_>) -> Decided {
-    let request = call.connection.request(call.get(2), moim_node::api::Action::Get);
-    Ok(Step::One(super::Job::plain(request, super::Shape::IdleTime)))
-}
-
 pub(super) fn time(call: &Call<'_>) -> Decided {
     let micros = call.server().store.wall_micros();
     let parts = [(micros / 1_000_000).to_string(), (micros % 1_000_000).to_string()];

@@ -109,7 +109,11 @@ impl FakeNode {
             for (request, reply) in now {
                 if matches!(
                     request.action,
-                    Action::Get | Action::Inspect | Action::Keys { .. } | Action::Count { .. }
+                    Action::Get
+                        | Action::Peek
+                        | Action::Inspect
+                        | Action::Keys { .. }
+                        | Action::Count { .. }
                 ) {
                     reply(self.answer(&request));
                 } else {
@@ -245,7 +249,8 @@ struct Work<'a> {
 impl Work<'_> {
     fn answer(&mut self, record: &Record, scripts: &ScriptRunner) -> Outcome {
         let answered = match &self.request.action {
-            Action::Get => Ok(Outcome::Found(self.found())),
+            Action::Get | Action::Peek => Ok(Outcome::Found(self.found())),
+            Action::Idle => Ok(Outcome::Idle { seconds: u32::MAX }),
             Action::Put { value, expiry, context } => {
                 self.put(value.clone().into_value(), *expiry, context.as_ref())
             }
