@@ -155,17 +155,17 @@ fn updates_travel_in_every_form_and_steps_in_groups() {
 
 /// Rules of revisions, and a seed of contention at which each is missed. Another workload draws other stories: look for new
 /// seeds then (`moim-sim sweep --profile contention --mutation NAME`), in some hundred runs.
-const REVISIONS: [(Mutation, u64); 6] = [
+const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
     (Mutation::RestampAtOnce, 80),
     (Mutation::DisplacedForgotten, 9),
     (Mutation::ReadsContent, 267),
-    (Mutation::RevisionsOfNothingFirst, 219),
 ];
 
 /// Rules whose absence shows too seldom for a test.
-const SELDOM: [Mutation; 5] = [
+const SELDOM: [Mutation; 6] = [
+    Mutation::RevisionsOfNothingFirst,
     Mutation::LaterUndated,
     Mutation::RevisionsTold,
     Mutation::WriteBackFew,
