@@ -142,13 +142,8 @@ impl Node {
                 self.replica.on_hint(asker, request, turn);
             }
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
-            Message::WriteGroup(group) => {
-                turn.stats.replica_requests += group.writes.len() as u64;
-                self.replica.on_write_group(from, *group, turn);
-            }
-            Message::WriteGroupReply(results) => {
-                results.into_iter().for_each(|(op, result)| self.on_write_reply(from, op, result));
-            }
+            Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
+            Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);
@@ -199,6 +194,12 @@ impl Node {
             }
             Message::DrainHeard => turn.drain.heard_by(from),
             Message::Pong | Message::Unknown { op: None } => {}
+        }
+    }
+
+    fn on_write_group_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
+        for (op, result) in results {
+            self.on_write_reply(from, op, result);
         }
     }
 

@@ -63,14 +63,15 @@ impl Writes {
 
 impl Replica {
     /// A coordinator sends the writes of one step.
-    pub(crate) fn on_write_group(&mut self, from: NodeId, group: WriteGroup, turn: &mut Turn) {
+    pub(crate) fn on_write_group(&mut self, from: NodeId, group: &WriteGroup, turn: &mut Turn) {
+        turn.stats.replica_requests += group.writes.len() as u64;
         let Some(first) = group.writes.first() else { return };
         let asker = turn.asker(from, first.op, group.budget_ms);
         let ops = group.writes.iter().map(|write| write.op);
         let mut bytes = 0;
         let writes = group.writes.iter().map(|write| {
             bytes += write.object.len();
-            self.admit_grouped(asker, (&group, write), bytes, turn)
+            self.admit_grouped(asker, (group, write), bytes, turn)
         });
         let writes = match writes.collect::<Result<Vec<_>, _>>() {
             Ok(writes) => writes,

@@ -137,10 +137,11 @@ impl Work {
                 asker.until_mono_ms
             }
             Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
-            // Nobody waits, but it has to be done.
-            Self::HandOff(_) | Self::Release { .. } | Self::Forget { .. } => u64::MAX,
-            // The group checks its own deadline.
-            Self::GroupKey { .. } => u64::MAX,
+            // Background work has no deadline, and a group checks its own.
+            Self::HandOff(_)
+            | Self::Release { .. }
+            | Self::Forget { .. }
+            | Self::GroupKey { .. } => u64::MAX,
         }
     }
 }
@@ -281,7 +282,7 @@ impl Replica {
                 Self::reply_read(asker, ReadResult::Idle { seconds }, (false, NOTHING), turn);
             }
             Ok(target) => {
-                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn)
+                self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn);
             }
             Err(why) => Self::refuse_read(asker, why, turn),
         }

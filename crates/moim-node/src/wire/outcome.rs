@@ -37,7 +37,9 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         Outcome::Pipeline(outcomes) => {
             out.put_u8(5);
             out.put_varint(outcomes.len() as u64);
-            outcomes.iter().for_each(|outcome| put(out, outcome));
+            for outcome in outcomes {
+                put(out, outcome);
+            }
         }
         Outcome::Found(_)
         | Outcome::Idle { .. }
@@ -178,13 +180,17 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::BadContext => out.put_u8(10),
         Failure::Update(error) => {
             out.put_u8(11);
-            out.put_u8(match error {
-                UpdateError::NotAnInteger => 0,
-                UpdateError::Overflow => 1,
-                UpdateError::NotAFloat => 2,
-                UpdateError::NotFinite => 3,
-            });
+            out.put_u8(update_error_code(*error));
         }
+    }
+}
+
+fn update_error_code(error: UpdateError) -> u8 {
+    match error {
+        UpdateError::NotAnInteger => 0,
+        UpdateError::Overflow => 1,
+        UpdateError::NotAFloat => 2,
+        UpdateError::NotFinite => 3,
     }
 }
 

@@ -45,7 +45,9 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         Action::Pipeline(programs) => {
             out.put_u8(5);
             out.put_varint(programs.len() as u64);
-            programs.iter().for_each(|program| put_program(out, program));
+            for program in programs {
+                put_program(out, program);
+            }
         }
         Action::Get
         | Action::Peek

@@ -234,36 +234,6 @@ pub(super) fn messages() -> Vec<Message> {
         Message::WriteReply { op, result: superseded() },
         Message::WriteReply { op, result: WriteResult::Refused(Why::Overloaded) },
         Message::WriteReply { op, result: WriteResult::Refused(Why::HintsFull(1 << 40)) },
-        Message::Read {
-            op,
-            namespace,
-            key: key.clone(),
-            want: Want::Object,
-            is_use: true,
-            budget_ms: 2,
-        },
-        Message::Read {
-            op,
-            namespace,
-            key: key.clone(),
-            want: Want::Digest,
-            is_use: true,
-            budget_ms: 2,
-        },
-        Message::Read {
-            op,
-            namespace,
-            key: key.clone(),
-            want: Want::Hinted,
-            is_use: true,
-            budget_ms: 2,
-        },
-        Message::ReadReply { op, result: ReadResult::Idle { seconds: 3 }, from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Object(None), from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Object(Some(object)), from_disk: true },
-        Message::ReadReply { op, result: ReadResult::Digest(None), from_disk: true },
-        Message::ReadReply { op, result: ReadResult::Digest(Some(u128::MAX)), from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Refused(Why::NotReady), from_disk: true },
         Message::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
         Message::KeysReply { op, result: Ok(entries) },
         Message::KeysReply { op, result: Err(Why::Namespace) },
@@ -288,10 +258,33 @@ pub(super) fn messages() -> Vec<Message> {
         budget_ms: 3,
         pair_bytes_max: 1 << 20,
     }));
+    all.extend(reads(op, namespace, &key, object));
     all.extend(records());
     all.extend(exchanges());
     all.extend(outcomes(&key).into_iter().map(|outcome| Message::ForwardReply { op, outcome }));
     all
+}
+
+fn reads(op: OpId, namespace: NamespaceId, key: &Bytes, object: Bytes) -> Vec<Message> {
+    let read = |want, is_use| Message::Read {
+        op,
+        namespace,
+        key: key.clone(),
+        want,
+        is_use,
+        budget_ms: 2,
+    };
+    vec![
+        read(Want::Object, true),
+        read(Want::Digest, true),
+        read(Want::Hinted, true),
+        Message::ReadReply { op, result: ReadResult::Idle { seconds: 3 }, from_disk: false },
+        Message::ReadReply { op, result: ReadResult::Object(None), from_disk: false },
+        Message::ReadReply { op, result: ReadResult::Object(Some(object)), from_disk: true },
+        Message::ReadReply { op, result: ReadResult::Digest(None), from_disk: true },
+        Message::ReadReply { op, result: ReadResult::Digest(Some(u128::MAX)), from_disk: false },
+        Message::ReadReply { op, result: ReadResult::Refused(Why::NotReady), from_disk: true },
+    ]
 }
 
 fn heat_report(partition: Partition) -> HeatReport {

@@ -151,7 +151,7 @@ impl Coordinator {
             Some(node) => self.forward(ForwardOp { node, ..op }, turn),
             // The other clocks are as far ahead and accept this node's stamps, or the request needs no stamp.
             None if turn.is_ahead() || op.request.action.is_read() => {
-                self.serve(op.job, op.request.action, turn)
+                self.serve(op.job, op.request.action, turn);
             }
             None => {
                 let outcome = nobody(&op, outcome);

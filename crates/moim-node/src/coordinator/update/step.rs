@@ -206,7 +206,9 @@ impl Step {
         let is_lww = self.admitted.conflict == Conflict::Lww;
         for program in waiter.task.programs() {
             if !(is_lww && program.access() == Access::Overwrite) {
-                program.keys.iter().for_each(|key| self.want(key));
+                for key in &program.keys {
+                    self.want(key);
+                }
             }
         }
         self.pending.push_back(waiter);
@@ -353,7 +355,9 @@ impl Step {
                     (self.has_results, self.rounds) = (true, 0);
                 }
                 Err(Unfinished::Unread(keys)) => {
-                    keys.iter().for_each(|key| self.want(key));
+                    for key in &keys {
+                        self.want(key);
+                    }
                     self.rounds += 1;
                     return Some(Stop::Read);
                 }
