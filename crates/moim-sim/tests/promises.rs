@@ -159,7 +159,7 @@ const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
     (Mutation::RestampAtOnce, 80),
-    (Mutation::DisplacedForgotten, 9),
+    (Mutation::DisplacedForgotten, 6),
     (Mutation::ReadsContent, 267),
 ];
 

@@ -484,7 +484,8 @@ impl Work<'_> {
 }
 
 fn failure_of(request: &Request) -> Option<Failure> {
-    let intent = if request.action == Action::Get { Intent::Read } else { Intent::Write };
+    let is_read = matches!(request.action, Action::Get | Action::Peek | Action::Idle);
+    let intent = if is_read { Intent::Read } else { Intent::Write };
     let level = match intent {
         Intent::Read => request.r,
         Intent::Write => request.w,
