@@ -36,7 +36,11 @@ impl Coordinator {
             _ => turn.target(namespace, key),
         };
         let policy = turn.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
-        let pair_bytes_max = policy.pair_bytes_max().max(allowed_bytes.min(PAIR_BYTES_MAX));
+        // The limit of the node that the client asked applies, so the result does not depend on the coordinator.
+        let pair_bytes_max = match allowed_bytes {
+            0 => policy.pair_bytes_max(),
+            forwarded => forwarded.min(PAIR_BYTES_MAX),
+        };
         check_size(pair_bytes_max, request)?;
         let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
         let timeout_ms = request.timeout_ms.unwrap_or_else(|| {

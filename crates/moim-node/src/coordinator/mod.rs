@@ -208,8 +208,8 @@ impl Coordinator {
         self.coordinate(Origin::Client(id), request, 0, turn);
     }
 
-    /// Serves a request for its origin: here, or where it must be served. Key and value may have `allowed_bytes` also where
-    /// that is more than this node allows.
+    /// Serves a request here, or forwards it to the node that must serve it. `allowed_bytes` is the forwarding node's limit
+    /// for key and value, or 0 if this node's limit applies.
     pub(crate) fn coordinate(
         &mut self,
         origin: Origin,

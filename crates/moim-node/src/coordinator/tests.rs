@@ -31,7 +31,7 @@ fn info(number: u64) -> MemberInfo {
 }
 
 /// The first of three members, which reaches the others.
-fn turn() -> Turn {
+pub(super) fn turn() -> Turn {
     turn_of(3, Namespaces::default())
 }
 

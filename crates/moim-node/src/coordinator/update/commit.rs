@@ -9,6 +9,7 @@ use bytes::Bytes;
 use moim_commands::Edit;
 use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{Header, Object, Stamp, Version};
+use moim_core::ring::Partition;
 
 use super::StepPart;
 use super::step::Step;
@@ -141,7 +142,8 @@ impl Coordinator {
                     self.begin_sibling_write(job, new, held.map(Header::context), turn);
                 }
                 Conflict::Lww => {
-                    new.base = if edit.independent { None } else { base_of(&job, held, turn) };
+                    let partition = job.admitted.target.partition;
+                    new.base = if edit.independent { None } else { base_of(partition, held, turn) };
                     if !edit.changed && turn.feature_level() >= FeatureLevel::STEPS {
                         new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
                     }
@@ -179,7 +181,7 @@ impl Coordinator {
 /// The independent write that a revision of `held` goes back to. If the key held nothing, the base is above every
 /// forgotten deletion and below every write that is under way. Release 1 cannot read revisions, so none is written until
 /// all members are upgraded.
-fn base_of(job: &Job, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
+fn base_of(partition: Partition, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
     if !turn.peers.speak_since(REVISIONS_SINCE)
         || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
     {
@@ -191,9 +193,28 @@ fn base_of(job: &Job, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
         None => {
             let written = match turn.options.mutation {
                 Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
-                _ => turn.copies.complete_until(job.admitted.target.partition),
+                _ => turn.copies.complete_until(partition),
             };
             Some(Stamp { written, dot: Dot::LAST })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::ring::PartitionCount;
+
+    use super::*;
+    use crate::coordinator::tests::turn;
+    use crate::copies::Progress;
+
+    /// A lower base would lose against a deletion that this node has forgotten and another owner still holds.
+    #[test]
+    fn a_revision_of_a_missing_key_is_based_on_the_time_up_to_which_the_partition_is_complete() {
+        let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
+        let (mut turn, complete) = (turn(), Hlc::from_millis(1_000));
+        turn.copies.progress.insert(partition, Progress::complete_up_to(complete));
+        let base = base_of(partition, None, &turn);
+        assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));
     }
 }
