@@ -160,7 +160,7 @@ const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::WatchedIgnored, 1),
     (Mutation::RestampAtOnce, 80),
     (Mutation::DisplacedForgotten, 6),
-    (Mutation::ReadsContent, 267),
+    (Mutation::ReadsContent, 30),
 ];
 
 /// Rules whose absence shows too seldom for a test.
