@@ -90,7 +90,7 @@ impl Field {
     }
 }
 
-/// What a write does with a number that does not fit into its field.
+/// The policy for writing a number that does not fit into its field.
 #[derive(Clone, Copy, Debug)]
 enum Overflow {
     Wrap,

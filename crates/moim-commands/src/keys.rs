@@ -33,7 +33,7 @@ pub struct Value {
     pub expires_ms: u64,
 }
 
-/// What a key holds.
+/// The stored state of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Held {
     /// Nothing.
@@ -436,7 +436,7 @@ impl Keys {
         Ok(())
     }
 
-    /// What the key holds now. A later write of the key in this run depends on it.
+    /// Returns the key's current state. A later write of the key in this run depends on that state.
     fn look(&mut self, key: &[u8]) -> Result<Held, Reply> {
         let (number, now_ms) = (self.run.number, self.now_ms());
         let Some(entry) = self.fetch(key)? else { return Ok(Held::Missing) };

@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "time" 1 [LOADING STALE FAST] (0 0 0) {VARIES} Server "2.6.0" time, "Returns the time of this node.";
 };
 
-/// What the client's node found in the namespace shortly before a program runs.
+/// Listings of the namespace, which the client's node collects shortly before a program runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listings {
     /// The number of keys.

@@ -3,10 +3,10 @@
 //! that was refused before anything was done goes on to the next owner: where the disk is full or has failed, where a lost
 //! disk is not yet filled, and where the node is stopping or has just started.
 //!
-//! Updates of one key never run at two nodes at once because one of them stops: it refuses those that come late only
-//! when those that it had taken are done (see [`super`]), and whoever is refused goes to the next owner. Only then
-//! does it say so to its peers ([`crate::drain`]). Nor do they because one of them starts ([`super::handover`]): an owner
-//! passes on what is for one before it that it can reach.
+//! Stopping a node never makes two nodes update one key at once. The stopping node first finishes the updates that it has
+//! accepted (see [`super`]). It then rejects late updates, and their senders try the next owner. Only then does it tell its
+//! peers ([`crate::drain`]). Starting a node is safe too ([`super::handover`]): an owner forwards an update to an earlier
+//! owner if it can reach one.
 
 use std::collections::{BTreeSet, VecDeque};
 

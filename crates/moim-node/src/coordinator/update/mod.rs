@@ -71,7 +71,7 @@ pub(crate) struct StepPart {
     pub(super) runs_again: bool,
 }
 
-/// What has happened to a queue or to its step.
+/// An event that concerns a slot's queue or its current step.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The queue may be able to go on.
