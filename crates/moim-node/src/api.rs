@@ -1,4 +1,5 @@
-//! What a node is asked and what it answers.
+//! The node's interface: the inputs that it takes, the effects that it returns, and the client
+//! requests and outcomes that they carry.
 
 use std::fmt;
 
@@ -19,103 +20,109 @@ use crate::message::Message;
 use crate::program::Program;
 use crate::update::{Reply, Update, UpdateError};
 
-/// The time of a turn, given by whoever runs the node.
+/// The time of a turn, supplied by the server or the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Milliseconds on a clock that never jumps; its zero means nothing. For deadlines.
+    /// Milliseconds on a monotonic clock with an arbitrary zero. Used for deadlines.
     pub mono_ms: u64,
-    /// Unix milliseconds by the machine's clock, which may jump. For time stamps and expiry.
+    /// Unix milliseconds by the machine's clock, which may jump. Used for timestamps and expiry.
     pub wall_ms: u64,
 }
 
-/// Names a request between the server and its node. The server chooses it and sees it again in [`Effect::Reply`].
+/// Identifies a client request. The server chooses the id, and the node returns it in
+/// [`Effect::Reply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// Counts the batches that a node hands to its disk, from 1.
+/// The sequence number of a batch that a node sends to its disk, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId(pub u64);
 
-/// Names a read from disk.
+/// Identifies a disk read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What a client asks of one key. Any node takes any request.
+/// A client's request for one key. Any node accepts any request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Where the key lives.
+    /// The key's namespace.
     pub namespace: NamespaceId,
     /// The key. Empty keys are allowed, as in Redis. Ignored by [`Action::Keys`].
     pub key: Bytes,
-    /// What to do.
+    /// The operation to perform.
     pub action: Action,
-    /// The read level, if not the namespace's.
+    /// The read level, or `None` for the namespace's default.
     pub r: Option<Level>,
-    /// The write level, if not the namespace's.
+    /// The write level, or `None` for the namespace's default.
     pub w: Option<Level>,
-    /// How long the client waits, in milliseconds, if not the default of [`crate::options::Options`].
+    /// The timeout in milliseconds, or `None` for the default in [`crate::options::Options`].
     pub timeout_ms: Option<u32>,
 }
 
-/// What to do with a key.
+/// The operation that a request performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// All live versions and the context. Answers [`Outcome::Found`].
+    /// Reads all live versions and the context. Returns [`Outcome::Found`].
     Get,
-    /// As [`Self::Get`], but it does not count as a use of the key.
+    /// Like [`Self::Get`], but does not count as a use of the key.
     Peek,
-    /// For how long no client has read the key. Answers [`Outcome::Idle`].
+    /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`].
     Idle,
-    /// Writes a value whatever was there. In `siblings`, replaces just what `context` covers. Answers
-    /// [`Outcome::Written`].
+    /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions
+    /// that `context` covers. Returns [`Outcome::Written`].
     Put {
-        /// Opaque bytes.
+        /// The value, which is opaque to the node.
         value: Draft,
-        /// When it expires.
+        /// When the value expires.
         expiry: Expiry,
-        /// What the client had read.
+        /// The context that the client got from an earlier read.
         context: Option<Context>,
     },
-    /// Deletes whatever was there (in `siblings`, what `context` covers, or without one what a read at R sees).
-    /// Answers [`Outcome::Written`].
+    /// Deletes the key unconditionally. In a `siblings` namespace, it deletes the versions that
+    /// `context` covers or, without a context, those that a read at R sees. Returns
+    /// [`Outcome::Written`].
     Delete {
-        /// What the client had read.
+        /// The context that the client got from an earlier read.
         context: Option<Context>,
     },
-    /// Changes one key in a step of its slot's queue. Answers [`Outcome::Updated`].
+    /// Changes one key in a step of its slot's queue. Returns [`Outcome::Updated`].
     Update(Update),
-    /// Runs commands on keys of one slot in a step of that slot's queue. Answers [`Outcome::Ran`].
+    /// Runs commands on keys of one slot in a step of that slot's queue. Returns [`Outcome::Ran`].
     Run(Box<Program>),
-    /// Runs programs of one slot in order, each as [`Self::Run`] would. There is at least one. Answers
-    /// [`Outcome::Pipeline`], and needs [`crate::membership::FeatureLevel::STEPS`].
+    /// Runs one or more programs of one slot in order, each as [`Self::Run`] would. Returns
+    /// [`Outcome::Pipeline`]. Requires [`crate::membership::FeatureLevel::STEPS`].
     Pipeline(Vec<Program>),
-    /// Each owner's copy, for people. Answers [`Outcome::Inspected`].
+    /// Reads each owner's copy, for diagnostics. Returns [`Outcome::Inspected`].
     Inspect,
-    /// A page of the keys of one partition, in the order of their hashes. Answers [`Outcome::Keys`].
+    /// Lists a page of the keys of one partition, in hash order. Returns [`Outcome::Keys`].
     Keys {
-        /// Which partition.
+        /// The partition to list.
         partition: Partition,
-        /// The first hash to list (see [`crate::keyspace::key_hash`]); 0 to begin.
+        /// The first hash to list (see [`crate::keyspace::key_hash`]), or 0 for the first page.
         from_hash: u32,
-        /// About how many keys to answer with. A page never splits keys of one hash, so it may be exceeded by up to 16.
+        /// The approximate number of keys to return. A page never splits keys with the same hash,
+        /// so it may exceed this by up to 16.
         limit: u16,
     },
-    /// How many values partitions hold, from one on, without reading them. Answers [`Outcome::Counts`].
+    /// Counts the values in a range of partitions without reading them. Returns
+    /// [`Outcome::Counts`].
     Count {
-        /// The first partition to tell of.
+        /// The first partition to count.
         from: Partition,
     },
-    /// How busy all members are, and with what, whatever the key. Answers [`Outcome::Heat`].
+    /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
+    /// [`Outcome::Heat`].
     Heat,
 }
 
 impl Action {
-    /// Whether it is about one key, or about several of which the first tells where they lie.
+    /// Whether the action is routed by the request's key. An action on several keys is routed by
+    /// the first.
     pub(crate) fn is_of_key(&self) -> bool {
         !matches!(self, Self::Inspect | Self::Keys { .. } | Self::Count { .. } | Self::Heat)
     }
 
-    /// Whether it changes nothing.
+    /// Whether the action changes nothing.
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
@@ -123,12 +130,12 @@ impl Action {
         }
     }
 
-    /// Whether it goes through the queue of its slot.
+    /// Whether the action goes through the queue of its slot.
     pub(crate) fn is_serialised(&self) -> bool {
         matches!(self, Self::Update(_) | Self::Run(_) | Self::Pipeline(_))
     }
 
-    /// The programs that it runs.
+    /// The programs that the action runs.
     pub(crate) fn programs(&self) -> &[Program] {
         match self {
             Self::Run(program) => std::slice::from_ref(program),
@@ -138,19 +145,19 @@ impl Action {
     }
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// What a [`Action::Get`] found.
+    /// The result of an [`Action::Get`].
     Found(Found),
-    /// A put or delete is held by W replicas.
+    /// W replicas have stored a put or delete.
     Written {
-        /// Hand it back with the next write to replace just this.
+        /// The context to pass with the next write, so that it replaces exactly this version.
         context: Context,
-        /// The time stamp: the version number that users see.
+        /// The write's timestamp, which users see as the version number.
         version: Hlc,
     },
-    /// What an [`Action::Update`] answers.
+    /// The reply to an [`Action::Update`].
     Updated(Reply),
     /// The encoded reply of an [`Action::Run`], or a [`moim_commands::program::Need`]. `None` if a watched key has changed.
     Ran(Option<Bytes>),
@@ -158,113 +165,117 @@ pub enum Outcome {
     Pipeline(Vec<Self>),
     /// No client has read the key for at least this long.
     Idle {
-        /// The time.
+        /// The idle time.
         seconds: u32,
     },
     /// Each owner's copy.
     Inspected(Inspection),
-    /// Keys of a partition.
+    /// A page of the keys of a partition.
     Keys(KeysPage),
-    /// How many values partitions hold.
+    /// The number of values in each partition.
     Counts(CountsPage),
-    /// How busy each member is, or why it did not say.
+    /// Each member's load report, or the reason why it is missing.
     Heat(Vec<(NodeId, HeatAnswer)>),
-    /// It was not done, or nobody can say.
+    /// The request failed, or its outcome is unknown.
     Failed(Failure),
 }
 
-/// How busy a member is, or why it did not say.
+/// A member's load report, or the reason why it is missing.
 pub type HeatAnswer = Result<Box<HeatReport>, Why>;
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// What the read covers; `None` if the key was never written. Present for deleted and expired keys too.
+    /// The context that covers the versions read, or `None` if the key was never written. Deleted
+    /// and expired keys have a context too.
     pub context: Option<Context>,
-    /// Live versions: none, one, or in a `siblings` namespace several.
+    /// The live versions. Only a `siblings` namespace can have more than one.
     pub versions: Vec<Version>,
-    /// Whether a replica that the answer needed had to wait for its disk, or was so late that another was asked instead.
+    /// Whether a replica that the result depended on had to read its disk, or was so slow that
+    /// another replica was asked instead.
     pub from_disk: bool,
 }
 
 /// A page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeysPage {
-    /// Live keys, in the order of their hashes.
+    /// Live keys, in hash order.
     pub keys: Vec<Bytes>,
-    /// Where the next page begins, `None` after the last.
+    /// The first hash of the next page, or `None` after the last page.
     pub next_hash: Option<u32>,
 }
 
 /// A page of counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CountsPage {
-    /// Partitions that hold anything, in order. In the others there is no live key.
+    /// The partitions that are not empty, in order. The others have no live key.
     pub partitions: Vec<PartitionValues>,
-    /// Where the next page begins, `None` after the last.
+    /// The first partition of the next page, or `None` after the last page.
     pub next: Option<Partition>,
 }
 
-/// How many values a partition holds of one namespace.
+/// The number of values of one namespace in a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionValues {
     /// The partition.
     pub partition: Partition,
-    /// Whether all replicas that were heard hold the same. Else the numbers are only about right.
+    /// Whether all replicas that answered hold the same data. Otherwise the counts are approximate.
     pub agreed: bool,
-    /// Values by when they expire, those that have expired in a slice which has not passed included. In `siblings` each
-    /// version is one.
+    /// The number of values in each expiry slice. Expired values count until their whole slice has
+    /// passed. In a `siblings` namespace, each version counts as a value.
     pub slices: Vec<(Slice, u64)>,
 }
 
-/// What the owners of a key hold.
+/// The copies of a key on all its owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
     /// The key's hash slot.
     pub slot: u16,
-    /// Its partition.
+    /// The key's partition.
     pub partition: u16,
-    /// Owners in the order of preference, and each one's copy.
+    /// The owners in preference order, each with its copy.
     pub copies: Vec<(NodeId, ReplicaCopy)>,
 }
 
 /// One owner's copy of a key, without the values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaCopy {
-    /// Never written there.
+    /// The owner has no object for the key.
     Missing,
-    /// Held there: the context and the versions, their values emptied.
+    /// The owner's context and versions, with the values emptied.
     Held(Context, Vec<Version>),
-    /// The owner did not say, and why.
+    /// The owner gave no result, for this reason.
     Unknown(Why),
 }
 
-/// Why a replica did not do what it was asked.
+/// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// There is no open connection to it.
+    /// There is no open connection to the replica.
     Unreachable,
-    /// It did not answer in time: this many milliseconds.
+    /// The replica did not answer within this many milliseconds.
     NoAnswer(u32),
-    /// It is not serving yet.
+    /// The replica is not serving yet.
     NotReady,
-    /// It has too much to do.
+    /// The replica is overloaded.
     Overloaded,
-    /// The stamp is this many milliseconds ahead of its clock, more than `max_clock_skew_ms`.
+    /// The timestamp is this many milliseconds ahead of the replica's clock, which exceeds
+    /// `max_clock_skew_ms`.
     ClockSkew(u64),
-    /// It does not know the namespace, or knows it with another policy.
+    /// The replica does not know the namespace, or has a different policy for it.
     Namespace,
-    /// Its disk failed.
+    /// The replica's disk failed.
     Disk,
-    /// It does not understand the message: it runs an older version.
+    /// The replica runs an older version and does not understand the message.
     Unsupported,
-    /// Its disk has no room for another value ([`DiskRoom`]).
+    /// The replica's disk has no room for another value ([`DiskRoom`]).
     DiskFull,
-    /// It keeps as much for owners that are away as it may: this many bytes.
+    /// The replica's hint store has reached its limit of this many bytes.
     HintsFull(u64),
-    /// The version is one that was replaced or deleted, and then forgotten by everybody who may hold it.
+    /// The version was replaced or deleted so long ago that all its replicas have forgotten it.
     Forgotten,
-    /// Its siblings and those sent are too large together for one object. Each side keeps its own.
+    /// The replica's siblings and the incoming ones together are too large for one object. Each
+    /// side keeps its own.
     TooLarge,
 }
 
@@ -291,87 +302,90 @@ impl fmt::Display for Why {
     }
 }
 
-/// Whether a request meant to read or to write.
+/// Whether a failed request was a read or a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
-    /// Reading: nothing was changed.
+    /// A read. Nothing was changed.
     Read,
-    /// Writing: not acknowledged does not mean not written.
+    /// A write. It may have been stored although it was not acknowledged.
     Write,
 }
 
-/// Why a request was not done. Each has one error text in RESP and one status in HTTP.
+/// Why a request failed. Each variant has one RESP error and one HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// Too few replicas answered (`-UNAVAILABLE`, 503).
     Unavailable {
-        /// Read or write.
+        /// Whether the request was a read or a write.
         intent: Intent,
-        /// The level asked for.
+        /// The requested level.
         level: Level,
-        /// How many replicas that needs.
+        /// The number of replicas that the level requires.
         needed: u8,
-        /// How many answered.
+        /// The number of replicas that answered.
         got: u8,
-        /// Which did not, and why.
+        /// The replicas that failed, with the reasons.
         missing: Vec<(NodeId, Why)>,
     },
-    /// The node that serialises the key did not answer in time; it may or may not have done it (`-TIMEOUT`, 504).
+    /// The node that serialises the key did not answer in time. It may or may not have run the
+    /// request (`-TIMEOUT`, 504).
     Timeout {
-        /// Which node.
+        /// The node that did not answer.
         node: NodeId,
-        /// How long was waited.
+        /// How long the coordinator waited.
         waited_ms: u32,
     },
-    /// The node that serialises the key gave up, because other writes outranked what it wrote, which may have
-    /// been read or built upon (`-TIMEOUT`, 504).
+    /// The node that serialises the key gave up because other writes superseded its write. That
+    /// write may already have been read or built upon (`-TIMEOUT`, 504).
     Outranked {
-        /// Which node.
+        /// The node that gave up.
         node: NodeId,
         /// How long it tried.
         waited_ms: u32,
     },
     /// A queue is full (`-OVERLOADED`, 503).
     Overloaded {
-        /// Which queue.
+        /// The queue that is full.
         queue: Queue,
-        /// Its bound, in the queue's unit.
+        /// The queue's limit, in its own unit.
         limit: u64,
     },
     /// Key and value together exceed the namespace's limit (`-TOOLARGE`, 413).
     TooLarge {
-        /// Bytes of this pair.
+        /// The size of the key and the value together.
         pair_bytes: u64,
         /// The limit.
         limit_bytes: u64,
     },
-    /// There are this many siblings and the action needs one value (`-CONFLICT`, 409).
+    /// The action needs a single value, but the key has siblings (`-CONFLICT`, 409).
     Conflict {
-        /// How many.
+        /// The number of siblings.
         siblings: u32,
     },
-    /// This node does not serve yet, and what it waits for (`-NOTREADY`, 503).
+    /// This node is not serving yet, for this reason (`-NOTREADY`, 503).
     NotReady(NotReady),
     /// This node's disk failed; it has stopped serving (`-NOTREADY`, 503).
     Stopped(String),
-    /// The disk of the node that would have to coordinate the write is full, and no other could be asked. Nothing was
-    /// written (`-OOM`, 507).
+    /// The node that has to coordinate the write has a full disk, and no other node could take
+    /// over. Nothing was written (`-OOM`, 507).
     DiskFull {
-        /// Which node.
+        /// The node whose disk is full.
         node: NodeId,
-        /// The share of its disk above which it takes no new values, in percent; 100 if there is no room at all.
+        /// The disk usage above which the node rejects new values, in percent. It is 100 if there
+        /// is no room at all.
         limit_percent: u8,
     },
     /// The namespace is not defined (`-ERR`, 404).
     NoSuchNamespace,
     /// The context does not belong to this kind of namespace (`-ERR`, 400).
     BadContext,
-    /// The update does not fit the value at hand (`-ERR`, 400).
+    /// The update cannot be applied to the current value (`-ERR`, 400).
     Update(UpdateError),
 }
 
 impl Failure {
-    /// Whether a write failed because disks are full: with the replicas that had no room it would have succeeded.
+    /// Whether a write failed only because of full disks: it would have succeeded if those replicas
+    /// had had room.
     pub fn is_for_want_of_room(&self) -> bool {
         match self {
             Self::DiskFull { .. } => true,
@@ -384,22 +398,22 @@ impl Failure {
     }
 }
 
-/// Queues that refuse rather than grow.
+/// The bounded queues. A full queue rejects requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queue {
-    /// Requests coordinated at once.
+    /// Requests being coordinated at the same time.
     Operations,
-    /// Bytes of writes that wait for their sync.
+    /// Bytes of writes waiting for a sync.
     UnsyncedBytes,
-    /// Requests that wait in the queue of one slot.
+    /// Requests waiting in the queue of one slot.
     UpdatesPerSlot,
-    /// Milliseconds that requests wait until the node gets round to them.
+    /// Milliseconds that requests wait before the node processes them.
     TurnDelay,
-    /// Milliseconds that writes wait for their sync.
+    /// Milliseconds that writes wait for a sync.
     SyncDelay,
-    /// Pairs in the clock of one key, which puts without its whole context make longer.
+    /// Pairs in one key's vector clock. Puts that do not carry the key's whole context add pairs.
     ClockPairs,
-    /// Bytes of what is kept for owners that are away.
+    /// Bytes of hints stored for owners that are away.
     HintStore,
 }
 
@@ -419,47 +433,49 @@ impl fmt::Display for Queue {
     }
 }
 
-/// What a node that does not serve yet waits for.
+/// Why a node is not serving yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
-    /// The founding members have not all met.
+    /// Not all founding members have connected yet.
     Founding {
-        /// How many have, this one included.
+        /// The number that have connected, including this node.
         met: u32,
-        /// How many found the cluster.
+        /// The number of founding members.
         expected: u32,
     },
-    /// This node lost its disk; partitions that are filled again are served.
+    /// This node lost its disk and is refilling. It serves the partitions that are done.
     Refilling {
-        /// Partitions that are served again.
+        /// The number of partitions that are served again.
         filled: u32,
-        /// Partitions that were lost.
+        /// The number of partitions that were lost.
         partitions: u32,
     },
-    /// It has just started and waits for other members to say what they heard its disk keep, a second at the most.
+    /// This node has just started. It waits at most a second for the other members to confirm that
+    /// its data is current.
     Rejoining {
-        /// Members that have not said so.
+        /// The number of members that have not answered yet.
         awaited: u32,
     },
     /// The server is stopping.
     Stopping,
-    /// It has no cluster yet, and asks to join one.
+    /// This node has no cluster yet and is asking to join one.
     Joining,
-    /// The namespace is being switched to one slot, and takes no writes for a moment.
+    /// The namespace is being switched to one slot, and briefly rejects writes.
     Switching,
 }
 
-/// How much room the disk has. Whoever runs the node says so whenever it changes; reads go on in any case.
+/// How much room the disk has. The server reports every change. Reads continue in all states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DiskRoom {
-    /// Enough.
+    /// The disk has enough room.
     #[default]
     Enough,
-    /// Less than is kept free for compactions: this replica takes no more values ([`Why::DiskFull`]). Deletions, the
-    /// node's own records and coordinating for other replicas go on.
+    /// The free space is below the reserve for compactions, so this replica rejects new values
+    /// ([`Why::DiskFull`]). The node still stores deletions and its own records, and still
+    /// coordinates writes to other replicas.
     Low,
-    /// None: a batch did not fit. It is kept and tried again, nothing is acknowledged meanwhile, and as not even the
-    /// clock's bound can be kept, other nodes coordinate this node's writes.
+    /// A batch did not fit. It is kept and retried, and nothing is acknowledged meanwhile. The node
+    /// cannot even persist its clock bound, so other nodes coordinate its writes.
     Exhausted,
 }
 
@@ -473,94 +489,100 @@ impl fmt::Display for DiskRoom {
     }
 }
 
-/// What has happened since the last turn.
+/// An event that has happened since the last turn.
 #[derive(Debug)]
 pub enum Input {
-    /// The inputs that follow in this turn have waited for it, the oldest for so many milliseconds: requests had so much
-    /// less time left when the turn began. Need not be given when it is none.
+    /// The oldest input of this turn has waited this many milliseconds, which are deducted from the
+    /// timeouts of requests. May be omitted if it is zero.
     Queued(u32),
-    /// A client asks.
+    /// A client sent a request.
     Request(RequestId, Request),
-    /// A peer says something.
+    /// A peer sent a message.
     Peer(NodeId, Message),
-    /// A connection to a peer stands, and its hello was read. Replaces an earlier connection to the same peer.
+    /// A connection to a peer is open and its hello has been read. It replaces any earlier
+    /// connection to the same peer.
     PeerUp(Box<Hello>),
-    /// The connection to a peer is gone.
+    /// The connection to a peer has closed.
     PeerDown(NodeId),
     /// Every batch up to this one is as durable as configured.
     Durable(BatchId),
-    /// Memory does not answer this read of one key: it waits for the disk. Need not be given.
+    /// This read of one key could not be served from memory and is waiting for the disk. Optional.
     Reading(ReadId),
-    /// A read from disk has ended.
+    /// A disk read has finished.
     Loaded(ReadId, Result<Option<Bytes>, String>),
     /// A page of keys has been read from disk.
     Listed(ReadId, Result<ListedPage, String>),
     /// The disk failed: nothing after this is durable.
     DiskFailed(String),
-    /// Compare with every other owner soon, and exchange what differs.
+    /// Starts a repair on demand: an anti-entropy exchange with every other owner.
     Repair(crate::exchange::Repair),
-    /// The ring is to change. Whoever asks has looked whether it can ([`crate::Node::check_change`]).
+    /// Requests a ring change. The caller has validated it with [`crate::Node::check_change`].
     ChangeRing(Change),
-    /// The disk has this much room from now on.
+    /// The free space on the disk has changed.
     DiskRoom(DiskRoom),
-    /// What this node uses. Need not be given; others are told.
+    /// This node's resource usage, which it reports to other nodes. Optional.
     Usage(Usage),
-    /// The server accepts no more connections of clients and will stop soon. Peers take this node out of their slot tables;
-    /// it still serves requests.
+    /// The server no longer accepts client connections and will stop soon. Peers remove this node
+    /// from their slot tables, but it still serves requests.
     ClosedToClients,
-    /// The server is stopping: take no new requests, finish those that run.
+    /// The server is stopping. The node rejects new requests and finishes those in progress.
     Stop,
 }
 
-/// A page of a family as it was read from disk.
+/// A page of entries that was read from one family on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedPage {
     /// Persisted keys and their values.
     pub entries: Vec<(Bytes, Bytes)>,
-    /// Whether there may be more.
+    /// Whether more entries may follow.
     pub more: bool,
 }
 
-/// Inputs, effects and messages are moved from list to list several times on their way, and most of those of a busy node are
-/// small: whatever is large and rare among them is boxed.
+/// Inputs, effects and messages are moved between lists several times, and on a busy node most of
+/// them are small. Variants that are large and rare are therefore boxed.
 const _: () = {
     assert!(size_of::<Message>() <= 96);
     assert!(size_of::<Input>() <= 128);
     assert!(size_of::<Effect>() <= 112);
 };
 
-/// What the server is to do after a turn, in this order.
+/// An action that the server must perform after a turn. Effects are performed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Apply this batch, after all earlier ones; then answer [`Input::Durable`]. Several may be made durable at once.
+    /// Apply this batch after all earlier ones, then report [`Input::Durable`]. Several batches may
+    /// be made durable at once.
     Commit(BatchId, Batch),
-    /// Read one key; answer [`Input::Loaded`]. The read must see every batch committed in earlier effects or be
-    /// older only in keys that those batches did not touch.
+    /// Read one key, then report [`Input::Loaded`]. The read must see every write to that key in
+    /// the batches of earlier effects.
     Load(ReadId, Family, Bytes),
-    /// Read a page of keys from `from` up to but not including `to`; answer [`Input::Listed`].
+    /// Read a page of keys from `from` up to but not including `to`, then report [`Input::Listed`].
     List {
-        /// Names the read.
+        /// Identifies the read.
         id: ReadId,
-        /// Of which family.
+        /// The family to read.
         family: Family,
-        /// First persisted key.
+        /// The first persisted key.
         from: Bytes,
-        /// End, excluded.
+        /// The end of the range, exclusive.
         to: Bytes,
-        /// Entries at the most.
+        /// The maximum number of entries.
         limit: usize,
     },
-    /// Send to a peer, in order, if a connection stands; otherwise drop it (the node has been or will be told).
+    /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
+    /// the closed connection separately.
     Send(NodeId, Message),
-    /// Answer a client.
+    /// Send a reply to a client.
     Reply(RequestId, Outcome),
-    /// Close the connection to a peer and do not dial it again for a while; the reason is for the log.
+    /// Close the connection to a peer and do not dial it again for a while. The text is the reason
+    /// to log.
     Disconnect(NodeId, String),
-    /// The members of the cluster that this node joins: connect to them, so that they can be met.
+    /// Connect to the members of this record, which describes the cluster that this node is
+    /// joining.
     Introduced(Box<Record>),
-    /// A cluster record was adopted and is durable: peers and their addresses are known from now on.
+    /// This cluster record has been adopted and is durable. It lists the peers and their addresses.
     Adopted(Box<Record>),
-    /// The node can no longer serve: its disk failed, or another process has its identity. Requests are answered with
-    /// [`Failure::Stopped`]. Close the connections to peers: nothing more is to be said to them.
+    /// The node can no longer serve, because its disk failed or another process has its identity.
+    /// It answers requests with [`Failure::Stopped`]. Close the connections to peers, since it must
+    /// send them nothing more.
     Halted(String),
 }

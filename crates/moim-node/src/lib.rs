@@ -1,33 +1,35 @@
-//! One node of Moim as a state machine: [`Node::turn`] takes the time and what has arrived, and gives back what to do.
+//! One Moim node as a state machine. [`Node::turn`] takes the current time and all new inputs, and
+//! returns the effects that the caller must perform.
 //!
-//! No clock, randomness, thread or socket in here (INV-1): time is an argument, random numbers come from a seed given at
-//! [`Boot`], disk and network are effects whose completions are inputs. So the code that ships is the code that the
-//! simulator runs. Start reading at `node` ([`Node::turn`]); then follow a write through `coordinator`, `replica`
-//! and `turn/gate`.
+//! This crate uses no clock, randomness, thread or socket (INV-1). Time is an argument, and random
+//! numbers come from a seed given at [`Boot`]. Disk and network operations are effects, and their
+//! completions are inputs. The simulator can therefore run exactly the code that ships. Start
+//! reading at `node` ([`Node::turn`]), then follow a write through `coordinator`, `replica` and
+//! `turn/gate`.
 //!
-//! | module | concept |
+//! | module | contents |
 //! |---|---|
-//! | [`api`] | what a node is asked and what it answers: requests, outcomes, inputs, effects |
-//! | [`message`], [`exchange`], [`wire`] | what nodes say to each other, and its bytes |
+//! | [`api`] | the node's interface: requests, outcomes, inputs and effects |
+//! | [`message`], [`exchange`], [`wire`] | messages between nodes, and their encoding |
 //! | [`namespace`], [`options`] | policies and limits |
-//! | [`update`], [`program`] | commands that read and write in one, on one key or on several |
-//! | [`keyspace`] | persisted keys, and nowhere else |
-//! | `node` | the parts below, and whom inputs, messages and timers are for |
-//! | `coordinator` | write path, read path, read repair |
-//! | `replica` | this node's copies, and what owners lack that were away |
-//! | `anti_entropy` | comparing trees with the other owners, repairing what differs, filling a node that lost its disk |
-//! | `stability` | what may be forgotten |
-//! | `ring_change` | members come, leave, are lost: the next cluster record, agreed on by all; also its level and slots |
-//! | `turn` | what all parts work with: time, limits, timers, the gate, what parts want of each other |
-//! | `placement` | who holds what |
-//! | `copies` | what is known of this node's copies: filled, compared, complete, stable |
-//! | `store`, `cache` | objects in memory, and writes on their way to the disk |
-//! | [`membership`] | who is in the cluster: founding, the cluster record, hello |
-//! | [`gossip`], `peers` | who lives, and who can be reached |
-//! | `drain` | peers are told when the server stops |
-//! | [`heat`] | how busy a node is, and which keys and partitions are asked for most |
-//! | [`rate_limiter`], `overload` | background work yields to clients; requests refused because those before them keep the node busy |
-//! | [`status`] | what a node shows of itself |
+//! | [`update`], [`program`] | read-modify-write commands on one key or several |
+//! | [`keyspace`] | the layout of all persisted keys |
+//! | `node` | owns the parts below, and dispatches inputs, messages and timers to them |
+//! | `coordinator` | the write path, the read path and read repair |
+//! | `replica` | this node's copies of keys, hints and write retries |
+//! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
+//! | `stability` | deciding when tombstones can be forgotten |
+//! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
+//! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
+//! | `placement` | which nodes own which partitions |
+//! | `copies` | whether this node's partitions are filled, compared, complete and stable |
+//! | `store`, `cache` | cached objects, and writes that are not durable yet |
+//! | [`membership`] | founding a cluster, the cluster record and the hello |
+//! | [`gossip`], `peers` | which members are alive, and which are reachable |
+//! | `drain` | telling peers that the server is stopping |
+//! | [`heat`] | a node's load, and its hottest keys and partitions |
+//! | [`rate_limiter`], `overload` | throttling background work, and shedding load |
+//! | [`status`] | snapshots of the node's state |
 
 mod admitted;
 mod anti_entropy;

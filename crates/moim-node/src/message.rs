@@ -1,7 +1,8 @@
-//! What nodes say to each other. [`crate::wire`] gives it bytes.
+//! The messages that nodes send each other. [`crate::wire`] encodes and decodes them.
 //!
-//! Requests carry an [`OpId`] of the asking node and the time left for them; replies carry the id back. Every message
-//! may be lost, repeated or come late: replicas join, so repeating is harmless, and a reply to an unknown id is dropped.
+//! A request carries an [`OpId`] chosen by its sender and the time left until its deadline. The
+//! reply carries the same id. Any message may be lost, duplicated or delayed. A duplicate is
+//! harmless because replicas join objects, and a reply with an unknown id is dropped.
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -17,24 +18,25 @@ use crate::heat::HeatReport;
 use crate::membership::Record;
 use crate::status::MoveProgress;
 
-/// Names an operation of the node that asks. Begins at random each run, so that answers to an earlier run match nothing.
+/// Identifies an operation on the node that sends a request. Ids start at a random value in each
+/// run, so that replies meant for an earlier run match nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// A write that owners in another data centre pass on.
+/// A write that an owner in another data centre passes on to the other owners there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelayedWrite {
-    /// Who coordinates it.
+    /// The write's coordinator.
     pub asker: NodeId,
-    /// Other owners in the same data centre.
+    /// The other owners in the receiver's data centre.
     pub pass_to: Vec<NodeId>,
-    /// Where the key lives.
+    /// The key's namespace.
     pub namespace: NamespaceId,
     /// The key.
     pub key: Bytes,
     /// An encoded object.
     pub object: Bytes,
-    /// Milliseconds that the asker still waits.
+    /// The time left until the coordinator's deadline, in milliseconds.
     pub budget_ms: u32,
 }
 
@@ -45,9 +47,9 @@ pub struct WriteGroup {
     pub namespace: NamespaceId,
     /// The owner that the receiver stands in for, if it is a fallback.
     pub fallback_for: Option<NodeId>,
-    /// The writes, of keys of one slot.
+    /// The writes. All their keys are in one slot.
     pub writes: Vec<GroupedWrite>,
-    /// Milliseconds that the asker still waits.
+    /// The time left until the sender's deadline, in milliseconds.
     pub budget_ms: u32,
 }
 
@@ -62,40 +64,40 @@ pub struct GroupedWrite {
     pub object: Bytes,
 }
 
-/// One message between nodes.
+/// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Are you there?
+    /// Checks that the receiver is alive.
     Ping,
-    /// Yes.
+    /// The reply to a [`Message::Ping`].
     Pong,
-    /// Join this object into your copy.
+    /// Asks a replica to join an object into its copy.
     Write {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// Where the key lives.
+        /// The key's namespace.
         namespace: NamespaceId,
         /// The key.
         key: Bytes,
         /// An encoded object.
         object: Bytes,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
-    /// Join this object into your copy, pass it on to others of your data centre, and answer who coordinates it with a
-    /// [`Message::WriteReply`], as they do.
+    /// Asks a replica to join an object into its copy and pass it on to the other owners in its
+    /// data centre. Each of them sends a [`Message::WriteReply`] directly to the coordinator.
     Relay {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// What, and to whom.
+        /// The write and its further recipients.
         write: Box<RelayedWrite>,
     },
-    /// Stand in for `owner`, who cannot be reached: join this object into your copy and hand it over to the owners when
-    /// they are back. Answered by a [`Message::WriteReply`].
+    /// Asks a fallback to store an object for an unreachable `owner`, and to hand it off when the
+    /// owners are back. The reply is a [`Message::WriteReply`].
     Hint {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// Where the key lives.
+        /// The key's namespace.
         namespace: NamespaceId,
         /// The key.
         key: Bytes,
@@ -103,163 +105,170 @@ pub enum Message {
         owner: NodeId,
         /// An encoded object.
         object: Bytes,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
-    /// What became of a [`Message::Write`] or [`Message::Hint`].
+    /// The reply to a [`Message::Write`] or [`Message::Hint`].
     WriteReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
-        /// How it ended.
+        /// The result of the write.
         result: WriteResult,
     },
-    /// Join all of these objects into your copies, or none.
+    /// Asks a replica to join all of these objects into its copies, or none of them.
     WriteGroup(Box<WriteGroup>),
     /// The result of each write of a [`Message::WriteGroup`].
     WriteGroupReply(Vec<(OpId, WriteResult)>),
-    /// Tell me of your copy.
+    /// Asks a replica for its copy of a key.
     Read {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// Where the key lives.
+        /// The key's namespace.
         namespace: NamespaceId,
         /// The key.
         key: Bytes,
-        /// How much of it.
+        /// Which part of the object to return.
         want: Want,
-        /// Whether a client uses the key with this read.
+        /// Whether the read counts as a client's use of the key.
         is_use: bool,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
-    /// What a replica holds.
+    /// The reply to a [`Message::Read`].
     ReadReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
-        /// What it holds.
+        /// The replica's copy.
         result: ReadResult,
-        /// Whether it had to wait for its disk.
+        /// Whether the replica had to read its disk.
         from_disk: bool,
     },
-    /// Coordinate this in my place: you are the key's first reachable owner.
+    /// Asks the key's first reachable owner to coordinate a client's request.
     Forward {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// What the client asked. Boxed, as what else is large and rare, because messages move often.
+        /// The client's request. It is boxed because it is large and rare, and messages are moved
+        /// often.
         request: Box<Request>,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
-        /// What key and value may have together where the client asked, in bytes; 0 if that is not said.
+        /// The size limit for key and value together on the node that the client asked, in bytes.
+        /// It is 0 if the sender did not include it.
         pair_bytes_max: u64,
     },
-    /// How a forwarded request ended.
+    /// The reply to a [`Message::Forward`].
     ForwardReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
-        /// How it ended.
+        /// The outcome for the client.
         outcome: Outcome,
     },
-    /// List keys of a partition.
+    /// Asks a replica for a page of the keys of a partition.
     Keys {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// Of this namespace.
+        /// The namespace to list.
         namespace: NamespaceId,
-        /// Of this partition.
+        /// The partition to list.
         partition: Partition,
-        /// From this hash on.
+        /// The first key hash to list.
         from_hash: u32,
-        /// About so many.
+        /// The approximate number of keys to return.
         limit: u16,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
-    /// Keys of a partition.
+    /// The reply to a [`Message::Keys`].
     KeysReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
         /// The page.
         result: Result<KeyEntries, Why>,
     },
-    /// How many values do you hold?
+    /// Asks a replica how many values it holds.
     Count {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// Of this namespace.
+        /// The namespace to count.
         namespace: NamespaceId,
-        /// From this partition on.
+        /// The first partition to count.
         from: Partition,
-        /// Milliseconds that the asker still waits.
+        /// The time left until the sender's deadline, in milliseconds.
         budget_ms: u32,
     },
-    /// How many values a replica holds.
+    /// The reply to a [`Message::Count`].
     CountReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
         /// The page.
         result: Result<ValueSums, Why>,
     },
-    /// How busy are you, and with what?
+    /// Asks a node for its load and its hottest keys.
     Heat {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
     },
-    /// How busy a node is.
+    /// The reply to a [`Message::Heat`].
     HeatReply {
-        /// The operation.
+        /// The request's id.
         op: OpId,
-        /// What it says.
+        /// The node's load report.
         report: Box<HeatReport>,
     },
-    /// Let us compare what we hold: a question of anti-entropy.
+    /// A question in an anti-entropy exchange.
     Exchange {
-        /// Answer to this.
+        /// The id to reply with.
         op: OpId,
-        /// On what terms.
+        /// The parameters of the comparison.
         terms: Terms,
         /// The question.
         ask: Box<Ask>,
     },
     /// The answer to a [`Message::Exchange`].
     ExchangeReply {
-        /// The operation.
+        /// The question's id.
         op: OpId,
         /// The answer.
         result: Result<Answer, Why>,
     },
-    /// I have started, and serialise updates again: send me those of keys whose owner I am before you.
+    /// Announces that the sender has started and will serialise updates again. The receiver must
+    /// now forward the updates of keys for which the sender precedes it among the owners.
     Handover {
-        /// The operation.
+        /// The id to reply with.
         op: OpId,
     },
-    /// The answer to a [`Message::Handover`]: those that I had taken are done.
+    /// The reply to a [`Message::Handover`], sent once the updates that the receiver had accepted
+    /// are finished.
     HandedOver {
-        /// The operation.
+        /// The request's id.
         op: OpId,
     },
-    /// I have met all founding members, and this is the hash of what they are.
+    /// Announces that the sender has connected to all founding members.
     Founding {
-        /// Hash of the founding record.
+        /// The hash of the founding record that the sender computed.
         digest: u64,
     },
-    /// In every partition that I own, I hold everything stamped up to this time that any owner held, or something newer.
-    /// Zero takes back what I said before.
+    /// Announces that the sender's partitions are complete up to a time: it holds every version
+    /// stamped up to then that any owner held, or a newer one. Zero withdraws earlier
+    /// announcements.
     Complete {
-        /// Up to when.
+        /// The time up to which the partitions are complete.
         until: Hlc,
     },
-    /// I have no cluster, have met the members of yours, and want to be one.
+    /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
+    /// members.
     Join,
-    /// This is the version of the cluster record by which I act from now on.
+    /// Announces that the sender has adopted a version of the cluster record.
     Adopted {
         /// The version.
         version: u64,
     },
-    /// So much of what moves to me by this version of the record is not here yet; or, if I leave, so much I owe to others.
+    /// Reports the sender's progress in a ring change: the partitions that it has yet to receive
+    /// or, if it is leaving, the objects that it has yet to deliver.
     Moving {
-        /// The version.
+        /// The version of the cluster record that describes the move.
         version: u64,
-        /// How far I am.
+        /// The sender's progress.
         progress: MoveProgress,
     },
     /// The sender has checked a namespace that this version of the record switches to one slot.
@@ -268,40 +277,46 @@ pub enum Message {
         version: u64,
         /// The namespace.
         namespace: NamespaceId,
-        /// Whether the sender holds no live value of it, and owes none to another node.
+        /// Whether the sender holds no live value of the namespace, and has none to deliver to
+        /// another node.
         is_empty: bool,
     },
     /// A vote on the next version of the cluster record.
     Vote {
-        /// Which version.
+        /// The version being voted on.
         version: u64,
-        /// The attempt.
+        /// Identifies the attempt.
         ballot: Ballot,
-        /// What is said.
+        /// The step of the vote.
         vote: Box<Vote>,
     },
     /// The cluster record, for a node that has none or an older one.
     Record(Box<Record>),
-    /// Part of what I know of all members. Joined, so order and repetition do not matter.
+    /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
+    /// not matter.
     Gossip(Vec<GossipEntry>),
-    /// I am stopping and take nothing more from you. [`Message::DrainHeard`] answers it.
+    /// Announces that the sender is stopping and accepts no more requests. The reply is
+    /// [`Message::DrainHeard`].
     Draining,
-    /// I have heard that you drain: whatever comes from me after this I sent knowing it.
+    /// Acknowledges that the receiver is draining. Every later message from the sender was sent
+    /// with that knowledge.
     DrainHeard,
-    /// A message of a newer version; [`Message::Unsupported`] answers it if it carries an operation.
+    /// A message from a newer protocol version. If it carries an operation id, the reply is
+    /// [`Message::Unsupported`].
     Unknown {
-        /// The operation, if the message carries one.
+        /// The operation id, if the message carries one.
         op: Option<OpId>,
     },
-    /// I do not understand the message that carried this operation.
+    /// Reports that the sender does not understand a request.
     Unsupported {
-        /// The operation.
+        /// The request's id.
         op: OpId,
     },
 }
 
 impl Message {
-    /// How long the asker still waits, in milliseconds, if this asks for something that can come too late.
+    /// The time left until the sender's deadline, in milliseconds, if this is a request that can
+    /// expire.
     pub(crate) fn budget_ms_mut(&mut self) -> Option<&mut u32> {
         match self {
             Self::Write { budget_ms, .. }
@@ -315,103 +330,106 @@ impl Message {
     }
 }
 
-/// Something has been here for longer than anybody remembers.
+/// The `held_ms` of a version that the replica has held for longer than it remembers.
 pub const LONG_HELD: u32 = u32::MAX;
 
-/// What became of a write at a replica.
+/// The result of a write on one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteResult {
-    /// The replica holds it (or in `siblings` more than it).
+    /// The replica holds the write or, in a `siblings` namespace, an object that includes it.
     Stored,
     /// The replica holds a later version (`lww` only).
     Superseded {
-        /// Its time.
+        /// The timestamp of the later version.
         by: Hlc,
-        /// For so many milliseconds it has held something later, at the most; [`LONG_HELD`] if it does not know.
+        /// An upper bound on how long the replica has held a later version, in milliseconds. It is
+        /// [`LONG_HELD`] if the replica does not know.
         held_ms: u32,
     },
-    /// The replica did not take it.
+    /// The replica rejected the write.
     Refused(Why),
 }
 
-/// What members say to each other to agree on a version of the cluster record ([`moim_core::register`]).
+/// The steps of the vote by which members agree on a version of the cluster record
+/// ([`moim_core::register`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Vote {
-    /// Take part in no earlier attempt.
+    /// Asks the receiver to promise that it will reject earlier ballots.
     Prepare,
-    /// Promised; and this is what was accepted last.
+    /// Gives that promise, with the last record that the sender accepted.
     Promise(Option<(Ballot, Bytes)>),
-    /// Accept this record.
+    /// Asks the receiver to accept this record.
     Accept(Bytes),
-    /// Accepted.
+    /// Confirms that the sender accepted the record.
     Accepted,
-    /// A later attempt was promised to already.
+    /// Rejects the request because the sender has already promised this later ballot.
     Refused(Ballot),
 }
 
-/// How much of an object a read wants.
+/// The part of an object that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Want {
-    /// All of it.
+    /// The whole object.
     Object,
-    /// [`moim_core::object::Object::digest`] only.
+    /// Only the [`moim_core::object::Object::digest`].
     Digest,
-    /// All of it, from a node that is no owner but may keep it for one.
+    /// The whole object, from a fallback that may hold it as a hint.
     Hinted,
-    /// Only for how long no client has read it.
+    /// Only the time since a client last read the object.
     Idle,
 }
 
-/// What a replica holds.
+/// The result of a read on one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadResult {
-    /// The encoded object, `None` if never written.
+    /// The encoded object, or `None` if the replica has none.
     Object(Option<Bytes>),
-    /// The digest, `None` if never written.
+    /// The object's digest, or `None` if the replica has no object.
     Digest(Option<u128>),
-    /// No client has read it there for at least this long.
+    /// No client has read the object on this replica for at least this long.
     Idle {
-        /// The time.
+        /// The idle time.
         seconds: u32,
     },
-    /// The replica did not say.
+    /// The replica rejected the read.
     Refused(Why),
 }
 
-/// Keys of one replica in the order of their hashes.
+/// A page of one replica's keys, in hash order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyEntries {
-    /// Keys, the time of their newest write, and whether there is a live value.
+    /// Each key with the timestamp of its newest write, and whether it has a live value.
     pub keys: Vec<(Bytes, Hlc, bool)>,
-    /// All keys with hashes below this are listed; `None`: all keys.
+    /// All keys with hashes below this are listed. `None` means that no keys remain.
     pub complete_below: Option<u32>,
 }
 
-/// Keys in one page at the most, whatever was asked: bounds a turn and a frame.
+/// The maximum number of keys in a page, whatever the request says. It bounds the length of a turn
+/// and the size of a frame.
 const PAGE_KEYS_MAX: u16 = 4_096;
 
-/// Keys in one page at least, however few were asked for: keys of one hash must fit into one page, or some are passed over.
+/// The minimum page size, in keys. All keys with the same hash must fit into one page, or some
+/// would be skipped.
 const PAGE_KEYS_MIN: u16 = 16;
 
-const _: () =
-    assert!(PAGE_KEYS_MIN <= PAGE_KEYS_MAX, "some page is neither too small nor too large");
+const _: () = assert!(PAGE_KEYS_MIN <= PAGE_KEYS_MAX, "the minimum page size exceeds the maximum");
 
-/// How many keys a page has where so many were asked for.
+/// Clamps a requested number of keys to the allowed page sizes.
 pub(crate) fn clamp_limit(limit: u16) -> u16 {
     limit.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
 }
 
-/// What a replica holds, as the trees of anti-entropy sum it up, in order.
+/// A page of a replica's Merkle tree sums, in partition order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ValueSums {
-    /// Slices of partitions that are not empty.
+    /// The sums of all slices that are not empty.
     pub sums: Vec<(Partition, Slice, Cell)>,
-    /// The first partition that is not in them; `None`: all are.
+    /// The first partition of the next page, or `None` after the last page.
     pub next: Option<Partition>,
 }
 
 impl ValueSums {
-    /// Of one partition.
+    /// The sums of one partition.
     pub(crate) fn of(&self, partition: Partition) -> &[(Partition, Slice, Cell)] {
         let begin = self.sums.partition_point(|(other, ..)| *other < partition);
         let held = &self.sums[begin..];

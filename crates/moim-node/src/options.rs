@@ -1,134 +1,164 @@
-//! Every number that governs a node, with its unit and what it must exceed.
+//! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
-/// Settings of a node. The defaults serve a data centre; the simulator uses them too.
+/// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long a request may take, in milliseconds, when the client does not say.
+    /// The default timeout of a request, in milliseconds.
     pub request_timeout_ms: u32,
-    /// The longest that a client may ask a request to take, in milliseconds: an operation that waits holds memory.
+    /// The longest timeout that a client may ask for, in milliseconds. It is limited because a
+    /// waiting operation holds memory.
     pub request_timeout_max_ms: u32,
-    /// How long a read waits at the most for a replica before it asks the next one as well, in milliseconds: sooner
-    /// after the p95 of that replica's recent answers. Below `request_timeout_ms`, or it would never.
+    /// The longest that a read waits for a replica before it also asks the next one, in
+    /// milliseconds. It asks sooner if the p95 of that replica's recent response times has passed.
+    /// Must be below `request_timeout_ms`.
     pub read_retry_ms: u32,
-    /// How long a read waits at least before it asks one more, in milliseconds. Below `read_retry_ms`.
+    /// The shortest that a read waits before it asks another replica, in milliseconds. Must be
+    /// below `read_retry_ms`.
     pub read_hedge_ms_min: u32,
-    /// How often a silent peer is asked whether it lives, in milliseconds.
+    /// The interval at which a quiet peer is pinged, in milliseconds.
     pub ping_interval_ms: u32,
-    /// Pings to all peers together, a second; with more peers than fit each is asked less often.
+    /// The maximum number of pings per second to all peers together. With many peers, each is
+    /// pinged less often.
     pub pings_per_second_max: u32,
-    /// After how many milliseconds without an answer to a ping a peer is skipped. Several `ping_interval_ms`.
+    /// How long a ping may go unanswered before the peer is skipped, in milliseconds. Must be
+    /// several times `ping_interval_ms`.
     pub silence_ms: u32,
-    /// After how many requests in a row without an answer a peer is skipped until it says something again.
+    /// The number of consecutive timeouts after which a peer is skipped until it sends a message.
     pub missed_deadlines_max: u32,
-    /// A turn that comes this much later than it was due means that this node itself stood still, in milliseconds:
-    /// nobody is judged by that time. Below `silence_ms` plus `ping_interval_ms`, or a pause makes all peers silent.
+    /// A turn that starts this many milliseconds late means that this node itself was paused. The
+    /// pause does not count as silence of its peers. Must be below `silence_ms` plus
+    /// `ping_interval_ms`, or a pause would make all peers look silent.
     pub pause_ms: u32,
-    /// How often the own heartbeat is raised and sent, in milliseconds.
+    /// The interval at which the node increments and sends its heartbeat, in milliseconds.
     pub gossip_period_ms: u32,
-    /// Peers that each heartbeat is sent to; from 2 on, news reaches n members in about log n periods.
+    /// The number of peers that each heartbeat is sent to. With 2 or more, news reaches n members
+    /// in about log n periods.
     pub gossip_fanout: usize,
-    /// A list is sent in messages of at most this many bytes, so that none keeps requests waiting.
+    /// The maximum size of a gossip message, in bytes. Longer lists are split, so that gossip does
+    /// not delay requests.
     pub gossip_message_bytes_max: usize,
-    /// Suspicions in one word.
+    /// The maximum number of suspicions in a member's published state.
     pub gossip_suspects_max: usize,
-    /// Profiles in one list.
+    /// The maximum number of member profiles in one gossip list.
     pub gossip_profiles_max: usize,
-    /// The phi at which a member is suspected: a heartbeat that comes so late or later has a chance of ten to the minus
-    /// this.
+    /// The phi at which a member is suspected. The probability that a heartbeat arrives this late
+    /// or later is ten to the power of minus phi.
     pub suspicion_phi: u32,
-    /// The same for a member whose connection is gone, which is evidence of its own. Below `suspicion_phi`.
+    /// The phi at which a disconnected member is suspected. Must be below `suspicion_phi`, because
+    /// the lost connection is already evidence.
     pub suspicion_phi_lost: u32,
-    /// The smallest deviation of heartbeats' intervals that phi reckons with, in milliseconds. Above what scheduling and
-    /// garbage in the network do to a message.
+    /// The smallest standard deviation of heartbeat intervals that phi assumes, in milliseconds. It
+    /// should exceed the jitter caused by scheduling and the network.
     pub suspicion_deviation_min_ms: u32,
-    /// A stamp further ahead of this node's clock than this is refused, in milliseconds.
+    /// A timestamp that is further ahead of this node's clock than this is rejected, in
+    /// milliseconds.
     pub max_clock_skew_ms: u64,
-    /// How far ahead the clock's bound is persisted, in milliseconds: a restart may skip this much hybrid time. Well
-    /// below `max_clock_skew_ms` less what clocks really differ by, or a node that restarts has all its stamps refused.
+    /// How far ahead of the clock its persisted bound is set, in milliseconds. A restart may
+    /// advance the hybrid clock by this much. Must be well below `max_clock_skew_ms` minus the real
+    /// clock skew, or peers would reject all timestamps of a restarted node.
     pub clock_bound_ahead_ms: u64,
-    /// Decoded objects kept in memory, in bytes.
+    /// The size of the cache of decoded objects, in bytes.
     pub cache_bytes: u64,
-    /// From this size on a value leaves memory before its header, in bytes: entry and header take a quarter of that.
+    /// A value of at least this many bytes is evicted before its header. The cache entry and the
+    /// header take about a quarter of this size.
     pub cached_value_large_bytes: usize,
-    /// The share of its disk, in percent, above which whoever runs the node says [`crate::api::DiskRoom::Low`]. Only
-    /// for the words of a refusal. Compactions need room, so well below 100.
+    /// The disk usage above which the server reports [`crate::api::DiskRoom::Low`], in percent. The
+    /// node uses it only in error messages. Must be well below 100, because compactions need room.
     pub disk_used_percent_max: u8,
-    /// Bytes of writes that may wait for their sync; beyond it writes are refused as overload.
+    /// The maximum size of the writes waiting for a sync, in bytes. Further writes are rejected as
+    /// overload.
     pub unsynced_bytes_max: u64,
-    /// Requests that one node coordinates at once; beyond it they are refused as overload.
+    /// The maximum number of requests that a node coordinates at once. Further requests are
+    /// rejected as overload.
     pub operations_max: usize,
-    /// How long inputs may wait for their turn before requests are refused as overload, in milliseconds. Well above what
-    /// many clients with many requests each make of it, below `request_timeout_ms`.
+    /// How long inputs may wait for a turn before requests are rejected as overload, in
+    /// milliseconds. Must be well above the delay that many pipelining clients cause, and below
+    /// `request_timeout_ms`.
     pub turn_delay_target_ms: u32,
-    /// How long they must have waited longer than that, without a break, in milliseconds: a burst is no overload.
+    /// How long the delay must stay above that target before requests are rejected, in
+    /// milliseconds. This keeps a burst from counting as overload.
     pub turn_delay_patience_ms: u32,
-    /// One read in so many is looked at again to see whether it was stale, and at least one a second; 0 for none.
+    /// One in this many reads, and at least one per second, is checked for staleness. 0 disables
+    /// the checks.
     pub staleness_one_in: u32,
-    /// Reads that are looked at again at once.
+    /// The maximum number of staleness checks in progress.
     pub staleness_checks_max: usize,
-    /// Work that may wait for reads from disk; beyond it replicas refuse it as overload.
+    /// The maximum number of requests waiting for disk reads. The replica rejects further ones as
+    /// overload.
     pub reads_waiting_max: usize,
-    /// Pages of keys that may be read from disk at once; beyond it replicas refuse them as overload.
+    /// The maximum number of key pages being read from disk. The replica rejects further listings
+    /// as overload.
     pub listings_max: usize,
-    /// Messages that may wait until what they reveal is durable; beyond it replicas refuse as overload. Above
-    /// `operations_max`: this node's own come on top of its peers'.
+    /// The maximum number of messages held back until the data that they reveal is durable. The
+    /// replica rejects further requests as overload. Must be above `operations_max`, because it
+    /// covers the messages of both this node and its peers.
     pub held_max: usize,
-    /// Requests that may wait in the queue of one slot; further ones are refused as overload. A connection has at most one
-    /// there.
+    /// The maximum number of requests in the queue of one slot. Further ones are rejected as
+    /// overload. Each connection has at most one request there.
     pub updates_per_slot_max: usize,
-    /// Pairs in the clock of one key; a put that would add one beyond, of its own or of its context, is refused. Far below
-    /// what a stored object may hold, so that no object becomes unreadable by growing.
+    /// The maximum number of pairs in a key's vector clock. A put that would exceed it, with its
+    /// own pair or those of its context, is rejected. It is far below the limit of the stored
+    /// format, so that no object can grow until it is unreadable.
     pub clock_pairs_refused: usize,
-    /// Pairs of a clock beyond which the oldest that are stable are removed. Below `clock_pairs_refused`.
+    /// Above this number of pairs, the oldest stable pairs are removed from a vector clock. Must be
+    /// below `clock_pairs_refused`.
     pub clock_pairs_max: usize,
-    /// How often a node looks how far things are stable, in milliseconds.
+    /// The interval at which a node advances its stable time, in milliseconds.
     pub stability_tick_ms: u32,
-    /// Keys that the sweep for forgettable objects reads in one page.
+    /// The number of keys per page in the sweep for objects that can be forgotten.
     pub sweep_page_keys: usize,
-    /// Pages that the sweep reads in one `stability_tick_ms`; more while many keys come and go.
+    /// The number of pages that the sweep reads per `stability_tick_ms`. It reads more while many
+    /// keys are created and deleted.
     pub sweep_pages_per_tick: u32,
-    /// The least time between the beginnings of two sweeps over everything, in milliseconds.
+    /// The minimum time between the starts of two full sweeps, in milliseconds.
     pub sweep_period_ms: u32,
-    /// Copies owed to owners that did not answer, in bytes over all targets; the oldest are left to read repair.
+    /// The memory limit for write retries to all owners together, in bytes. Above it, the oldest
+    /// retries are dropped and left to read repair.
     pub tasks_bytes_max: u64,
-    /// Copies in flight to one owner at once.
+    /// The maximum number of write retries in flight to one owner.
     pub tasks_in_flight_max: usize,
-    /// The same in bytes; one copy alone may exceed it. Far below what may wait for a connection, which all copies that
-    /// go to an owner when it comes back wait for at once.
+    /// The same limit in bytes. A single retry may exceed it. Must be far below the limit of a
+    /// connection's send queue, because all retries for an owner become due at once when it
+    /// returns.
     pub tasks_in_flight_bytes_max: u64,
-    /// First wait before a copy is offered again, in milliseconds; doubles up to `task_retry_max_ms`.
+    /// The first delay before a write is retried, in milliseconds. It doubles up to
+    /// `task_retry_max_ms`.
     pub task_retry_ms: u32,
-    /// Longest wait before a copy is offered again, in milliseconds.
+    /// The longest delay before a write is retried, in milliseconds.
     pub task_retry_max_ms: u32,
-    /// How long a request to a sloppy namespace waits for owners that can be reached but do not answer, in milliseconds,
-    /// before others stand in for them. Well below `request_timeout_ms`, or it would never.
+    /// How long a request to a sloppy namespace waits for reachable owners before it also asks
+    /// fallbacks, in milliseconds. Must be well below `request_timeout_ms`.
     pub stand_in_after_ms: u32,
-    /// Objects kept for owners that are away, in bytes; beyond it new ones are refused and none is dropped. Each costs
-    /// about half a kilobyte of it beside its size, because so much of it is in memory.
+    /// The size limit of the hint store, in bytes. Above it, new hints are rejected; stored hints
+    /// are never dropped. Each hint counts about half a kilobyte more than its size, for its
+    /// bookkeeping in memory.
     pub hints_bytes_max: u64,
-    /// Objects on their way to one owner at once, of those that were kept for it.
+    /// The maximum number of hints in flight to one owner.
     pub hints_in_flight_max: usize,
-    /// What background work (hints, repair, refill, sweeps) may always send, in bytes a second over all of it: it gets on
-    /// whatever clients do.
+    /// The rate that all background work together (hints, repair, refill, sweeps) may always use,
+    /// in bytes per second. It guarantees progress under any client load.
     pub background_bytes_per_second_min: u64,
-    /// What filling a lost disk may always take of it, in bytes a second, at a node that gives as at the one that is
-    /// filled, whatever else asks: one copy of everything is missing until it ends. Ten gigabytes in eighty minutes
-    /// where two give to a node while clients cannot bear more.
+    /// The rate that a refill may always use, in bytes per second, on both the sending and the
+    /// receiving node. A refill has its own minimum because one replica of the data is missing
+    /// until it ends. With two senders and clients that leave no spare capacity, the default moves
+    /// ten gigabytes in eighty minutes.
     pub refill_bytes_per_second_min: u64,
-    /// What background work sends at the most, in bytes a second over all of it. Above
+    /// The maximum rate of all background work together, in bytes per second. Must be above
     /// `background_bytes_per_second_min`.
     pub background_bytes_per_second_max: u64,
-    /// How often every pair of owners compares what it holds, in milliseconds; each time a quarter more or less.
+    /// The interval between anti-entropy exchanges of each pair of owners, in milliseconds. Each
+    /// interval varies by up to a quarter.
     pub exchange_interval_ms: u32,
-    /// How long an answer within a comparison may take before the comparison ends, in milliseconds: pages of entries
-    /// are read from disk.
+    /// The timeout of one question in an exchange, in milliseconds. It must allow for reading a
+    /// page of entries from disk.
     pub exchange_answer_ms: u32,
-    /// A rule that is switched off, to see the simulator notice. Always `None` outside of it.
+    /// A deliberate bug that the simulator is expected to catch. Always `None` outside the
+    /// simulator.
     pub mutation: Option<Mutation>,
 }
 
 impl Options {
-    /// What nodes have unless something else is set.
+    /// The default settings.
     pub(crate) const DEFAULT: Self = Self {
         request_timeout_ms: 1_000,
         request_timeout_max_ms: 60_000,
@@ -185,33 +215,36 @@ impl Options {
     };
 }
 
-/// What the documentation of each says that it must exceed, or stay below.
+/// Checks that the defaults satisfy the relations described above.
 const _: () = {
     let it = &Options::DEFAULT;
-    assert!(it.request_timeout_ms <= it.request_timeout_max_ms, "what nobody asks for is allowed");
-    assert!(it.read_retry_ms < it.request_timeout_ms, "or no read is tried again");
-    assert!(it.read_hedge_ms_min < it.read_retry_ms, "or no read asks one more early");
-    assert!(it.stand_in_after_ms < it.request_timeout_ms, "or nobody ever stands in");
+    assert!(it.request_timeout_ms <= it.request_timeout_max_ms, "the default timeout is too long");
+    assert!(it.read_retry_ms < it.request_timeout_ms, "reads would never be retried");
+    assert!(it.read_hedge_ms_min < it.read_retry_ms, "reads would never be hedged");
+    assert!(it.stand_in_after_ms < it.request_timeout_ms, "fallbacks would never be asked");
     assert!(
         it.turn_delay_target_ms < it.request_timeout_ms,
-        "or requests expire before any is shed"
+        "requests would expire before any is shed"
     );
-    assert!(it.silence_ms >= 2 * it.ping_interval_ms, "or a peer is silent between two pings");
-    assert!(it.pause_ms < it.silence_ms + it.ping_interval_ms, "or a pause makes all peers silent");
-    assert!(it.gossip_fanout >= 2, "or news does not reach all in a few periods");
-    assert!(it.suspicion_phi_lost < it.suspicion_phi, "a lost connection is evidence of its own");
-    assert!(it.clock_bound_ahead_ms < it.max_clock_skew_ms, "or a restart makes stamps refused");
+    assert!(it.silence_ms >= 2 * it.ping_interval_ms, "peers would look silent between pings");
+    assert!(
+        it.pause_ms < it.silence_ms + it.ping_interval_ms,
+        "a pause would make peers look silent"
+    );
+    assert!(it.gossip_fanout >= 2, "gossip would spread too slowly");
+    assert!(it.suspicion_phi_lost < it.suspicion_phi, "a lost connection must lower the phi");
+    assert!(it.clock_bound_ahead_ms < it.max_clock_skew_ms, "a restart would cause clock skew");
     assert!(it.disk_used_percent_max < 100, "compactions need room");
-    assert!(it.held_max > it.operations_max, "peers' messages come on top of this node's own");
+    assert!(it.held_max > it.operations_max, "no room would be left for replies to peers");
     assert!(
         it.clock_pairs_max < it.clock_pairs_refused,
-        "pairs are removed before puts are refused"
+        "puts would be rejected before clocks are pruned"
     );
-    assert!(it.tasks_in_flight_bytes_max < it.tasks_bytes_max, "one owner's copies are not all");
-    assert!(it.task_retry_ms <= it.task_retry_max_ms, "waits grow");
+    assert!(it.tasks_in_flight_bytes_max < it.tasks_bytes_max, "the in-flight limit has no effect");
+    assert!(it.task_retry_ms <= it.task_retry_max_ms, "the first retry delay exceeds the longest");
     assert!(
         it.background_bytes_per_second_min < it.background_bytes_per_second_max,
-        "or background work has no rate that could yield"
+        "background work could not slow down for clients"
     );
 };
 
@@ -221,65 +254,77 @@ impl Default for Options {
     }
 }
 
-/// Rules that the simulator switches off, one at a time, to show that its checkers bite. No configuration reaches
-/// them, and `xtask tidy` checks that the server does not know them.
+/// Deliberate bugs that the simulator enables one at a time, to prove that its checkers catch them.
+/// No configuration can enable them, and `xtask tidy` checks that the server does not refer to
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// Acknowledges before the sync (breaks INV-2).
+    /// A write is acknowledged before it is synced (breaks INV-2).
     AckBeforeSync,
-    /// Counts on under an old epoch after a restart (breaks INV-3): the simulator starts the node with the run number of
-    /// before, so that its serials and counters begin again where its disk ends.
+    /// A restarted node reuses its old epoch (breaks INV-3). The simulator starts the node with its
+    /// previous run number, so that its serials and counters continue from what its disk holds.
     ReuseEpoch,
-    /// Is content with one acknowledgement fewer than W.
+    /// A write succeeds with one acknowledgement fewer than W.
     WriteQuorumShort,
-    /// Keeps only the newest sibling when joining (breaks INV-4).
+    /// A join keeps only the newest sibling (breaks INV-4).
     DropConcurrentSibling,
-    /// Replicas accept a write that they outrank without saying so.
+    /// A replica reports a write as stored although it holds a later version.
     HideSuperseded,
-    /// Fallbacks forget what they keep for owners instead of handing it over (breaks INV-5).
+    /// Fallbacks drop their hints instead of handing them off (breaks INV-5).
     DropHints,
-    /// Tombstones and headers go when they are a few seconds old, whoever may not have heard of them (breaks INV-7).
+    /// Tombstones and headers are removed after a few seconds, even if some owners have not
+    /// received them (breaks INV-7).
     RetireTombstonesByAge,
-    /// Read repair writes a value that it met as if it were new, also where a deletion has outranked it (breaks INV-7).
+    /// Read repair writes a value as if it were new, even if a deletion has superseded it (breaks
+    /// INV-7).
     RepairResurrects,
-    /// One reporter makes a member down, and its suspicion outlives the heartbeat that it named: whoever one member has
-    /// lost sight of is up and down for all, as often as that one changes its mind.
+    /// A single reporter marks a member down, and its suspicion outlives the heartbeat that it
+    /// refers to. A member that one node cannot reach then flaps between up and down for the whole
+    /// cluster.
     OneReporter,
-    /// Expiry slices that have passed keep counting in the Merkle trees, and are compared: replicas that gave values back
-    /// at different moments never agree.
+    /// Expiry slices that have passed stay in the Merkle trees and are compared. Replicas that
+    /// reclaimed the values at different times then never agree.
     ExpiryStaysInTrees,
-    /// One node says what its disk has not synced (breaks INV-2): the simulator tells only the one with the lowest id.
+    /// One node acknowledges data that its disk has not synced (breaks INV-2). The simulator
+    /// enables this only on the node with the lowest id.
     FsyncSkippedOnOneNode,
-    /// A node that has started serialises updates at once, whoever still does so for its keys.
+    /// A restarted node serialises updates at once, although another node may still be serialising
+    /// the same keys.
     SerialiseAtOnce,
-    /// What was decided on the strength of a version is ordered as if nothing had been read: it outranks every write that
-    /// was stamped before it.
+    /// A revision is ordered like a blind write, so it supersedes every write with an earlier
+    /// timestamp.
     RevisionsAsWrites,
-    /// What was decided where nothing was read goes back to the beginning of time, below deletions that were forgotten.
+    /// A revision of a missing key is ordered at time zero, below deletions that have been
+    /// forgotten.
     RevisionsOfNothingFirst,
-    /// A revision of something that a newer write has replaced is told so, as a write would be, and decided again.
+    /// A revision of a version that a newer write has replaced is reported as superseded, as a
+    /// blind write would be, and is decided again.
     RevisionsTold,
-    /// Owners forget at once what they held, and call a write outranked that they had.
+    /// Owners forget replaced versions at once, and report a write as superseded although they had
+    /// stored it.
     DisplacedForgotten,
-    /// Something later counts as older than the write that it outranks, though its owner says that it came after that had begun.
+    /// A later version is treated as older than the write that it supersedes, although its owner
+    /// reports that it arrived after that write began.
     LaterUndated,
-    /// A write that meets a single later version is stamped anew at once, though others may have shown it.
+    /// A write is restamped as soon as one replica reports a later version, although other replicas
+    /// may already have served it.
     RestampAtOnce,
-    /// A read returns what it found although owners hold later versions.
+    /// A read returns the version that it found although owners hold later versions.
     ReadsContent,
-    /// What is read is brought to as many owners as later reads ask, and not to a majority.
+    /// A read writes its result back only to as many owners as later reads require, not to a
+    /// majority.
     WriteBackFew,
-    /// Who serialises a key may read it without looking at its own copy.
+    /// The node that serialises a key may read it without consulting its own copy.
     OwnCopySkipped,
-    /// What a transaction watched is not compared.
+    /// The keys that a transaction watched are not checked for changes.
     WatchedIgnored,
-    /// A replica answers also who goes by an older ring.
+    /// A replica answers coordinators that still use an older ring.
     OldRingsAnswered,
-    /// While partitions move, levels are reached among the owners in force alone.
+    /// During a ring change, quorums count only the current owners and ignore the next owners.
     NextOwnersIgnored,
-    /// A node says at once that all that moves to it is there.
+    /// A node reports at once that it has received all partitions that move to it.
     MovedAtOnce,
-    /// A read is answered by a quorum read that was under way when it arrived.
+    /// A read shares a quorum read that had already begun when it arrived.
     LateReadersJoin,
     /// The writes of a step travel key by key, so a crash can leave some of them unwritten.
     StepsKeyByKey,

@@ -1,8 +1,10 @@
-//! Who can be reached, as seen from here. Local and quick; nothing moves because of it, it only decides whom to ask
-//! first and whom to skip. What members agree on, more slowly, is the business of `gossip`.
+//! Tracks which peers this node can reach right now. The view is local and reacts quickly. It only
+//! decides which peers a request asks first and which it skips; it never moves data. The slower
+//! view that all members agree on is in `gossip`.
 //!
-//! A peer is skipped when its connection closes, when a ping has gone unanswered for `silence_ms`, or when several
-//! requests in a row had no answer; whatever it says brings it back, and a ping asks for a word whenever it is silent.
+//! A peer is skipped when its connection closes, when a ping has gone unanswered for `silence_ms`,
+//! or when several requests in a row have timed out. Any message from the peer makes it reachable
+//! again. Quiet peers are pinged regularly, so that a live peer always has a reason to send one.
 
 use std::collections::BTreeMap;
 
@@ -13,40 +15,42 @@ use crate::membership::{Hello, MemberInfo};
 use crate::options::Options;
 use crate::status::PeerState;
 
-/// A record that was sent is sent again after so long, in milliseconds, while its receiver does not act by it.
+/// The interval at which a cluster record is resent to a peer that has not adopted it, in
+/// milliseconds.
 const RECORD_AGAIN_MS: u64 = 1_000;
 
-/// A node that is no member any more, and still connected, may end for so long what it has begun, in milliseconds.
+/// How long a removed member may stay connected to finish its work, in milliseconds.
 const PARTING_MS: u64 = 5_000;
 
-/// One peer as seen from here.
+/// This node's view of one peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) info: MemberInfo,
-    /// The cluster that it has said it belongs to.
+    /// The cluster that the peer reported in its hello.
     cluster: Option<u64>,
-    /// The version of the cluster record by which it acts.
+    /// The version of the cluster record that the peer has adopted.
     record: u64,
-    /// The later one that it was sent, and when.
+    /// The version of the newer record that was last sent to the peer, and when it was sent.
     record_sent: Option<(u64, u64)>,
-    /// The version of the protocol that it spoke last, if it was met.
+    /// The protocol version of the peer's latest connection, if it has ever connected.
     protocol: Option<u16>,
     connected: bool,
     heard_mono_ms: u64,
-    /// When the first ping went out that has not been answered.
+    /// When the oldest unanswered ping was sent.
     pinged_mono_ms: Option<u64>,
     missed: u32,
     /// Whether [`Peers::take_overdue`] has returned it since it was last heard.
     is_overdue: bool,
-    /// It has said on this connection that it drains.
+    /// Whether the peer has announced on this connection that it is draining.
     leaving: bool,
-    /// Since when it is no member any more.
+    /// When the peer was removed from the cluster.
     left_mono_ms: Option<u64>,
     state: PeerState,
     pub(crate) since_mono_ms: u64,
 }
 
-/// Peers that something is said to in one turn, as many as it takes to be worth knowing.
+/// The peers that this node has sent messages to in the current turn. Only the first few are
+/// recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Addressed(SmallVec<[NodeId; ADDRESSED_MAX]>);
 
@@ -68,7 +72,8 @@ impl Addressed {
     }
 }
 
-/// All peers: members of the record, and before there is one, whoever was met.
+/// All peers: the members of the cluster record or, before there is a record, the nodes that have
+/// connected.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     by_id: BTreeMap<NodeId, Peer>,
@@ -76,7 +81,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Learns of a member without having met it.
+    /// Adds a member that has not connected yet.
     pub(crate) fn know(&mut self, info: &MemberInfo, mono_ms: u64) {
         self.by_id.entry(info.member.node).or_insert_with(|| Peer {
             info: info.clone(),
@@ -96,7 +101,7 @@ impl Peers {
         });
     }
 
-    /// A connection stands.
+    /// Records that a connection to a peer is open.
     pub(crate) fn up(&mut self, hello: &Hello, mono_ms: u64, options: &Options) {
         let info = &hello.info;
         self.know(info, mono_ms);
@@ -114,22 +119,23 @@ impl Peers {
         }
     }
 
-    /// It acts by this version of the cluster record from now on.
+    /// Records that a peer has adopted this version of the cluster record.
     pub(crate) fn has_adopted(&mut self, node: NodeId, version: u64) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.record = version;
         }
     }
 
-    /// The version of the cluster record by which a peer acts; 0 if it has none.
+    /// The version of the cluster record that a peer has adopted, or 0 if it has none.
     pub(crate) fn record_of(&self, node: NodeId) -> u64 {
         self.by_id.get(&node).map_or(0, |peer| peer.record)
     }
 
-    /// Whether to send a peer a later record than it has: it may be on its way already.
+    /// Whether to send a newer record to a peer now. Returns `false` if the same version was sent
+    /// recently and may still be in flight.
     pub(crate) fn may_send_record(&mut self, node: NodeId, version: u64, mono_ms: u64) -> bool {
         let Some(peer) = self.by_id.get_mut(&node) else { return false };
-        debug_assert!(peer.record < version, "records are sent to those that act by older ones");
+        debug_assert!(peer.record < version, "the peer already has this record");
         let is_sent = peer
             .record_sent
             .is_some_and(|(sent, at)| sent == version && mono_ms < at + RECORD_AGAIN_MS);
@@ -139,8 +145,8 @@ impl Peers {
         !is_sent
     }
 
-    /// Those that are no members any more are forgotten, if they are not connected. The others have a while to end what they have
-    /// begun.
+    /// Forgets the removed members that are not connected. Those that are connected get some time
+    /// to finish their work.
     pub(crate) fn part_from_others(&mut self, is_member: impl Fn(NodeId) -> bool, mono_ms: u64) {
         self.by_id.retain(|&node, peer| {
             let left = (!is_member(node)).then(|| peer.left_mono_ms.unwrap_or(mono_ms));
@@ -149,27 +155,28 @@ impl Peers {
         });
     }
 
-    /// It is no member any more, and has a while to hand over what it still keeps for others.
+    /// Records that a peer was removed. It gets some time to hand over the data that it still holds
+    /// for other nodes.
     pub(crate) fn has_left(&mut self, node: NodeId, mono_ms: u64) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.left_mono_ms = Some(mono_ms);
         }
     }
 
-    /// Forgets those that have been no members for long enough. Returns them.
+    /// Forgets the removed members whose time is up, and returns them.
     pub(crate) fn part_for_good(&mut self, mono_ms: u64) -> Vec<NodeId> {
         let is_over = |peer: &Peer| peer.left_mono_ms.is_some_and(|at| mono_ms >= at + PARTING_MS);
         self.by_id.extract_if(.., |_, peer| is_over(peer)).map(|(node, _)| node).collect()
     }
 
-    /// It stops, and takes nothing more.
+    /// Records that a peer is draining and accepts no more requests.
     pub(crate) fn leaves(&mut self, node: NodeId) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.leaving = true;
         }
     }
 
-    /// The connection is gone.
+    /// Records that the connection to a peer has closed.
     pub(crate) fn down(&mut self, node: NodeId, mono_ms: u64, options: &Options) {
         self.by_id.retain(|&known, peer| known != node || peer.left_mono_ms.is_none());
         if let Some(peer) = self.by_id.get_mut(&node) {
@@ -178,7 +185,8 @@ impl Peers {
         }
     }
 
-    /// It said something. Returns whether it had been skipped until now, and the version of the record by which it acts.
+    /// Records a message from a peer. Returns whether the peer was being skipped, and the version
+    /// of the record that it has adopted.
     pub(crate) fn heard(&mut self, node: NodeId, mono_ms: u64, options: &Options) -> (bool, u64) {
         let Some(peer) = self.by_id.get_mut(&node) else { return (false, 0) };
         let skipped = matches!(peer.state, PeerState::Silent | PeerState::Skipped);
@@ -187,11 +195,11 @@ impl Peers {
         peer.missed = 0;
         peer.judge(mono_ms, options);
         let is_back = peer.state == PeerState::Up || !peer.connected;
-        debug_assert!(is_back, "whatever a peer says brings it back");
+        debug_assert!(is_back, "a peer is still skipped after it sent a message");
         (skipped, peer.record)
     }
 
-    /// A request to it had no answer in time.
+    /// Records that a request to a peer timed out.
     pub(crate) fn missed(&mut self, node: NodeId, mono_ms: u64, options: &Options) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.missed = peer.missed.saturating_add(1);
@@ -199,7 +207,7 @@ impl Peers {
         }
     }
 
-    /// Judges everybody's silence anew and returns the connected peers to ping.
+    /// Updates the state of every peer, and returns the connected peers that should be pinged.
     pub(crate) fn tick(&mut self, mono_ms: u64, options: &Options) -> Vec<NodeId> {
         let connected = self.by_id.values().filter(|peer| peer.connected).count() as u64;
         let least_ms = connected * 1_000 / u64::from(options.pings_per_second_max.max(1));
@@ -228,7 +236,8 @@ impl Peers {
         newly_overdue.collect()
     }
 
-    /// Checks whether a majority of this data centre is missing, and would be there with the peers that have just fallen silent.
+    /// Checks whether this data centre lacks a majority of reachable nodes only because some peers
+    /// have just fallen silent.
     pub(crate) fn judge_majority(&mut self, dc: &str) {
         let near = || self.by_id.values().filter(|peer| peer.info.member.dc == dc);
         let up = 1 + near().filter(|peer| peer.state == PeerState::Up).count();
@@ -242,41 +251,42 @@ impl Peers {
         self.is_majority_briefly_silent
     }
 
-    /// This node stood still: answers to its pings could not be heard.
+    /// Excludes a pause of this node from the peers' silence, because it could not receive their
+    /// answers during the pause.
     pub(crate) fn pause(&mut self, gap_ms: u64) {
         for peer in self.by_id.values_mut() {
             peer.pinged_mono_ms = peer.pinged_mono_ms.map(|pinged_ms| pinged_ms + gap_ms);
         }
     }
 
-    /// It is at other addresses than before.
+    /// Updates the addresses of a peer.
     pub(crate) fn moved(&mut self, info: &MemberInfo) {
         if let Some(peer) = self.by_id.get_mut(&info.member.node) {
             peer.info.take_addresses(info);
         }
     }
 
-    /// How it looks from here. Strangers are unreachable.
+    /// The state of a peer. An unknown node is unreachable.
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
         self.by_id.get(&node).map_or(PeerState::Unreachable, |peer| peer.state)
     }
 
-    /// What is known of a peer.
+    /// Looks up a peer.
     pub(crate) fn get(&self, node: NodeId) -> Option<&Peer> {
         self.by_id.get(&node)
     }
 
-    /// Who a peer is, and where it listens.
+    /// The identity and addresses of a peer.
     pub(crate) fn info_of(&self, node: NodeId) -> Option<&MemberInfo> {
         self.by_id.get(&node).map(|peer| &peer.info)
     }
 
-    /// Whether messages to it are worth sending.
+    /// Whether a peer is up and not draining.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.state == PeerState::Up && !peer.leaving)
     }
 
-    /// Whether a peer has said nothing since this moment of the monotonic clock.
+    /// Whether a peer has sent nothing since this time on the monotonic clock.
     pub(crate) fn is_silent_since(&self, node: NodeId, mono_ms: u64) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.heard_mono_ms <= mono_ms)
     }
@@ -285,25 +295,28 @@ impl Peers {
         self.by_id.get(&node).is_some_and(|peer| peer.connected)
     }
 
-    /// Whether anybody has said that it belongs to this cluster.
+    /// Whether any peer has reported that it belongs to this cluster.
     pub(crate) fn has_member_of(&self, cluster: u64) -> bool {
         self.by_id.values().any(|peer| peer.cluster == Some(cluster))
     }
 
-    /// Whether a peer speaks this version of the protocol or a later one. Of this node itself there is no doubt.
+    /// Whether a node speaks at least this protocol version. True if its version is unknown, as it
+    /// is for this node itself.
     pub(crate) fn speaks(&self, node: NodeId, protocol: u16) -> bool {
         let spoken = self.by_id.get(&node).and_then(|peer| peer.protocol);
         spoken.is_none_or(|spoken| spoken >= protocol)
     }
 
-    /// Whether nobody is known to speak an older version of the protocol than this. Who has not been met since this node
-    /// started is taken to have been upgraded as well: a member that is away for long must not keep the others from what is new.
+    /// Whether no peer is known to speak a protocol version older than this one. A peer that has
+    /// not connected since this node started is assumed to be upgraded, so that a member that is
+    /// down for a long time does not block new features.
     pub(crate) fn speak_since(&self, protocol: u16) -> bool {
         self.by_id.values().all(|peer| peer.protocol.is_none_or(|spoken| spoken >= protocol))
     }
 
-    /// Forgets the protocol of peers that are older than this version, and returns those that are connected, with their protocol.
-    /// They are refused from now on, so the next connection is with a later version.
+    /// Forgets the protocol version of peers that are older than this version. Returns the
+    /// connected ones with their versions. Such peers are rejected from now on, so their next
+    /// connection will have a newer version.
     pub(crate) fn forget_older(&mut self, protocol: u16) -> Vec<(NodeId, u16)> {
         let older = self.by_id.iter_mut().filter_map(|(&node, peer)| {
             let spoken = peer.protocol.take_if(|spoken| *spoken < protocol)?;
@@ -312,12 +325,12 @@ impl Peers {
         older.collect()
     }
 
-    /// Everybody connected.
+    /// The connected peers.
     pub(crate) fn connected(&self) -> Vec<NodeId> {
         self.by_id.iter().filter(|(_, peer)| peer.connected).map(|(&node, _)| node).collect()
     }
 
-    /// Everybody known.
+    /// All known peers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.by_id.iter().map(|(&node, peer)| (node, peer))
     }
@@ -328,7 +341,7 @@ impl Peer {
         self.state
     }
 
-    /// The version of the protocol that it speaks, if it is connected.
+    /// The peer's protocol version, if it is connected.
     pub(crate) fn connected_protocol(&self) -> Option<u16> {
         self.protocol.filter(|_| self.connected)
     }

@@ -1,4 +1,4 @@
-//! What a node shows of itself: to status pages, metrics and the simulator's checkers.
+//! The snapshots of a node's state that status pages, metrics and the simulator's checkers read.
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
@@ -8,42 +8,44 @@ use crate::api::BatchId;
 use crate::membership::{FeatureLevel, MemberInfo};
 use crate::options::Options;
 
-/// How a peer looks from here. Local and quick; nothing moves because of it.
+/// Whether this node can reach a peer. The state is local, changes quickly and never moves data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// Connected and talking.
+    /// The peer is connected and answers.
     Up,
-    /// Connected, but a ping has gone unanswered for `silence_ms`: skipped until it speaks.
+    /// The peer is connected, but a ping has gone unanswered for `silence_ms`. It is skipped until
+    /// it sends a message.
     Silent,
-    /// Connected, but several requests in a row had no answer: skipped until it speaks.
+    /// The peer is connected, but several requests in a row have timed out. It is skipped until it
+    /// sends a message.
     Skipped,
-    /// Not connected.
+    /// The peer is not connected.
     Unreachable,
 }
 
-/// A peer as seen from here.
+/// This node's view of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who.
+    /// The peer's identity and addresses.
     pub info: MemberInfo,
-    /// How it looks.
+    /// Whether the peer is reachable.
     pub state: PeerState,
-    /// Since when it looks so, on the monotonic clock of [`crate::Now`], in milliseconds.
+    /// When the state last changed, in milliseconds on the monotonic clock of [`crate::Now`].
     pub since_mono_ms: u64,
-    /// Write retries for it.
+    /// Pending write retries for the peer.
     pub tasks: u64,
-    /// Objects kept for it as long as it is away.
+    /// Hints stored for the peer while it is away.
     pub hints: u64,
 }
 
 /// The feature level of the cluster, and whether it can be raised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelView {
-    /// The level in force.
+    /// The current level.
     pub level: FeatureLevel,
     /// The highest level that this node supports.
     pub latest: FeatureLevel,
-    /// The nodes that keep the cluster from that level.
+    /// The nodes that prevent the cluster from reaching that level.
     pub blockers: Vec<LevelBlocker>,
 }
 
@@ -57,14 +59,14 @@ impl LevelView {
 /// A node that keeps the feature level from being raised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelBlocker {
-    /// Which node.
+    /// The node's identity and addresses.
     pub info: MemberInfo,
-    /// The older protocol that it speaks; `None` if it is not connected.
+    /// The node's older protocol version, or `None` if it is not connected.
     pub protocol: Option<u16>,
 }
 
 impl LevelBlocker {
-    /// What is wrong with the node, and what to do.
+    /// Describes the problem with the node and the remedy.
     pub fn reason(&self) -> String {
         match self.protocol {
             Some(protocol) => {
@@ -85,81 +87,84 @@ impl std::fmt::Display for LevelBlocker {
     }
 }
 
-/// How members agree that a member is. Agreed by gossip, so slower than [`PeerState`], and shown to people and in slot
-/// tables; ownership never moves because of it.
+/// The state of a member as agreed by gossip. It changes more slowly than [`PeerState`] and appears
+/// in status output and slot tables. It never changes ownership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// Nothing was heard of it since this node started.
+    /// No heartbeat of the member has arrived since this node started.
     Unknown,
-    /// Its heartbeats come.
+    /// The member's heartbeats are arriving.
     Alive,
-    /// It said that it takes no new requests and will be gone soon.
+    /// The member has announced that it accepts no new requests and will stop soon.
     Stopping,
-    /// Somebody who lives suspects its latest heartbeat.
+    /// A live member suspects this member's latest heartbeat.
     Suspect,
-    /// Two live reporters suspect its latest heartbeat; one, where no other could.
+    /// Two live members suspect the latest heartbeat, or one if there is no other witness.
     Down,
 }
 
-/// A member as gossip knows it.
+/// The gossip state of a member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberView {
-    /// Who, with its latest addresses and attributes.
+    /// The member's identity, with its latest addresses and attributes.
     pub info: MemberInfo,
-    /// It is this node.
+    /// Whether the member is this node.
     pub own: bool,
-    /// How it is.
+    /// Whether the member is alive.
     pub state: MemberState,
-    /// Since when, on the monotonic clock of [`crate::Now`], in milliseconds.
+    /// When the state last changed, in milliseconds on the monotonic clock of [`crate::Now`].
     pub since_mono_ms: u64,
-    /// How suspicious its silence is here: -log10 of the chance that a heartbeat comes even later; 0 to 99.
+    /// This node's suspicion level for the member, from 0 to 99: -log10 of the probability that a
+    /// heartbeat arrives even later than now.
     pub phi: f64,
-    /// Live members that suspect its latest heartbeat.
+    /// The live members that suspect the member's latest heartbeat.
     pub reporters: Vec<NodeId>,
-    /// Grows with each of its starts; 0 if nothing was heard of it.
+    /// Increases each time the member starts. It is 0 if no heartbeat has arrived.
     pub generation: u64,
-    /// Its heartbeat counter.
+    /// The member's heartbeat counter.
     pub heartbeat: u64,
-    /// How long ago that last grew here, in milliseconds.
+    /// The time since this node saw that counter increase, in milliseconds.
     pub heartbeat_age_ms: u64,
-    /// Requests that it coordinated when it said so.
+    /// The number of requests that the member was coordinating at its latest heartbeat.
     pub load: u32,
-    /// It sends nothing stamped earlier than this.
+    /// The member will not send any object stamped earlier than this.
     pub low_watermark: Hlc,
-    /// The highest batch that it ever called durable.
+    /// The highest batch that the member has ever reported as durable.
     pub durable: Option<BatchId>,
 }
 
-/// A copy that an owner still lacks.
+/// A write that an owner has missed and that is being retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRetryView {
-    /// Names the retry on this node.
+    /// Identifies the retry on this node.
     pub id: u64,
-    /// Where the key lives.
+    /// The key's namespace.
     pub namespace: NamespaceId,
     /// The key.
     pub key: Bytes,
-    /// The owner that lacks it.
+    /// The owner that missed the write.
     pub target: NodeId,
-    /// When it was missed, in Unix milliseconds.
+    /// When the owner missed it, in Unix milliseconds.
     pub created_ms: u64,
-    /// How often it was offered since.
+    /// The number of attempts since then.
     pub attempts: u32,
 }
 
-/// How far a node may forget deletions, expired values and old pairs of clocks (INV-7).
+/// Up to what time a node may forget deletions, expired values and old vector clock pairs (INV-7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StabilityView {
-    /// Stable up to here, in Unix milliseconds, in every partition that this node owns; `None` before the first time.
+    /// The time up to which all partitions of this node are stable, in Unix milliseconds. `None` if
+    /// they have never been stable.
     pub until_ms: Option<u64>,
-    /// How far behind now that is, in milliseconds; since the start of the node if nothing is stable yet. A minute or
-    /// two is usual; more means that a member is away, and that tombstones pile up meanwhile.
+    /// How long ago that time was, in milliseconds, or the node's uptime if nothing is stable yet.
+    /// A minute or two is normal. More means that a member is away and tombstones are accumulating.
     pub lag_ms: u64,
-    /// The member that everything waits for, if one does.
+    /// The member that keeps the stable time from advancing, if any.
     pub held_back_by: Option<NodeId>,
 }
 
-/// Upper bounds of the buckets of the lag, in milliseconds; one more holds what is above the last.
+/// The upper bounds of the buckets of the lag histogram, in milliseconds. One more bucket counts
+/// larger lags.
 pub const LAG_BOUNDS_MS: [u64; 10] = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 30_000, 300_000];
 
 const _: () = {
@@ -167,133 +172,137 @@ const _: () = {
     while at < LAG_BOUNDS_MS.len() {
         assert!(
             LAG_BOUNDS_MS[at - 1] < LAG_BOUNDS_MS[at],
-            "a lag is in the first bucket that holds it"
+            "the bucket bounds must be in ascending order"
         );
         at += 1;
     }
 };
 
-/// What was seen of the staleness of reads since the start.
+/// The results of sampling reads for staleness since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StalenessView {
-    /// Reads looked at again of which it could be said.
+    /// Sampled reads that were found to be either fresh or stale.
     pub samples: u64,
-    /// Of those, the ones that missed a version.
+    /// The samples that had missed a version.
     pub stale: u64,
-    /// Reads looked at again of which it could not be said.
+    /// Sampled reads whose staleness could not be determined.
     pub unknown: u64,
-    /// By how much stale reads lagged, in milliseconds, over all of them.
+    /// The total lag of all stale reads, in milliseconds.
     pub lag_ms: u64,
-    /// How many lagged up to each of [`LAG_BOUNDS_MS`] and more than the one before; the last counts what is above all.
+    /// The number of stale reads in each bucket of [`LAG_BOUNDS_MS`], not cumulative. The last
+    /// element counts lags above all bounds.
     pub lags: [u64; LAG_BOUNDS_MS.len() + 1],
 }
 
-/// Counters since the start, and levels now. Names follow the metrics (`moim_…`).
+/// Counters since the node started, and current gauges. The names follow the metrics (`moim_…`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Reads coordinated here.
+    /// Reads coordinated by this node.
     pub reads: u64,
-    /// Writes coordinated here, deletes and updates included.
+    /// Writes coordinated by this node, including deletes and updates.
     pub writes: u64,
-    /// Reads and writes of this node's copies, for its own clients and others'.
+    /// Reads and writes served by this node's replica, for any coordinator.
     pub replica_requests: u64,
-    /// Requests that ended as unavailable.
+    /// Requests that failed because too few replicas answered.
     pub unavailable: u64,
-    /// Requests that ended as timeout.
+    /// Requests that timed out.
     pub timeouts: u64,
-    /// Requests refused as overload.
+    /// Requests rejected because of overload.
     pub overloaded: u64,
-    /// Share of requests that is refused now because others keep the node busy, in thousandths.
+    /// The share of requests currently rejected by load shedding, in thousandths.
     pub shed_per_mille: u64,
-    /// Requests, and work for peers, dropped because nobody waited for it any more.
+    /// Client and peer requests dropped because their deadline had already passed.
     pub expired: u64,
-    /// Values that have expired and whose first owner this node is, counted when everything that expired about then has.
+    /// Expired values whose first owner is this node. They are counted once their whole expiry
+    /// slice has passed.
     pub expired_values: u64,
-    /// Acknowledged `lww` writes that a concurrent write outranked.
+    /// Acknowledged `lww` writes that a concurrent write superseded.
     pub lww_discarded: u64,
-    /// Writes that were stamped anew above a version they met.
+    /// Writes that were given a new timestamp because a replica held a later version.
     pub restamped: u64,
     /// Reads whose replicas did not agree.
     pub read_mismatches: u64,
-    /// Copies brought up to date by reads.
+    /// Replicas updated by read repair.
     pub read_repairs: u64,
-    /// Reads that were answered by a quorum read which another one had begun.
+    /// Reads that shared the quorum read of another request.
     pub reads_shared: u64,
-    /// Reads that asked one more replica because another was late.
+    /// Reads that asked an additional replica because one was slow.
     pub read_retries: u64,
-    /// Of those, the ones in which the additional replica answered before the late one.
+    /// The reads in which the additional replica answered before the slow one.
     pub read_hedges_won: u64,
-    /// Objects in memory that a request found there.
+    /// Objects that a request found in the cache.
     pub cache_hits: u64,
     /// Objects that had to be read from disk.
     pub cache_misses: u64,
-    /// Bytes of objects in memory now.
+    /// The current size of the cache, in bytes.
     pub cache_bytes: u64,
-    /// Objects in memory now.
+    /// The current number of cached objects.
     pub cache_objects: u64,
-    /// Batches handed to the disk.
+    /// Batches sent to the disk.
     pub commits: u64,
-    /// Bytes of writes that wait for their sync now.
+    /// Bytes of writes that are currently waiting for a sync.
     pub unsynced_bytes: u64,
-    /// Requests in progress now.
+    /// Requests currently in progress.
     pub operations: u64,
-    /// Write retries now.
+    /// Pending write retries.
     pub tasks: u64,
-    /// Bytes of those copies now.
+    /// The size of the pending write retries, in bytes.
     pub tasks_bytes: u64,
-    /// Write retries that were given up for lack of room; read repair brings them.
+    /// Write retries dropped because of the memory limit and left to read repair.
     pub tasks_dropped: u64,
-    /// Write retries that arrived, or that the owner needs no more because they have expired.
+    /// Write retries that were delivered, or became unnecessary because the value expired.
     pub tasks_done: u64,
-    /// Write retries that were given up because this node's own replica holds a newer version.
+    /// Write retries dropped because this node's replica holds a newer version.
     pub tasks_outranked: u64,
-    /// Comparisons with other owners that this node asked in and that came to an end.
+    /// Anti-entropy exchanges that this node started and completed.
     pub exchanges: u64,
-    /// Comparisons that ended early; they are tried again.
+    /// Exchanges that failed. They are retried.
     pub exchanges_failed: u64,
-    /// Keys that comparisons found different.
+    /// Keys that exchanges found to differ.
     pub exchanged_keys: u64,
-    /// Cells of the Merkle trees in memory now.
+    /// The current number of Merkle tree cells in memory.
     pub tree_cells: u64,
-    /// Bytes of memory that they take, roughly.
+    /// The approximate memory used by those cells, in bytes.
     pub tree_bytes: u64,
-    /// Times that this node had lost its disk, since the start.
+    /// The number of times since startup that this node found it had lost its data.
     pub fillings: u64,
-    /// Partitions that are still to be filled now.
+    /// Partitions that still have to be refilled.
     pub unfilled_partitions: u64,
-    /// Objects kept for owners that are away now.
+    /// Hints currently stored for owners that are away.
     pub hints: u64,
-    /// Bytes of those objects now, and what is kept beside them.
+    /// The size of those hints including their overhead, in bytes.
     pub hints_bytes: u64,
-    /// How long the oldest of them has been kept, in milliseconds.
+    /// The age of the oldest hint, in milliseconds.
     pub hints_oldest_ms: u64,
-    /// Objects that were taken to be kept for owners.
+    /// Hints accepted.
     pub hints_stored: u64,
-    /// Objects that every owner has got.
+    /// Hints that have reached every owner.
     pub hints_delivered: u64,
-    /// Objects that were not taken, because there was no room.
+    /// Hints rejected because the hint store was full.
     pub hints_refused: u64,
     /// Writes that were acknowledged with the help of fallbacks.
     pub sloppy_writes: u64,
     /// Reads that were answered with the help of fallbacks.
     pub sloppy_reads: u64,
-    /// Messages refused because their stamp was too far ahead.
+    /// Messages rejected because their timestamp was too far in the future.
     pub clock_skew_refused: u64,
-    /// Objects without a value that were forgotten, because nothing that they replaced can come back.
+    /// Objects without a value that were forgotten because the versions they replaced can no longer
+    /// come back.
     pub forgotten: u64,
-    /// How far behind now everything is stable, in milliseconds.
+    /// How far the stable time lags behind the current time, in milliseconds.
     pub settled_lag_ms: u64,
-    /// Versions refused because they were replaced and forgotten long ago.
+    /// Versions rejected because they were replaced and forgotten long ago.
     pub forgotten_refused: u64,
-    /// Pairs removed from clocks beyond `clock_pairs_max`.
+    /// Pairs removed from vector clocks that exceeded `clock_pairs_max`.
     pub clock_pairs_pruned: u64,
-    /// Times a clock stayed beyond `clock_pairs_max`, because its oldest pairs were not stable.
+    /// Times that a vector clock stayed above `clock_pairs_max` because its oldest pairs were not
+    /// stable.
     pub clocks_above_max: u64,
     /// Stored objects that could not be decoded.
     pub undecodable: u64,
-    /// Reads that the disk could not answer.
+    /// Disk reads that failed.
     pub disk_reads_failed: u64,
-    /// Values refused because the disk is full, as replica or coordinator.
+    /// Values that this node rejected, as replica or coordinator, because its disk is full.
     pub disk_full_refused: u64,
     /// Gossip lists sent.
     pub gossip_sent: u64,
@@ -301,39 +310,39 @@ pub struct NodeStats {
     pub gossip_received: u64,
     /// Members that this node began to suspect.
     pub suspicions: u64,
-    /// Times that this node stood still for so long that it takes the gap out of others' silence.
+    /// Times that this node paused for so long that it excluded the pause from its peers' silence.
     pub pauses: u64,
-    /// Times that another process spoke under this node's id.
+    /// Times that gossip showed another process using this node's id.
     pub rival_words: u64,
 }
 
-/// Why two nodes compare what they hold.
+/// Why an anti-entropy exchange was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExchangeReason {
-    /// It was time.
+    /// The periodic exchange was due.
     Schedule,
-    /// Somebody asked for this repair.
+    /// An operator requested the repair with this id.
     Demand(u64),
     /// This node lost its disk.
     Fill,
 }
 
-/// A comparison that this node asks in.
+/// An anti-entropy exchange that this node started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExchangeView {
-    /// With whom.
+    /// The other node.
     pub peer: NodeId,
-    /// Why.
+    /// Why the exchange was started.
     pub reason: ExchangeReason,
-    /// When it began, on the monotonic clock of [`crate::Now`], in milliseconds.
+    /// When it began, in milliseconds on the monotonic clock of [`crate::Now`].
     pub began_mono_ms: u64,
-    /// Partitions that both own.
+    /// The number of partitions that both nodes own.
     pub partitions: u64,
-    /// Those that are equal by now.
+    /// The number of those that are equal so far.
     pub partitions_done: u64,
-    /// Keys that were different so far.
+    /// Keys found to differ so far.
     pub keys: u64,
-    /// Bytes sent and received so far, about.
+    /// The approximate number of bytes sent and received so far.
     pub bytes: u64,
 }
 
@@ -344,48 +353,48 @@ impl ExchangeView {
     }
 }
 
-/// A repair on demand: comparisons with every other owner.
+/// A repair on demand, which runs an exchange with every other owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairView {
-    /// Names it on this node.
+    /// Identifies the repair on this node.
     pub id: u64,
-    /// What is compared.
+    /// The scope of the repair.
     pub repair: crate::exchange::Repair,
-    /// When it was asked for, on the monotonic clock of [`crate::Now`], in milliseconds.
+    /// When it was requested, in milliseconds on the monotonic clock of [`crate::Now`].
     pub began_mono_ms: u64,
-    /// When all was done.
+    /// When it finished, on the same clock.
     pub ended_mono_ms: Option<u64>,
-    /// Other owners.
+    /// The number of other owners.
     pub peers: u64,
-    /// Those that hold the same by now.
+    /// The number of owners whose exchange has finished.
     pub peers_done: u64,
-    /// Partitions shared with them, counted for each.
+    /// The number of shared partitions, counted once for each owner.
     pub partitions: u64,
-    /// Those that are equal by now.
+    /// The number of those that are equal so far.
     pub partitions_done: u64,
-    /// Keys that were different so far.
+    /// Keys found to differ so far.
     pub keys: u64,
-    /// Bytes sent and received so far, about.
+    /// The approximate number of bytes sent and received so far.
     pub bytes: u64,
-    /// Comparisons that ended early and are tried again.
+    /// The number of exchanges that failed. They are retried.
     pub attempts_failed: u64,
-    /// The last of them: with whom, and why.
+    /// The peer and the reason of the latest failure.
     pub last_failure: Option<(NodeId, String)>,
 }
 
-/// Why something is brought to somebody.
+/// Why data is being transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransferReason {
     /// This node lost its disk.
     Refill,
-    /// Somebody asked for this repair.
+    /// An operator requested the repair with this id.
     Repair(u64),
-    /// Copies that were kept for an owner that was away.
+    /// Hints are being delivered to an owner that was away.
     Hints,
 }
 
 impl TransferReason {
-    /// As metrics and status pages name it.
+    /// The name used in metrics and on status pages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Refill => "refill",
@@ -395,76 +404,79 @@ impl TransferReason {
     }
 }
 
-/// Something that is being brought to somebody.
+/// A data transfer in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferView {
-    /// Why.
+    /// Why the data is being transferred.
     pub reason: TransferReason,
-    /// To whom, if to another node.
+    /// The receiver, if it is another node.
     pub peer: Option<NodeId>,
-    /// When it was seen first, on the monotonic clock of [`crate::Now`], in milliseconds.
+    /// When the transfer was first observed, in milliseconds on the monotonic clock of
+    /// [`crate::Now`].
     pub began_mono_ms: u64,
-    /// When it was last seen to have got on, on the same clock.
+    /// When it last made progress, on the same clock.
     pub moved_mono_ms: u64,
-    /// Partitions that are left, of hints objects.
+    /// The number of partitions left or, for hints, the number of objects left.
     pub left: u64,
-    /// The most of them that there were.
+    /// The highest such number during the transfer.
     pub total: u64,
-    /// Bytes sent and received so far, about; 0 for hints.
+    /// The approximate number of bytes sent and received so far. It is 0 for hints.
     pub bytes: u64,
 }
 
-/// Without progress for so long, in milliseconds, a transfer is an alarm. A dozen times `exchange_answer_ms`.
+/// A transfer that makes no progress for this many milliseconds is reported as stalled. This is
+/// twelve times `exchange_answer_ms`.
 pub const STALLED_MS: u64 = 60_000;
 
 const _: () = assert!(
     STALLED_MS >= 12 * Options::DEFAULT.exchange_answer_ms as u64,
-    "answers may be late without an alarm"
+    "a few late answers must not count as a stall"
 );
 
 impl TransferView {
-    /// Whether it has not got on for so long that somebody should know.
+    /// Whether the transfer has made no progress for so long that an operator should be told.
     pub fn is_stalled(&self, mono_ms: u64) -> bool {
         mono_ms.saturating_sub(self.moved_mono_ms) >= STALLED_MS
     }
 }
 
-/// How far a node is in a change of the ring: partitions that are not here yet; if it leaves, objects that it owes to others.
+/// A node's progress in a ring change. It counts the partitions that the node has yet to receive
+/// or, if the node is leaving, the objects that it has yet to deliver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MoveProgress {
-    /// What is left.
+    /// The number remaining.
     pub left: u64,
-    /// What there was in all; 0 if nothing moves to the node.
+    /// The total, or 0 if nothing moves to the node.
     pub total: u64,
 }
 
-/// What a change of the ring would move.
+/// How much data a ring change would move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MovePlan {
-    /// Copies of partitions that come to nodes which do not have them.
+    /// The number of partition replicas that would move to a new node.
     pub moved: u64,
-    /// All copies of all partitions.
+    /// The total number of partition replicas.
     pub copies: u64,
 }
 
-/// A change of the ring that is under way.
+/// A ring change in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingChangeView {
-    /// The version of the cluster record in which it moves.
+    /// The version of the cluster record that describes the move.
     pub version: u64,
-    /// Members by the ring in force, and by the next.
+    /// The number of members in the current ring and in the next ring.
     pub members: (u64, u64),
-    /// Partitions of which at least one owner is another.
+    /// The number of partitions in which at least one owner changes.
     pub partitions: u64,
-    /// What is heard of each member that has a part in it; `None`: nothing yet.
+    /// The progress of each member that takes part, or `None` if it has not reported yet.
     pub progress: Vec<(NodeId, Option<MoveProgress>)>,
 }
 
-/// How far a node is that lost its disk.
+/// The progress of a node that is refilling after it lost its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefillView {
-    /// Partitions that were lost.
+    /// The number of partitions that were lost.
     pub partitions: u64,
-    /// Those that are served again.
+    /// The number of those that are served again.
     pub filled: u64,
 }

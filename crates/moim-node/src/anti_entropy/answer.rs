@@ -28,7 +28,7 @@ impl AntiEntropy {
         }
         let passed_ms = turn.store.trees().passed_ms();
         let answer = match ask {
-            Ask::Object { .. } => unreachable!("objects are the replica's"),
+            Ask::Object { .. } => unreachable!("the replica handles objects"),
             Ask::Begin => Answer::Begun(Self::comparison_start(turn)),
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
             Ask::Spans(spans) => Self::differing_spans(asker.node, terms, &spans, turn),
@@ -238,7 +238,7 @@ fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> An
         if no_room || named.contains(&sum) || objects.last().is_some_and(|(last, _)| *last == key) {
             continue;
         }
-        // Keys of one hash go together: a page ends between hashes.
+        // A page never splits keys with the same hash.
         if bytes >= PAGE_BYTES_MAX && last_hash != Some(key_hash) {
             complete_below = Some(key_hash);
             break;
@@ -248,6 +248,6 @@ fn compare_page(question: &PageOfEntries, no_room: bool, page: ListedPage) -> An
         objects.push((key, encoded));
     }
     let gets_on = complete_below.is_none_or(|end| end > question.from_hash);
-    debug_assert!(gets_on, "whoever asks would ask for the same page again");
+    debug_assert!(gets_on, "the page makes no progress");
     Answer::Entries { present, objects, complete_below }
 }

@@ -37,8 +37,10 @@ use crate::turn::{NOTHING, Timer};
 const WHOLE_ENTRIES_MIN: usize = 16;
 const WHOLE_ENTRIES_MAX: usize = 256;
 
-const _: () = assert!(WHOLE_ENTRIES_MIN <= WHOLE_ENTRIES_MAX, "some number of entries is a page");
-const _: () = assert!(WHOLE_ENTRIES_MAX <= PAGE_ENTRIES_MAX, "what is sent whole is read in less");
+const _: () =
+    assert!(WHOLE_ENTRIES_MIN <= WHOLE_ENTRIES_MAX, "the minimum page size exceeds the maximum");
+const _: () =
+    assert!(WHOLE_ENTRIES_MAX <= PAGE_ENTRIES_MAX, "pages of whole objects must not be longer");
 
 /// The most bulk questions that may wait for this node's rate limiter. Further ones are rejected.
 const DEFERRED_MAX: usize = 16;
@@ -67,7 +69,7 @@ impl BulkTransfer {
     /// Starts a transfer of a range of partitions. `empty` marks those in which this node has no data.
     pub(super) fn new(first: Partition, last: Partition, empty: [u64; 4]) -> Self {
         let is_one_run = last.get() - first.get() < RUN_PARTITIONS;
-        assert!(is_one_run, "a page says of each partition whether this node has any of it");
+        assert!(is_one_run, "the page covers more partitions than its bitmap can describe");
         let (from, _) = keyspace::partitions_range(first, last);
         let next = Some(BulkPage { from, last, empty });
         Self { next, todo: VecDeque::new(), in_flight: 0 }
@@ -184,7 +186,7 @@ impl AntiEntropy {
     fn read_asked_bulk(&mut self, asker: Asker, terms: &Terms, page: BulkPage, turn: &mut Turn) {
         let (_, to) = keyspace::partitions_range(page.last, page.last);
         let from = page.from.clone();
-        // What is sent whole soon fills an answer, and what does not fit has been read in vain.
+        // Whole objects fill an answer quickly, so read fewer entries to avoid wasted reads.
         let limit = if page.empty == [0; 4] { PAGE_ENTRIES_MAX } else { Self::whole_entries(turn) };
         if from >= to {
             let answer = Answer::Bulk { objects: Vec::new(), next: None };
@@ -246,7 +248,7 @@ impl AntiEntropy {
             }
         }
         let gets_on = next.as_ref().is_none_or(|next| *next > question.from);
-        debug_assert!(gets_on, "whoever asks would ask for the same page again");
+        debug_assert!(gets_on, "the page makes no progress");
         Answer::Bulk { objects, next }
     }
 }

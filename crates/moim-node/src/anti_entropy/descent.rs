@@ -96,14 +96,15 @@ impl Exchange {
         span: (u16, u16),
         mono_ms: u64,
     ) -> Self {
-        assert!(span.0 <= span.1, "a comparison that is about nothing finds everything equal");
+        assert!(span.0 <= span.1, "the range of partitions to compare is empty");
         Self {
             id,
             reason,
             terms,
             span,
             frontier: match reason {
-                // What its peer has was taken just before, so that all but a few partitions are equal.
+                // The bulk transfer has just copied the peer's data, so only a few partitions
+                // differ.
                 ExchangeReason::Fill => (span.0..=span.1).map(|at| (at, at)).collect(),
                 _ => parts(span, PARTITIONS_AT_ONCE).collect(),
             },
@@ -228,9 +229,9 @@ impl AntiEntropy {
         let is_here = transfer.as_ref().is_some_and(|transfer| transfer.is_here);
         let to = if is_here { turn.own() } else { peer };
         let reveals = match ask {
-            // That a comparison begins, and that nothing is held, tells nothing of what is.
+            // These questions reveal no stored data, so they need not wait for a sync.
             Ask::Begin | Ask::Bulk(_) => NOTHING,
-            // What goes to this node's own replica tells nobody anything.
+            // A question to this node's own replica reveals nothing to other nodes.
             _ if is_here => NOTHING,
             _ => turn.store.last_batch(),
         };
@@ -251,7 +252,7 @@ impl AntiEntropy {
             partitions <= PARTITIONS_AT_ONCE
         };
         let count = exchange.frontier.iter().take(SPANS_MAX).take_while(fits).count();
-        debug_assert!(count > 0, "what is left would never be compared");
+        debug_assert!(count > 0, "the remaining work would never be sent");
         let asked: Vec<_> = exchange.frontier.drain(..count).collect();
         exchange.asked.clone_from(&asked);
         let terms = exchange.terms;
@@ -307,7 +308,8 @@ impl AntiEntropy {
         if slices.len() <= SLICES_MAX || terms.namespace.is_some() {
             return self.ask_these_slices((peer, terms), partition, slices, turn);
         }
-        // More than one message names. What is not named counts as missing here, so the first could not go alone.
+        // The slices do not fit in one message, and the peer would treat unlisted ones as missing
+        // here. Compare each namespace separately instead.
         let all = turn.placement.namespaces().every().collect();
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|exchange| exchange.work.as_mut())
         {
@@ -400,7 +402,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let no_room = exchange.terms.no_room;
         let Some(work) = &mut exchange.work else { return };
-        // Without room here, the peer leaves out what this node lacks.
+        // If this node's disk is full, the peer omits the data that this node lacks.
         work.partial |= theirs.len() >= SLICES_MAX || no_room;
         for (namespace, slices) in small {
             let place = Place { partition, namespace };
@@ -468,7 +470,7 @@ impl AntiEntropy {
             self.progress(peer, |view| view.bytes += answer.bytes());
         }
         if result.as_ref().is_ok_and(|answer| !answer.is_to(question.step)) {
-            return self.end_exchange(peer, Some("it answered another question"), turn);
+            return self.end_exchange(peer, Some("its answer does not match the question"), turn);
         }
         match (result, question.transfer) {
             (Err(why), Some(transfer)) if self.goes_on_without((peer, &transfer), &why) => {
@@ -497,7 +499,9 @@ impl AntiEntropy {
             }
             (Ok(Answer::Done), None) => self.on_done(peer, turn),
             (Ok(Answer::Bulk { objects, next }), None) => self.on_bulk(peer, objects, next, turn),
-            (Ok(_), _) => self.end_exchange(peer, Some("it answered another question"), turn),
+            (Ok(_), _) => {
+                self.end_exchange(peer, Some("its answer does not match the question"), turn)
+            }
         }
     }
 }

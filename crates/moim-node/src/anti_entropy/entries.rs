@@ -110,7 +110,7 @@ pub(super) fn entries_of(
     for (persisted, encoded) in page.entries {
         let Some((_, key_hash, key)) = keyspace::split_data_key(&persisted) else { continue };
         hashes.push((key_hash, ()));
-        // What cannot be read is not held; reads report it.
+        // Treat an undecodable object as missing. Reads of the key report the error.
         let Ok(object) = Object::decode(encoded.clone()) else { continue };
         let counts = object.versions().iter().filter(|version| version.value().is_some());
         for version in counts.filter(|version| slices.contains(&Slice::of(version))) {
@@ -129,10 +129,11 @@ impl AntiEntropy {
     pub(super) fn begin_page(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let reason = if exchange.fills() { Reason::Refill } else { Reason::Repair };
-        // What the last page brought is paid for before the next begins: only then is it known.
+        // Charge the rate limiter for the previous page now, because its size is known only after
+        // the transfer.
         debug_assert!(
             exchange.paid_bytes <= exchange.view.bytes,
-            "what has moved is paid for once"
+            "more bytes were charged than transferred"
         );
         let bytes = exchange.view.bytes - exchange.paid_bytes;
         let id = exchange.id;
@@ -211,13 +212,13 @@ impl AntiEntropy {
         let Some(range) = self.range(peer) else { return };
         let (namespace, from_hash) = (range.place.namespace, range.from_hash);
         if complete_below.is_some_and(|below| below <= from_hash) {
-            return self.end_exchange(peer, Some("it does not get on"), turn);
+            return self.end_exchange(peer, Some("its pages make no progress"), turn);
         }
         let Some(page) = self.page(peer) else { return };
         page.end = [page.end, complete_below].into_iter().flatten().min();
         let mut named = BTreeSet::new();
-        // A key that both hold differently needs one way only: each way ends with the join at both. What comes is first,
-        // because a peer without room still gives.
+        // A key that differs needs a transfer in only one direction, because either direction ends
+        // with the join on both nodes. Fetch first, because a peer with a full disk can still send.
         for (key, object) in objects {
             if named.insert(key.clone()) {
                 page.todo.push_back((ObjectTransfer { is_here: true, namespace, key }, object));
@@ -249,7 +250,7 @@ impl AntiEntropy {
             }
             let Some((transfer, object)) = page.todo.pop_front() else { break };
             if is_full && !transfer.is_here && moim_core::object::is_plain_value(&object) {
-                // It would be refused like the one before.
+                // The object would be rejected like the previous one.
                 self.is_not_given(peer);
                 continue;
             }

@@ -86,7 +86,7 @@ enum PageRead {
 /// The most spans in one question.
 const SPANS_MAX: usize = 256;
 
-const _: () = assert!(SPANS_MAX <= u16::MAX as usize, "answers name spans by sixteen bits");
+const _: () = assert!(SPANS_MAX <= u16::MAX as usize, "a span's index must fit in 16 bits");
 
 /// The most partitions whose trees are summed in one step. Clients of both nodes wait while that runs.
 const PARTITIONS_AT_ONCE: u16 = 512;
@@ -108,7 +108,8 @@ const PAGE_BYTES_MAX: usize = 128 << 10;
 /// entries costs no more than sending the sums of 256 leaves.
 const SMALL_TREE_ENTRIES: u64 = 256;
 
-const _: () = assert!(SMALL_TREE_ENTRIES < PAGE_ENTRIES_MAX as u64, "a small tree is one page");
+const _: () =
+    assert!(SMALL_TREE_ENTRIES < PAGE_ENTRIES_MAX as u64, "a small tree must fit in one page");
 
 /// The most objects in flight in one exchange. The next constant is the limit for a refill.
 const OBJECTS_IN_FLIGHT_MAX: usize = 64;

@@ -47,7 +47,7 @@ impl AntiEntropy {
         let (partition, peer) = next.min()?;
         let first = partition - partition % RUN_PARTITIONS;
         let run = (first, (first + (RUN_PARTITIONS - 1)).min(count - 1));
-        debug_assert!(partition <= run.1, "a partition is missing that the ring does not have");
+        debug_assert!(partition <= run.1, "a missing partition is outside the ring");
         Some((peer, run))
     }
 

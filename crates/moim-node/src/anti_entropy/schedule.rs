@@ -106,7 +106,7 @@ impl Exchanges {
             }
         }
         self.demands.push_back(demand);
-        assert!(self.demands.len() <= REPAIRS_KEPT_MAX, "more repairs run than may");
+        assert!(self.demands.len() <= REPAIRS_KEPT_MAX, "too many repairs are running");
     }
 
     /// Returns the first repair on demand that is still waiting for this peer.
@@ -176,7 +176,7 @@ impl AntiEntropy {
             let span = partition.map_or(whole, |partition| (partition.get(), partition.get()));
             return self.begin_exchange(peer, ExchangeReason::Demand(id), (span, namespace), turn);
         }
-        // What is missing comes first: comparing it on schedule would only find it missing.
+        // Refill first. A periodic exchange would only find that the data is missing.
         if turn.copies.has_all() && Self::asks_on_schedule(peer, turn) && self.is_due(peer, turn) {
             self.begin_exchange(peer, ExchangeReason::Schedule, (whole, None), turn);
         }
@@ -225,10 +225,10 @@ impl AntiEntropy {
             filled: turn.copies.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
         };
-        assert_ne!(peer, turn.own(), "a node compares what it holds with others");
+        assert_ne!(peer, turn.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;
         let is_given = reason == ExchangeReason::Fill && self.exchanges.filled_now().contains(&run);
-        assert!(!is_given, "two peers give the same run of partitions");
+        assert!(!is_given, "the same partitions are being fetched from two peers");
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
         let mut exchange = Exchange::new((id, reason), terms, (first, last), turn.now.mono_ms);
@@ -239,9 +239,9 @@ impl AntiEntropy {
             exchange.bulk = Some(BulkTransfer::new(from, to, empty));
         }
         let replaced = self.exchanges.running.insert(peer, exchange);
-        assert!(replaced.is_none(), "one exchange at a time asks a peer");
+        assert!(replaced.is_none(), "an exchange with this peer is already running");
         let running = self.exchanges.running.len();
-        debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "more exchanges run than may");
+        debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "too many exchanges are running");
         self.progress(peer, |view| view.partitions = partitions as u64);
         self.question(peer, Ask::Begin, turn);
     }
@@ -303,7 +303,7 @@ impl AntiEntropy {
         view.peers_done += 1;
         view.partitions_done += done.partitions;
         let peers = view.peers_done + demand.waiting.len() as u64;
-        debug_assert_eq!(peers, view.peers, "each peer is done, or waited for");
+        debug_assert_eq!(peers, view.peers, "a peer is neither done nor pending");
         if demand.waiting.is_empty() {
             view.ended_mono_ms = Some(mono_ms);
         }

@@ -42,7 +42,7 @@ impl AntiEntropy {
         why: &Why,
     ) -> bool {
         match why {
-            // One of the two knows that it is gone; the other will hear of it another way.
+            // One replica knows that the version is gone. The other will learn that another way.
             Why::Forgotten | Why::ClockSkew(_) => true,
             Why::DiskFull => {
                 let fills = self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.fills());

@@ -46,7 +46,7 @@ impl Comparisons {
             kept.pop();
         }
         kept.push(Equal { since, horizon_ms });
-        assert!(kept.len() <= KEPT_MAX, "records of one pair grow");
+        assert!(kept.len() <= KEPT_MAX, "too many comparisons are kept for one peer");
     }
 
     /// Discards a partition's records, because its owners have changed.
@@ -78,7 +78,7 @@ mod tests {
     use moim_core::ring::PartitionCount;
 
     #[test]
-    fn a_comparison_counts_when_what_it_left_out_has_passed() {
+    fn a_comparison_counts_once_its_skipped_slices_have_passed() {
         let partition = PartitionCount::DEFAULT.partition(1).expect("below 4096");
         let peer = NodeId(2);
         let mut comparisons = Comparisons::default();

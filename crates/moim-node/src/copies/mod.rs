@@ -98,7 +98,10 @@ impl Copies {
 
     /// Restores from disk how far each partition was complete, except for partitions that need a refill.
     pub(crate) fn resume(&mut self, stored: Option<&Bytes>, placement: &Placement) {
-        debug_assert!(self.progress.is_empty(), "what the disk kept is older than what is known");
+        debug_assert!(
+            self.progress.is_empty(),
+            "persisted progress would overwrite newer progress"
+        );
         let Some(Ok((namespaces, reached))) = stored.map(keyspace::decode_complete) else { return };
         if namespaces != placement.fingerprint() {
             return;

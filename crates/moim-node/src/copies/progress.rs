@@ -26,7 +26,8 @@ impl Track {
             return value == last;
         }
         if self.points.len() >= POINTS_MAX {
-            // Every other point of the older half goes: long comparisons still find one not too far back.
+            // Drop every second point of the older half, so that a long comparison still finds a
+            // point that is not too far back.
             let mut index = 0;
             self.points.retain(|_| {
                 index += 1;
@@ -34,9 +35,9 @@ impl Track {
             });
         }
         let is_later = self.points.back().is_none_or(|&(before, _)| before <= at);
-        debug_assert!(is_later, "what was known before a moment is looked up by the order of time");
+        debug_assert!(is_later, "the points of a track must be in time order");
         self.points.push_back((at, value));
-        debug_assert!(self.points.len() <= POINTS_MAX, "a track keeps more and more points");
+        debug_assert!(self.points.len() <= POINTS_MAX, "a track has too many points");
         true
     }
 
@@ -106,7 +107,7 @@ impl Progress {
             self.candidate = Some((until, now));
         }
         assert!(self.stable <= self.kept, "stable but not complete");
-        assert!(self.kept <= self.complete, "the disk keeps more than is known");
+        assert!(self.kept <= self.complete, "the persisted time is ahead of the complete time");
     }
 
     /// Discards the candidate, because an owner may have forgotten how far it was complete.
@@ -124,19 +125,19 @@ mod tests {
     }
 
     #[test]
-    fn a_track_answers_with_what_was_known_before() {
+    fn a_track_returns_the_last_value_before_a_time() {
         let mut track = Track::default();
         assert_eq!(track.before(at(9)), Hlc::ZERO);
         track.grow(at(10), at(5));
         track.grow(at(20), at(5));
         track.grow(at(30), at(25));
-        assert_eq!(track.before(at(10)), Hlc::ZERO, "the same moment has no order");
+        assert_eq!(track.before(at(10)), Hlc::ZERO, "a point at the same time does not count");
         assert_eq!(track.before(at(25)), at(5));
         assert_eq!(track.before(at(31)), at(25));
     }
 
     #[test]
-    fn a_track_is_bounded_and_never_says_too_much() {
+    fn a_track_is_bounded_and_never_overestimates() {
         let mut track = Track::default();
         for ms in 1..10_000 {
             track.grow(at(ms), at(ms));
@@ -152,18 +153,22 @@ mod tests {
     fn each_step_waits_for_the_one_before() {
         let mut progress = Progress::default();
         progress.advance((at(10), at(8)), at(5), Hlc::ZERO);
-        assert_eq!((progress.complete, progress.stable), (at(5), Hlc::ZERO), "others are not");
+        assert_eq!(
+            (progress.complete, progress.stable),
+            (at(5), Hlc::ZERO),
+            "the other owners are not complete"
+        );
         progress.keep();
         progress.advance((at(20), at(18)), at(15), at(4));
-        assert_eq!(progress.stable, Hlc::ZERO, "copies read before 20 may be on their way");
+        assert_eq!(progress.stable, Hlc::ZERO, "objects read before 20 may be in flight");
         progress.advance((at(30), at(19)), at(15), at(4));
-        assert_eq!(progress.stable, Hlc::ZERO, "one still may");
+        assert_eq!(progress.stable, Hlc::ZERO, "one may still be in flight");
         progress.advance((at(31), at(20)), at(15), at(4));
         assert_eq!(progress.stable, at(4));
     }
 
     #[test]
-    fn what_is_not_complete_here_is_not_stable() {
+    fn stability_requires_local_completeness() {
         let mut progress = Progress::default();
         progress.advance((at(9), at(8)), at(3), at(7));
         progress.keep();
@@ -175,7 +180,7 @@ mod tests {
     /// If completeness counted while it was only in memory, the node could accept forgotten versions again after a
     /// crash.
     #[test]
-    fn what_the_disk_does_not_keep_is_not_stable() {
+    fn stability_requires_persisted_completeness() {
         let mut progress = Progress::default();
         for ms in [10, 20, 30] {
             progress.advance((at(ms), at(ms - 1)), at(5), at(5));
@@ -189,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_restarts_voids_what_was_about_to_be_stable() {
+    fn an_owners_restart_cancels_pending_stability() {
         let mut progress = Progress::default();
         progress.advance((at(9), at(8)), at(5), at(5));
         progress.keep();

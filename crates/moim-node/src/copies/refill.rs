@@ -126,7 +126,7 @@ impl Refill {
 
     pub(crate) fn view(&self) -> RefillView {
         let left = self.pending.len() as u64;
-        debug_assert!(left <= self.partitions, "no more is missing than was lost");
+        debug_assert!(left <= self.partitions, "more partitions are missing than were lost");
         RefillView { partitions: self.partitions, filled: self.partitions - left }
     }
 
@@ -215,7 +215,8 @@ fn is_enough(
         let is_in_force = placement.is_in_force(partition, policy);
         let centres = placement.centres(&others, policy);
         let groups = if centres.is_empty() { &[u32::MAX][..] } else { &centres[..] };
-        // Where copies are counted by data centre, a write may be held by owners of one alone, and this node is of the first.
+        // When quorums are counted per data centre, a write may be held in only one of them. This
+        // node belongs to the first group.
         groups.iter().enumerate().all(|(at, &group)| {
             let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
             let others: Owners = of_group.map(|(_, &peer)| peer).collect();
@@ -236,7 +237,7 @@ fn is_enough_of(
     if copies == 0 {
         return true;
     }
-    // So many of a number of copies are in one group at least.
+    // The minimum number of these copies that one group must hold.
     let groups = u8::try_from(groups).unwrap_or(u8::MAX);
     let resolve = |level: Level| match level {
         Level::Count(count) => count.div_ceil(groups),

@@ -53,7 +53,7 @@ impl Gossip {
         {
             return;
         }
-        // Nothing is above the largest number; whoever says so is not to be outdone.
+        // The largest generation cannot be exceeded, so ignore it.
         let Some(generation) = theirs.checked_add(1) else { return };
         let answers = match self.other_run {
             Some(other) if other.run == entry.published.run => other.answers + 1,
@@ -61,7 +61,7 @@ impl Gossip {
         };
         self.other_run = Some(OtherRun { run: entry.published.run, answers });
         let before = self.published.heartbeat.generation;
-        debug_assert!(generation > before, "others would take the next heartbeats for old ones");
+        debug_assert!(generation > before, "the generation did not increase");
         self.published.heartbeat = Heartbeat { generation, counter: 0 };
         self.published.raised = generation - self.first_generation;
         self.profile_news = self.news_rounds();

@@ -59,7 +59,7 @@ impl Member {
             return;
         }
         let (before, after) = (self.published.heartbeat, entry.published.heartbeat);
-        debug_assert!(before <= after, "states are in the order of their heartbeats first");
+        debug_assert!(before <= after, "a join moved the heartbeat backwards");
         if after > before {
             if after.generation == before.generation {
                 let interval_ms = mono_ms.saturating_sub(self.grown_mono_ms);
@@ -67,7 +67,7 @@ impl Member {
                 self.suspect_after_ms = self.intervals.suspect_after_ms(thresholds);
                 self.lost_after_ms = self.intervals.lost_after_ms(thresholds);
                 let is_stricter = self.lost_after_ms <= self.suspect_after_ms;
-                debug_assert!(is_stricter, "who is not connected is suspected sooner");
+                debug_assert!(is_stricter, "a disconnected member must be suspected sooner");
             }
             self.grown_mono_ms = mono_ms;
             self.suspected = false;

@@ -187,7 +187,7 @@ impl Gossip {
         }
         assert!(!self.members.contains_key(&own), "a node would suspect itself");
         self.profile_news = self.news_rounds();
-        // Over more hops heartbeats come less regularly, and silence says less.
+        // Heartbeats that travel more hops arrive less regularly, so silence means less.
         let hops = self.members.len().max(1).ilog(self.fanout + 1);
         self.thresholds.spread_ms = hops * self.thresholds.period_ms / SPREAD_PER_PERIOD;
         self.quiet_until_mono_ms = 0;
@@ -204,7 +204,7 @@ impl Gossip {
                 self.hear_of_self(entry, &mut news);
                 continue;
             }
-            // Whoever is no member of this node's record is not spoken of.
+            // Ignore nodes that are not members in this node's record.
             let Some(member) = self.members.get_mut(&entry.member) else { continue };
             member.join(entry, &self.thresholds, mono_ms);
             self.quiet_until_mono_ms = self.quiet_until_mono_ms.min(member.suspicious_mono_ms());
@@ -223,7 +223,7 @@ impl Gossip {
                 news.moved.push(info.clone());
             }
         }
-        // Assessing everybody is what hearing a list would cost most, with a thousand members.
+        // With a thousand members, assessing all of them would dominate the cost of a list.
         if !was_calm || !self.doubts.is_empty() {
             self.assess(mono_ms);
         }

@@ -83,7 +83,7 @@ impl Intervals {
         self.sum += interval_ms;
         self.squares += interval_ms * interval_ms;
         let sum = || self.ms.iter().copied().map(u64::from).sum::<u64>();
-        debug_assert_eq!(self.sum, sum(), "the mean is that of the intervals remembered");
+        debug_assert_eq!(self.sum, sum(), "the running sum does not match the intervals");
     }
 
     /// Returns the length of silence after which a connected member is suspected.
@@ -114,7 +114,8 @@ impl Intervals {
 
     fn deviation_ms(&self, thresholds: &Thresholds) -> u64 {
         let count = self.ms.len() as u64;
-        // Exact in whole numbers: the mean of the squares is never below the square of the mean.
+        // This is exact in integers, and the mean of the squares is never below the square of the
+        // mean.
         let spread = count * self.squares - self.sum * self.sum;
         let variance = spread.checked_div(count * count).unwrap_or(0);
         let few = self.ms.len() < TRUSTED;
@@ -128,7 +129,7 @@ fn phi(deviations: f64) -> f64 {
     let tail = (-deviations * (1.5976 + 0.070_566 * deviations * deviations)).exp();
     // For large silences 1 + tail is 1; for small ones tail / (1 + tail) tends to 1 and phi to 0.
     let chance = if tail.is_infinite() { 1.0 } else { tail / (1.0 + tail) };
-    // Adding zero makes a negative zero a plain one.
+    // Adding zero turns a negative zero into a positive one.
     (-chance.log10()).clamp(0.0, PHI_MAX) + 0.0
 }
 
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn little_known_members_are_given_more_time() {
+    fn members_with_few_heartbeats_are_given_more_time() {
         let unknown = Intervals::default();
         assert!(unknown.suspect_after_ms(&thresholds()) > 5_000);
         let known = intervals(&[1_000; 16]);
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_does_not_teach_patience() {
+    fn an_outage_does_not_slow_later_detection() {
         let mut steady = intervals(&[1_000; 63]);
         let before_ms = steady.suspect_after_ms(&thresholds());
         steady.add(3_600_000, &thresholds());
@@ -214,7 +215,7 @@ mod tests {
         }
 
         #[test]
-        fn suspicion_comes_with_the_threshold_and_has_a_floor(
+        fn suspicion_starts_at_the_threshold_and_has_a_minimum_delay(
             ms in prop::collection::vec(0_u64..10_000, 0..80),
         ) {
             let (intervals, thresholds) = (intervals(&ms), thresholds());

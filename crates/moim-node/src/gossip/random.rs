@@ -20,7 +20,7 @@ impl SplitMix64 {
     /// Returns a number below `bound`, which must not be 0. The modulo bias is too small to matter for gossip.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         assert!(bound > 0, "nothing to choose from");
-        usize::try_from(self.bits() % bound as u64).expect("below a usize")
+        usize::try_from(self.bits() % bound as u64).expect("the bound is a usize")
     }
 
     /// Removes and returns up to `count` random elements.

@@ -82,7 +82,7 @@ impl Gossip {
         self.published.low_watermark = own.low_watermark;
         self.published.load = own.load;
         self.published.stopping = own.stopping;
-        debug_assert!(self.durable <= own.durable, "what is durable stays so while a node runs");
+        debug_assert!(self.durable <= own.durable, "the durable batch moved backwards");
         self.durable = own.durable;
         self.published.suspects = self.suspects(options.gossip_suspects_max);
         self.profile_news = self.profile_news.saturating_sub(1);
@@ -139,7 +139,7 @@ impl Gossip {
             targets.extend(self.random.draw(&mut dead, 1));
         }
         let most = options.gossip_fanout.max(1) + 1;
-        debug_assert!(targets.len() <= most, "what heartbeats cost grows with the cluster");
+        debug_assert!(targets.len() <= most, "a heartbeat has too many targets");
         targets
     }
 

@@ -72,17 +72,17 @@ fn one_reporter_makes_suspect_and_two_make_down() {
     beat(&mut gossip, &[2, 3, 4], 0..20);
     assert_eq!(states(&gossip, &[1, 2, 3, 4]), [Alive; 4]);
     beat(&mut gossip, &[2, 3], 20..24);
-    assert_eq!(states(&gossip, &[2, 3, 4]), [Alive, Alive, Suspect], "this node alone");
+    assert_eq!(states(&gossip, &[2, 3, 4]), [Alive, Alive, Suspect], "only this node suspects it");
     gossip.hear(&[entry(2, 24, &[(4, 18)])], START_MS + 24_000);
-    assert_eq!(gossip.state(NodeId(4)), Suspect, "another heartbeat is another suspicion");
+    assert_eq!(gossip.state(NodeId(4)), Suspect, "the suspicions refer to different heartbeats");
     gossip.hear(&[entry(2, 25, &[(4, 19)])], START_MS + 25_000);
     assert_eq!(gossip.state(NodeId(4)), Down);
     let reporters = gossip.views(START_MS + 25_000).remove(3).reporters;
     assert_eq!(reporters, [NodeId(1), NodeId(2)]);
     gossip.hear(&[entry(2, 26, &[])], START_MS + 26_000);
-    assert_eq!(gossip.state(NodeId(4)), Down, "until the heartbeat is outdone");
+    assert_eq!(gossip.state(NodeId(4)), Down, "down until a newer heartbeat arrives");
     gossip.hear(&[entry(4, 20, &[])], START_MS + 26_000);
-    assert_eq!(gossip.state(NodeId(4)), Alive, "void at the next heartbeat");
+    assert_eq!(gossip.state(NodeId(4)), Alive, "the next heartbeat cancels the verdict");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn two_nodes_of_a_machine_are_one_reporter() {
 }
 
 #[test]
-fn the_last_two_need_one_reporter() {
+fn one_reporter_suffices_without_another_live_witness() {
     let mut gossip = gossip(1, &[1, 2]);
     beat(&mut gossip, &[2], 0..20);
     beat(&mut gossip, &[], 20..24);
@@ -105,11 +105,11 @@ fn the_last_two_need_one_reporter() {
     let mut three = self::gossip(1, &[1, 2, 3]);
     beat(&mut three, &[2, 3], 0..20);
     beat(&mut three, &[], 20..24);
-    assert_eq!(states(&three, &[2, 3]), [MemberState::Down; 2], "no other witness lives");
+    assert_eq!(states(&three, &[2, 3]), [MemberState::Down; 2], "no other witness is alive");
 }
 
 #[test]
-fn reports_of_the_suspected_do_not_count() {
+fn reports_from_suspected_members_do_not_count() {
     let mut gossip = gossip(1, &[1, 2, 3, 4]);
     beat(&mut gossip, &[2, 3, 4], 0..19);
     gossip
@@ -121,19 +121,19 @@ fn reports_of_the_suspected_do_not_count() {
 }
 
 #[test]
-fn a_pause_of_this_node_is_nobody_elses_silence() {
+fn a_local_pause_does_not_count_as_silence() {
     let mut gossip = gossip(1, &[1, 2]);
     beat(&mut gossip, &[2], 0..20);
     let resumed_ms = START_MS + 100_000;
     gossip.pause(80_000, resumed_ms);
     assert_eq!(gossip.judge(resumed_ms, []), 0);
-    assert_eq!(gossip.judge(resumed_ms + 1_200, []), 0, "the gap was taken out");
+    assert_eq!(gossip.judge(resumed_ms + 1_200, []), 0, "the pause is excluded");
     assert_eq!(gossip.judge(resumed_ms + 3_000, []), 1, "silence after it counts");
     assert_eq!(gossip.state(NodeId(2)), MemberState::Down);
 }
 
 #[test]
-fn a_lost_connection_makes_suspicion_quick_but_not_alone() {
+fn a_lost_connection_speeds_up_suspicion_but_does_not_cause_it() {
     let mut gossip = gossip(1, &[1, 2, 3]);
     beat(&mut gossip, &[2, 3], 0..20);
     let lost = [NodeId(2)];
@@ -144,7 +144,7 @@ fn a_lost_connection_makes_suspicion_quick_but_not_alone() {
 }
 
 #[test]
-fn a_member_that_says_so_is_stopping() {
+fn a_member_that_announces_its_shutdown_is_stopping() {
     let mut gossip = gossip(1, &[1, 2]);
     let mut stopping = entry(2, 1, &[]);
     stopping.published.stopping = true;
@@ -171,7 +171,7 @@ fn the_low_watermark_is_the_lowest_and_unknown_members_make_it_zero() {
 }
 
 #[test]
-fn a_node_below_what_others_heard_is_told() {
+fn a_node_learns_that_it_lost_durable_batches() {
     let mut wiped = gossip(2, &[1, 2]);
     let mut other = gossip(1, &[1, 2]);
     other.hear(&[entry(2, 40, &[])], START_MS);
@@ -188,7 +188,7 @@ fn a_node_below_what_others_heard_is_told() {
 }
 
 #[test]
-fn a_left_over_word_of_an_earlier_run_is_outdone() {
+fn a_node_raises_its_generation_above_an_earlier_run() {
     let mut gossip = gossip(1, &[1, 2]);
     let mut old = entry(1, 77, &[]);
     old.published.heartbeat.generation = 900;
@@ -200,7 +200,7 @@ fn a_left_over_word_of_an_earlier_run_is_outdone() {
 }
 
 #[test]
-fn of_two_processes_with_one_id_the_later_gives_way_without_ever_meeting() {
+fn the_later_of_two_processes_with_one_id_halts_without_a_connection() {
     let mut third = gossip(2, &[1, 2]);
     let process = |run: u64, generation: u64| {
         let mut gossip = Gossip::new(info(1), generation, run << 32, run, &Options::default());
@@ -269,7 +269,7 @@ fn lists_are_sent_in_messages_of_bounded_size() {
 }
 
 #[test]
-fn a_word_names_those_first_on_whom_there_is_no_verdict() {
+fn suspicions_without_a_verdict_are_published_first() {
     let nodes: Vec<u64> = (1..=9).collect();
     let mut gossip = gossip(1, &nodes);
     beat(&mut gossip, &nodes[1..], 0..20);
@@ -311,7 +311,7 @@ fn known(lists: &[&[GossipEntry]]) -> Vec<GossipEntry> {
 
 proptest! {
     #[test]
-    fn lists_join(a in prop::collection::vec(any_entry(), 0..12),
+    fn lists_join_in_any_order(a in prop::collection::vec(any_entry(), 0..12),
                   b in prop::collection::vec(any_entry(), 0..12),
                   c in prop::collection::vec(any_entry(), 0..12)) {
         let all = known(&[&a, &b, &c]);
@@ -322,7 +322,7 @@ proptest! {
     }
 
     #[test]
-    fn who_is_not_looked_at_would_not_have_changed(
+    fn skipping_assessments_does_not_change_any_state(
         lists in prop::collection::vec((prop::collection::vec(any_entry(), 0..4), 0_u64..4_000), 1..30),
     ) {
         let mut gossip = gossip(1, &[1, 2, 3, 4, 5]);
@@ -345,7 +345,7 @@ proptest! {
     }
 
     #[test]
-    fn strange_lists_do_no_harm(entries in prop::collection::vec(any_entry(), 0..20),
+    fn arbitrary_lists_do_no_harm(entries in prop::collection::vec(any_entry(), 0..20),
                                 generation: u64, counter: u64, at_ms in 0_u64..100_000) {
         let mut gossip = gossip(1, &[1, 2, 3]);
         let mut entries = entries;

@@ -61,9 +61,12 @@ impl Gossip {
     pub(super) fn assess(&mut self, mono_ms: u64) {
         let is_known =
             |(node, member): (_, &Member)| member.is_doubtful() == self.doubts.contains(node);
-        debug_assert!(self.members.iter().all(is_known), "a suspicion that nobody looks at");
+        debug_assert!(
+            self.members.iter().all(is_known),
+            "the set of doubted members is out of date"
+        );
         let reported = self.reported();
-        // Who lives matters for the number of reporters alone, and often there are none.
+        // The live machines are needed only to count reporters, and usually there are none.
         let alive = if reported.is_empty() { BTreeMap::new() } else { self.living_machines() };
         let enough = if self.is_credulous { 1 } else { REPORTERS };
         for (node, member) in &mut self.members {
@@ -72,10 +75,7 @@ impl Gossip {
                 let only_itself =
                     member.is_witness() && alive.get(&member.info.member.machine) == Some(&1);
                 let witnesses = alive.len() - usize::from(only_itself);
-                debug_assert!(
-                    witnesses > 0,
-                    "this node is a witness, or nobody makes a member down"
-                );
+                debug_assert!(witnesses > 0, "this node must count as a witness");
                 member.down |= reporters >= enough.min(witnesses);
             }
             member.settle(reporters, mono_ms);

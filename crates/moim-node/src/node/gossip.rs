@@ -1,4 +1,5 @@
-//! The node's side of gossip: timers, messages, what is persisted of it, and what follows from news.
+//! Connects `gossip` to the rest of the node. It sends heartbeats on a timer, persists the node's
+//! generation, and acts on incoming news such as a changed address or a duplicate node id.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::status::{MemberState, MemberView, PeerState};
 use crate::turn::{Timer, Turn};
 
 impl Node {
-    /// Raises the heartbeat, and tells a few.
+    /// Increments the heartbeat and sends it to a few peers.
     pub(crate) fn on_gossip_tick(&mut self) {
         let next = self.turn.now.mono_ms + u64::from(self.turn.options.gossip_period_ms);
         self.turn.timers.set(next, Timer::Gossip);
@@ -33,7 +34,7 @@ impl Node {
         self.post(messages);
     }
 
-    /// Looks for members whose silence has become suspicious, and reports them at once.
+    /// Suspects the members that have been silent for too long, and reports new suspicions at once.
     pub(crate) fn judge_members(&mut self) {
         if !self.speaks() {
             return;
@@ -50,7 +51,7 @@ impl Node {
         }
     }
 
-    /// A peer says what it knows of all members.
+    /// Handles a gossip list from a peer.
     pub(crate) fn on_gossip(&mut self, from: NodeId, entries: &[GossipEntry]) {
         let known = self.record().is_some_and(|record| record.member(from).is_some());
         if !known {
@@ -73,7 +74,7 @@ impl Node {
         }
     }
 
-    /// A connection to a member stands, and it said who it is.
+    /// Updates a newly connected member's addresses and sends it a gossip list.
     pub(crate) fn greet(&mut self, info: &MemberInfo) {
         if self.turn.gossip.meet(info) {
             self.members_moved(std::slice::from_ref(info));
@@ -90,20 +91,22 @@ impl Node {
         self.beat();
     }
 
-    /// The server is stopping: whoever hears it in time need not find out by silence.
+    /// Starts draining and sends a heartbeat, so that peers learn of the shutdown without waiting
+    /// for a timeout.
     pub(crate) fn on_stop(&mut self) {
         self.turn.drain.begin();
         self.beat();
     }
 
-    /// This node stood still for so long.
+    /// Records that this node itself was paused for `gap_ms`.
     pub(crate) fn paused(&mut self, gap_ms: u64) {
         self.turn.stats.pauses += 1;
         self.turn.peers.pause(gap_ms);
         self.turn.gossip.pause(gap_ms, self.turn.now.mono_ms);
     }
 
-    /// Persists the generation; no heartbeat leaves under it before that is durable, or a restart could use it again.
+    /// Persists the generation. Heartbeats are held back until it is durable, because a restart
+    /// could otherwise reuse it.
     pub(crate) fn keep_generation(&mut self) {
         let generation = self.turn.gossip.heartbeat().generation;
         let key = Bytes::from_static(keyspace::META_GENERATION);
@@ -112,14 +115,15 @@ impl Node {
             self.turn.store.write(Write::Put { family: Family::Meta, key, value });
     }
 
-    /// Members as gossip knows them, this node included.
+    /// The gossip state of all members, including this node.
     pub fn members(&self) -> Vec<MemberView> {
         self.turn.gossip.views(self.turn.now.mono_ms)
     }
 
-    /// Nodes that clients may be sent to: this one first, then members that are neither down nor about to stop. Of those
-    /// that were never heard, the ones that can be reached. If this node is cut off, those that it takes for down as well:
-    /// they are likely to serve what it cannot.
+    /// The nodes that clients may be redirected to: this node first, then the members that are
+    /// neither down nor stopping. A member without any heartbeat yet is included if it is
+    /// reachable. If this node is cut off, the members that it considers down are included too,
+    /// because they can probably serve the requests that it cannot.
     pub fn present(&self) -> Vec<NodeId> {
         let own = self.turn.own();
         let is_cut_off = self.is_cut_off();
@@ -140,8 +144,9 @@ impl Node {
         }
     }
 
-    /// Whether this node and the members that are not away stand on less than half of all machines. Then the others may be
-    /// a majority that lives, and this node the one that was lost.
+    /// Whether this node and the members that it sees alive run on fewer than half of all machines.
+    /// In that case the others may be a live majority, and this node may be the one that is
+    /// isolated.
     fn is_cut_off(&self) -> bool {
         let Some(record) = self.record() else { return false };
         let own = self.turn.own();
@@ -151,12 +156,13 @@ impl Node {
         machines.len() * 2 < record.ring.machines()
     }
 
-    /// What members agree on of a node.
+    /// The state of a member as agreed by gossip.
     pub fn member_state(&self, node: NodeId) -> MemberState {
         self.turn.gossip.state(node)
     }
 
-    /// A node that belongs to a cluster and serves has heartbeats; one that stopped serving is to be found silent.
+    /// Whether this node sends heartbeats. It does once it belongs to a cluster. A halted node
+    /// stops, so that its peers detect the failure.
     fn speaks(&self) -> bool {
         self.turn.adopted && self.turn.halted.is_none()
     }
@@ -172,7 +178,7 @@ impl Node {
 
     fn post(&mut self, messages: Vec<GossipMessage>) {
         for GossipMessage { to, entries } in messages {
-            debug_assert_ne!(to, self.turn.own(), "a node tells others that it lives");
+            debug_assert_ne!(to, self.turn.own(), "a node sent gossip to itself");
             self.turn.stats.gossip_sent += 1;
             self.turn.send(to, self.turn.generation_batch, Message::Gossip(entries));
         }

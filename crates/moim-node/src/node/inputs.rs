@@ -1,4 +1,5 @@
-//! Whom inputs, messages, timers and reads are for.
+//! Dispatches each input, peer message, timer and completed disk read to the part of the node that
+//! handles it.
 
 use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
@@ -16,7 +17,7 @@ use crate::stored::Stored;
 use crate::target::Asker;
 use crate::turn::{NOTHING, Task, Timer};
 
-/// More messages to itself than a node deals with in any turn: one that answers itself for ever is to be seen.
+/// More tasks and local messages than any turn should need. Reaching it reveals an endless loop.
 const LOCAL_STEPS_MAX: u64 = 1 << 20;
 
 impl Node {
@@ -44,7 +45,7 @@ impl Node {
                 self.on_stop();
                 self.anti_entropy.stop();
             }
-            // Taken when the turn began.
+            // Already handled at the start of the turn.
             Input::Queued(_) => {}
         }
     }
@@ -75,11 +76,11 @@ impl Node {
         }
     }
 
-    /// What parts want of each other, and messages to this node's own replica and coordinator.
+    /// Runs the queued tasks, and delivers the messages that this node has sent to itself.
     pub(super) fn run_local(&mut self) {
         let own = self.turn.own();
         for step in 0_u64.. {
-            debug_assert!(step < LOCAL_STEPS_MAX, "a turn goes round in circles");
+            debug_assert!(step < LOCAL_STEPS_MAX, "a turn is in an endless loop");
             if let Some(task) = self.turn.tasks.pop_front() {
                 self.on_task(task);
             } else if let Some(message) = self.turn.local.pop_front() {
@@ -90,7 +91,7 @@ impl Node {
         }
     }
 
-    /// What parts want of each other.
+    /// Runs the tasks that parts have queued for each other.
     pub(super) fn run_tasks(&mut self) {
         while let Some(task) = self.turn.tasks.pop_front() {
             self.on_task(task);
@@ -203,7 +204,7 @@ impl Node {
         }
     }
 
-    /// Questions about many keys or all, and their answers.
+    /// Dispatches the requests and replies that are not about a single key.
     fn on_overview(&mut self, from: NodeId, message: Message) {
         let turn = &mut self.turn;
         match message {
@@ -225,7 +226,7 @@ impl Node {
             Message::HeatReply { op, report } => {
                 self.coordinator.on_heat_reply(from, op, Ok(report), turn);
             }
-            _ => unreachable!("messages about one key are for others"),
+            _ => unreachable!("single-key messages are dispatched by on_message"),
         }
     }
 
@@ -241,7 +242,7 @@ impl Node {
         }
     }
 
-    /// A write from another data centre, for this node and others here.
+    /// Handles a write from another data centre: passes it on to the local owners and stores it.
     fn on_relay(&mut self, op: OpId, mut write: RelayedWrite) {
         let pass_to = std::mem::take(&mut write.pass_to);
         for owner in pass_to {
@@ -256,7 +257,7 @@ impl Node {
 
     /// `want` also says whether the read is a use of the key.
     fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (Want, bool)) {
-        // What this node keeps for others is no copy that it owns.
+        // A hinted read looks in the hint store, so it cannot take the shortcut for owners.
         let is_own = asker.node == self.turn.own() && want.0 != Want::Hinted;
         let turn = &mut self.turn;
         match is_own.then(|| self.coordinator.read_target(asker.op)).flatten() {
@@ -275,7 +276,7 @@ impl Node {
         }
     }
 
-    /// A peer compares what it holds with what this node holds.
+    /// Handles a peer's question in an anti-entropy exchange.
     fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: Ask) {
         let turn = &mut self.turn;
         match (check_terms(terms, turn), ask) {
@@ -290,7 +291,7 @@ impl Node {
         }
     }
 
-    /// An operation's time is over.
+    /// Handles the timeout of an operation.
     fn on_deadline(&mut self, id: OpId) {
         let turn = &mut self.turn;
         if !self.coordinator.on_deadline(id, turn) && !self.anti_entropy.question_failed(id, turn) {
@@ -298,14 +299,14 @@ impl Node {
         }
     }
 
-    /// A peer runs an older version and does not know the message of this operation.
+    /// Handles the reply of a peer that runs an older version and does not understand the request.
     fn on_unsupported(&mut self, from: NodeId, id: OpId) {
         let turn = &mut self.turn;
         if !self.coordinator.refused(id, from, Why::Unsupported, turn)
             && !self.anti_entropy.question_failed(id, turn)
             && !self.replica.delivery_failed(id, turn)
         {
-            // It passes nothing on either: there is nothing to wait for.
+            // Such a peer never hands over keys, so do not wait for it.
             self.coordinator.on_handed_over(from, id, turn);
         }
     }
@@ -335,7 +336,7 @@ impl Node {
         self.turn.store.end_load(&key);
     }
 
-    /// A page has been read from disk.
+    /// Passes a page that was read from disk to the part that asked for it.
     fn on_listed(&mut self, id: ReadId, mut page: Result<ListedPage, String>) {
         let turn = &mut self.turn;
         turn.listed(id);
@@ -358,7 +359,7 @@ impl Node {
         }
     }
 
-    /// Looks how far things are stable, tells co-owners, and forgets a little.
+    /// Advances the stable time, reports it to the other owners, and continues the sweep.
     fn on_stability_tick(&mut self) {
         let turn = &mut self.turn;
         let next = turn.now.mono_ms + u64::from(turn.options.stability_tick_ms);
@@ -366,7 +367,8 @@ impl Node {
         if turn.readiness().is_err() {
             return;
         }
-        // Low watermarks, and with them all of this, go on in a cluster where nobody writes.
+        // Advance the clock, so that the low watermark and the stable time advance even when there
+        // are no writes.
         if turn.clock.last().millis() < turn.now.wall_ms {
             turn.stamp();
         }

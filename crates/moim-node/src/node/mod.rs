@@ -1,19 +1,20 @@
-//! The node: its parts, and [`Node::turn`], which everything enters and leaves by.
+//! The [`Node`] type, which owns all parts of a node, and its single entry point [`Node::turn`].
 //!
-//! A turn drains what has arrived, rings the timers that are due, and ends with one batch for the disk. Messages to the
-//! node's own replica go through a queue of the turn, after they have passed the gate like any other.
+//! A turn processes all inputs, fires the timers that are due, and ends by sending one batch to the
+//! disk. A message to the node's own replica passes the gate like any other, and is then delivered
+//! through a local queue within a turn.
 //!
-//! Nothing is decided here: each input, message and timer goes to the part that it is for, and what a part wants of another
-//! is brought there.
+//! This module only dispatches. It passes each input, message and timer to the part that handles
+//! it, and carries tasks from one part to another.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `inputs` | whom messages, timers and reads are for |
-//! | `meeting` | who is let in, how the founding record comes about, and keeping the record |
-//! | `records` | what follows when the record changes |
-//! | `gossip` | heartbeats, and what follows from news |
-//! | `transfers` | how far what is brought to somebody is, and whether it gets on |
-//! | `status` | what a node shows of itself |
+//! | `inputs` | dispatching messages, timers and disk reads |
+//! | `meeting` | admitting peers, founding a cluster, and persisting the record |
+//! | `records` | reacting to a new cluster record |
+//! | `gossip` | sending heartbeats and acting on gossip |
+//! | `transfers` | tracking the progress of data transfers |
+//! | `status` | read-only views of the node's state |
 
 mod gossip;
 mod inputs;
@@ -41,10 +42,10 @@ use crate::stability::Stability;
 use crate::turn::{Timer, Turn};
 use transfers::Transfers;
 
-/// One node: one loop, one member of the ring.
+/// One member of the ring, driven by one event loop.
 #[derive(Debug)]
 pub struct Node {
-    /// What all parts work with.
+    /// The state that all parts share.
     turn: Turn,
     coordinator: Coordinator,
     replica: Replica,
@@ -52,18 +53,19 @@ pub struct Node {
     stability: Stability,
     ring_change: RingChange,
     transfers: Transfers,
-    /// The latest version of the record that is on its way to the disk, or on it.
+    /// The latest version of the cluster record that has been sent to the disk.
     kept_record: u64,
     /// The feature level of that record.
     kept_level: FeatureLevel,
-    /// What peers asked that know a later record than this node.
+    /// Requests from peers that have a newer record than this node, held until it has that record
+    /// too.
     early: Vec<(NodeId, Message)>,
-    /// Members that have moved while a later record was on its way to the disk.
+    /// Members whose addresses changed while a newer record was being written to disk.
     moved_early: Vec<MemberInfo>,
 }
 
 impl Node {
-    /// Begins from what the disk kept.
+    /// Creates a node from its persisted state.
     pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
         let (seed, votes, none_left) = (boot.seed, boot.votes()?, boot.leftovers()?);
         let mut node = Self {
@@ -88,19 +90,19 @@ impl Node {
         Ok(node)
     }
 
-    /// Sets the timers that go on for as long as the node runs.
+    /// Starts the periodic timers.
     fn set_clocks(&mut self, seed: u64) {
         let mono_ms = self.turn.now.mono_ms;
         for timer in [Timer::PeerTick, Timer::ExchangeTick, Timer::Stability, Timer::RingChange] {
             self.turn.timers.set(mono_ms, timer);
         }
-        // Spread over the period, so that nodes that started together do not all talk at once.
+        // Pick a random phase, so that nodes that started together do not all gossip at once.
         let period_ms = u64::from(self.turn.options.gossip_period_ms.max(1));
         self.turn.timers.set(mono_ms + seed % period_ms, Timer::Gossip);
     }
 
-    /// Takes everything that has arrived (drains `inputs`) and appends what to do to `effects`, in order. `scripts` runs the
-    /// scripts that requests contain.
+    /// Processes and drains `inputs`, and appends the resulting actions to `effects` in order.
+    /// `scripts` runs the scripts that requests contain.
     pub fn turn(
         &mut self,
         now: Now,
@@ -118,7 +120,8 @@ impl Node {
             self.on_timer(timer);
             self.run_local();
         }
-        // What the turn began with may have asked this node itself, and nothing need have arrived or been due since.
+        // The start of the turn may have queued local messages, even if there were no inputs or
+        // timers.
         self.run_local();
         while self.coordinator.advance_updates(scripts, &mut self.turn) {
             self.run_local();
@@ -133,23 +136,26 @@ impl Node {
         self.check();
     }
 
-    /// What holds between two turns.
+    /// Asserts the invariants that hold between turns.
     fn check(&self) {
         let Turn { placement, copies, peers, local, tasks, .. } = &self.turn;
         assert!(local.is_empty() && tasks.is_empty(), "a turn ended with work left over");
         let has_record = placement.record().is_some();
-        debug_assert!(has_record || !self.turn.adopted, "a node serves by a record");
-        debug_assert!(!has_record || self.turn.founding.is_none(), "a cluster is founded once");
-        debug_assert!(placement.version() <= self.kept_record, "the disk knows the record first");
-        debug_assert!(peers.info_of(self.turn.own()).is_none(), "a node is no peer of its own");
+        debug_assert!(has_record || !self.turn.adopted, "the node is serving without a record");
+        debug_assert!(!has_record || self.turn.founding.is_none(), "founding a second cluster");
+        debug_assert!(
+            placement.version() <= self.kept_record,
+            "the record in use was not persisted"
+        );
+        debug_assert!(peers.info_of(self.turn.own()).is_none(), "the node is its own peer");
         let is_filled = |refill: &Refill| refill.view().filled == refill.view().partitions;
         let is_done = copies.refill.as_ref().is_some_and(is_filled);
-        debug_assert!(!is_done, "a node that lacks nothing does not say that it is being filled");
-        debug_assert!(self.wake_mono_ms().is_some(), "a node wakes up although nobody speaks");
+        debug_assert!(!is_done, "a finished refill was not cleared");
+        debug_assert!(self.wake_mono_ms().is_some(), "the periodic timers have stopped");
     }
 
     fn begin_turn(&mut self, now: Now, inputs: &[Input]) {
-        debug_assert!(now.mono_ms >= self.turn.now.mono_ms, "the monotonic clock goes back");
+        debug_assert!(now.mono_ms >= self.turn.now.mono_ms, "the monotonic clock went backwards");
         self.turn.begin_at(now);
         let late_ms = self.wake_mono_ms().map_or(0, |due| now.mono_ms.saturating_sub(due));
         if late_ms > u64::from(self.turn.options.pause_ms) {
@@ -169,17 +175,18 @@ impl Node {
         self.turn.prefetch_loaded(inputs, |id| replica.key_of(id));
     }
 
-    /// When, on the monotonic clock, the next turn is due even if nothing arrives; `None` for never.
+    /// The time on the monotonic clock at which the next turn is due even without input, or `None`
+    /// if no timer is set.
     pub fn wake_mono_ms(&self) -> Option<u64> {
         self.turn.timers.next_mono_ms()
     }
 
-    /// Who this node is.
+    /// This node's identity and addresses.
     pub fn info(&self) -> &MemberInfo {
         &self.turn.info
     }
 
-    /// The hello for connections to peers.
+    /// The hello that this node sends on new peer connections.
     pub fn hello(&self) -> Hello {
         Hello {
             protocol: PROTOCOL,
@@ -208,7 +215,7 @@ impl Node {
         self.turn.feature_level()
     }
 
-    /// Whether no member is known to run release 1, which runs no programs.
+    /// Whether no member is known to run release 1, which does not support programs.
     pub fn do_all_run_programs(&self) -> bool {
         self.feature_level() >= FeatureLevel::STEPS || self.turn.peers.speak_since(REVISIONS_SINCE)
     }
@@ -219,33 +226,37 @@ impl Node {
         self.kept_level.max(self.ring_change.voted_level())
     }
 
-    /// Whether this node serves all that it owns, and if not, what it waits for.
+    /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
         self.turn.readiness()
     }
 
-    /// Whether this node coordinates requests. While it is filled, it does so for other owners.
+    /// Checks that this node can coordinate requests. A refilling node can, using the other owners.
     pub fn admission(&self) -> Result<(), Failure> {
         self.turn.admission()
     }
 
-    /// The low watermark: whatever object this node may still send to a replica was stamped by it, or came into its hands, at
-    /// or after this time. Never above what its clock may still stamp. It goes back by what comes to count late: a copy that this
-    /// node takes to keep for an owner was stamped before, for which `stability` leaves room; and a request that has waited for its
-    /// key, or at another node, counts from when it came, though it sends nothing so old.
+    /// The low watermark. Any object that this node may still send to a replica was stamped or
+    /// received by it at or after this time. The watermark is never above a timestamp that the
+    /// node's clock may still issue.
     ///
-    /// Each part gives its oldest: requests that run (a read counts too, because a repair may come of it), copies
-    /// retried, hints, and objects that wait for the disk on their way in. What the gate still holds of a request that has
-    /// ended does not leave any more (its time is over). Called about once a second; costs one look at the running requests.
+    /// It can move backwards in two cases. A hint that the node accepts was stamped earlier, and
+    /// `stability` leaves a margin for that. A request that has waited for its key, or on another
+    /// node, counts from its arrival, although it sends nothing that old.
+    ///
+    /// The watermark is the oldest time among running requests (including reads, which may cause a
+    /// repair), write retries, hints, and incoming objects that wait for a disk read. Messages of
+    /// finished requests that the gate still holds do not count, because they have expired and will
+    /// not be sent. This is called about once a second and scans the running requests once.
     fn low_watermark(&self) -> Hlc {
-        assert!(self.turn.tasks.is_empty(), "what goes from part to part is counted by neither");
+        assert!(self.turn.tasks.is_empty(), "the low watermark would miss queued tasks");
         let sources =
             [self.coordinator.oldest(), self.replica.oldest(), self.anti_entropy.oldest()];
         sources.into_iter().flatten().fold(self.turn.clock.last(), Hlc::min)
     }
 
-    /// The disk failed, or another process has this node's identity: what was held back will never be true, and nothing more
-    /// is served.
+    /// Stops serving, because the disk failed or another process has this node's identity. Messages
+    /// that the gate holds are dropped, since their data will never be durable.
     fn halt(&mut self, reason: String) {
         if self.turn.halted.is_some() {
             return;
@@ -255,7 +266,7 @@ impl Node {
         self.coordinator.end_all(&mut self.turn);
         self.replica.end_all(&mut self.turn);
         self.anti_entropy.end_all(&mut self.turn);
-        debug_assert_eq!(self.operations(), 0, "somebody waits for a node that has stopped");
+        debug_assert_eq!(self.operations(), 0, "operations remain after the node halted");
         self.turn.effects.push(Effect::Halted(reason));
     }
 }

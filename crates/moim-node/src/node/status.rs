@@ -1,4 +1,4 @@
-//! What a node shows of itself. Reading changes nothing.
+//! Read-only views of a node's state, for the server's status pages, metrics and flow control.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::status::{
 };
 
 impl Node {
-    /// How much room its disk has, as it was told last.
+    /// How much room the disk has, as last reported by the server.
     pub fn disk_room(&self) -> DiskRoom {
         self.turn.disk_room
     }
@@ -43,22 +43,22 @@ impl Node {
         self.turn.peers.is_majority_briefly_silent()
     }
 
-    /// Policies.
+    /// The current namespace policies.
     pub fn namespaces(&self) -> &Namespaces {
         self.turn.placement.namespaces()
     }
 
-    /// Policies as the configuration has them, whatever has changed while the cluster served.
+    /// The namespace policies from the configuration, without the changes made at run time.
     pub fn configured_namespaces(&self) -> &Namespaces {
         self.turn.placement.configured()
     }
 
-    /// Limits.
+    /// The node's settings.
     pub fn options(&self) -> &Options {
         &self.turn.options
     }
 
-    /// Peers as seen from here.
+    /// This node's view of each peer.
     pub fn peers(&self) -> Vec<PeerView> {
         let view = |(node, peer): (NodeId, &Peer)| {
             let (tasks, hints) = self.replica.owed_to(node);
@@ -68,49 +68,51 @@ impl Node {
         self.turn.peers.iter().map(view).collect()
     }
 
-    /// Write retries: the first `limit`, oldest first.
+    /// The oldest `limit` write retries, oldest first.
     pub fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
         self.replica.write_retries(limit)
     }
 
-    /// How background work yields to clients.
+    /// The state of the rate limiter for background work.
     pub fn rate_limiter(&self) -> RateLimiterView {
         self.turn.rate_limiter.view()
     }
 
-    /// How stale reads were.
+    /// The results of the staleness checks.
     pub fn staleness(&self) -> StalenessView {
         self.coordinator.staleness()
     }
 
-    /// How far deletions, expired values and old pairs of clocks may be forgotten.
+    /// Up to what time deletions, expired values and old vector clock pairs may be forgotten.
     pub fn stability_view(&self) -> StabilityView {
         self.stability.view(&self.turn)
     }
 
-    /// Exchanges that run, and repairs on demand, running or not long ended.
+    /// The running exchanges, and the repairs on demand that are running or finished recently.
     pub fn repairs(&self) -> (Vec<ExchangeView>, Vec<RepairView>) {
         self.anti_entropy.repairs()
     }
 
-    /// The limit of repairs on demand, if as many run: another one is not begun.
+    /// The limit on concurrent repairs on demand, if it has been reached. No further repair starts
+    /// then.
     pub fn repairs_exhausted(&self) -> Option<usize> {
         self.anti_entropy.repairs_exhausted()
     }
 
-    /// The roots of all trees that this node owns, less those that are empty: the sums of what expires after
-    /// `horizon_ms` (Unix milliseconds) or never. For checkers: owners that hold the same have the same.
+    /// The roots of this node's Merkle trees, except empty ones. They sum the values that expire
+    /// after `horizon_ms` (Unix milliseconds) or never. Checkers use them, because owners with the
+    /// same data have the same roots.
     pub fn tree_roots(&self, horizon_ms: u64) -> BTreeMap<Place, u64> {
         tree_roots(horizon_ms, &self.turn)
     }
 
-    /// The change of the ring that is under way, if one is.
+    /// The ring change in progress, if any.
     pub fn ring_change(&self) -> Option<RingChangeView> {
         self.ring_change.view(&self.turn)
     }
 
-    /// Whether this node has a vote on changes of the ring. One that has lost its disk gets it back soon, from a majority of the
-    /// others: until then no second disk should go.
+    /// Whether this node may vote on ring changes. A node that has lost its disk soon recovers its
+    /// vote from a majority of the others. Until then, no second disk should be replaced.
     pub fn has_vote(&self) -> bool {
         self.ring_change.has_vote(&self.turn)
     }
@@ -120,28 +122,30 @@ impl Node {
         level_view(&self.turn)
     }
 
-    /// Changes of the ring that were asked of this node and have not begun.
+    /// The ring changes that were requested on this node and have not begun.
     pub fn changes_asked(&self) -> &[Change] {
         self.ring_change.asked()
     }
 
-    /// Whether this node has just started and waits for what the others remember of it: for a second at the most.
+    /// Whether this node has just started and is waiting for its peers to confirm that its data is
+    /// current. This lasts at most a second.
     pub fn is_rejoining(&self) -> bool {
         self.turn.copies.is_rejoining()
     }
 
-    /// Whether all peers have heard that this node stops, after [`crate::Input::Stop`].
+    /// Whether all peers have acknowledged that this node is stopping, after
+    /// [`crate::Input::Stop`].
     pub fn is_drained(&self) -> bool {
         self.turn.drain.is_complete()
     }
 
-    /// The time by which [`crate::keyspace::reclaim`] is to judge what is on this node's disk, in Unix milliseconds: that of most
-    /// clocks, and 0 while it is not known.
+    /// The time that [`crate::keyspace::reclaim`] should use to expire data on this node's disk, in
+    /// Unix milliseconds. It is the time that most clocks have reached, or 0 while that is unknown.
     pub fn passed_ms(&self) -> u64 {
         self.turn.passed_ms()
     }
 
-    /// Counters and levels.
+    /// The node's counters and gauges.
     pub fn stats(&self) -> NodeStats {
         let store = &self.turn.store;
         let refill = self.turn.copies.refill.as_ref().map(Refill::view);
@@ -161,7 +165,7 @@ impl Node {
         stats
     }
 
-    /// Requests in progress, and what else waits for an answer.
+    /// The number of requests and other operations that are waiting for a reply.
     pub(super) fn operations(&self) -> usize {
         self.coordinator.load() + self.replica.load() + self.anti_entropy.load()
     }

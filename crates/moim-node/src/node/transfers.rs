@@ -1,10 +1,13 @@
-//! What is being brought to somebody: a lost disk filled, repairs on demand, copies handed over to owners that are back.
-//! Each is looked at twice a second, and one that has not got on for [`STALLED_MS`] is an alarm: it is tried for ever,
-//! but somebody should know.
+//! Tracks the progress of data transfers: the refill after a lost disk, repairs on demand, and the
+//! handoff of hints. Each is checked twice a second. A transfer that makes no progress for
+//! [`STALLED_MS`] is reported as stalled. It is still retried indefinitely, but an operator should
+//! know.
 //!
-//! Seen from outside, so that nothing in those transfers has to think of it: one has got on when less is left than before,
-//! or more bytes have moved. Copies kept for an owner that cannot be reached are not on their way and not here. Bounded
-//! by the repairs that are remembered, the members, and one. Left out: comparisons on schedule, which nobody waits for.
+//! Progress is observed from outside, so the transfers need no code for it. A transfer has made
+//! progress if less work is left or more bytes have moved. Hints for an unreachable owner are not
+//! listed, because they are not being sent. Periodic exchanges are not listed either, because
+//! nobody waits for them. There is at most one entry per remembered repair, one per member, and one
+//! for the refill.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +16,14 @@ use moim_core::NodeId;
 use super::Node;
 use crate::status::{ExchangeReason, TransferReason, TransferView};
 
-/// Transfers under way.
+/// The transfers in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     by_name: BTreeMap<(TransferReason, Option<NodeId>), TransferView>,
 }
 
 impl Node {
-    /// Looks how far transfers are.
+    /// Updates the progress of all transfers.
     pub(crate) fn watch_transfers(&mut self) {
         let before = std::mem::take(&mut self.transfers.by_name);
         for now in self.transfers_now() {
@@ -31,12 +34,12 @@ impl Node {
                 let (began_mono_ms, total) = (known.began_mono_ms, known.total.max(now.total));
                 TransferView { began_mono_ms, moved_mono_ms, total, ..now }
             });
-            debug_assert!(view.left <= view.total, "more is left than there ever was");
+            debug_assert!(view.left <= view.total, "the remaining work exceeds the total");
             self.transfers.by_name.insert(name, view);
         }
     }
 
-    /// Transfers as if they had begun just now.
+    /// The current transfers, each described as if it had just begun.
     fn transfers_now(&self) -> Vec<TransferView> {
         let mono_ms = self.turn.now.mono_ms;
         let fresh = |reason, (left, total): (u64, u64), bytes| {
@@ -65,7 +68,7 @@ impl Node {
         all
     }
 
-    /// Transfers under way.
+    /// The transfers in progress.
     pub fn transfers(&self) -> Vec<TransferView> {
         self.transfers.by_name.values().copied().collect()
     }
@@ -77,7 +80,7 @@ mod tests {
     use crate::status::STALLED_MS;
 
     #[test]
-    fn one_that_does_not_get_on_is_an_alarm() {
+    fn a_transfer_without_progress_is_reported_as_stalled() {
         let view = TransferView {
             reason: TransferReason::Refill,
             peer: None,
