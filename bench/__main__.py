@@ -1,24 +1,26 @@
-"""What Moim costs beside servers that people know, in one interleaved run.
+"""Measures Moim beside other servers in one interleaved run.
 
-Starts three nodes of Moim, one node, and what Debian has to compare with (Redis with nothing on disk, with its log
-synced every second and always; a Redis Cluster of three masters and three replicas; etcd with three members), each on
-loopback in a directory of its own that is removed at the end. All run at once; rounds of load visit them in turn.
+The first stage compares three nodes of Moim with Valkey and Kvrocks, each as a primary with two synced replicas. Later
+stages compare it with Redis in several configurations, with a Redis Cluster and with etcd. The servers of a stage run at
+the same time on loopback, in temporary directories, and each round of load visits them in turn.
 
-CPU time of all server processes for each operation is the figure to trust: on a machine that others use too it moves by
-10 % where throughput moves by 2x. Garage is not in Debian and so not here.
+The most reliable figure is the CPU time of all server processes for each request. On a shared machine it varies by
+about 10 %, while throughput can vary by a factor of two.
 
     make bench                                     about ten minutes on two cores
+    make bench ARGS="--stages alternatives"        only Valkey and Kvrocks: about three minutes
     make bench ARGS="--full"                       longer rounds, all sweeps: hours
     make bench ARGS="--sweep connections,sizes"    these sweeps as well
     make bench ARGS="--document"                   write the figures into docs/performance.md
     make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
+    make bench ARGS="--steps"                      instead: counters and scripts, as a multiple of simpler commands
 
-Every round is kept in a file; interrupted, it goes on from there, until the program has changed.
+Each round is saved in a file. An interrupted run continues from that file, unless the program has changed.
 """
 import argparse, hashlib, os, shlex, sys
 
-import document, engine, machine, report
+import alternatives, document, engine, machine, report, steps
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -60,6 +62,8 @@ def parse(arguments):
         help="at once, and in the sweep over nodes a third of it for each node")
     add("--sweep", type=listed(SWEEPS), default=[], metavar="NAME,…", help="also: " + ", ".join(SWEEPS))
     add("--only-sweeps", action="store_true", help="without the comparison")
+    add("--stages", type=listed(), default=[], metavar="NAME,…", help="run only these stages, such as alternatives or figures")
+    add("--steps", action="store_true", help="compare INCR with SET, and EVALSHA with INCR")
     add("--beside", type=program, metavar="PROGRAM", help="compare with this program of Moim, not with other servers")
     add("--misses", action="store_true", help="compare GETs that miss the object cache with those that hit it")
     add("--key-counts", type=listed(), default=["100000", "1000000", "10000000"], metavar="COUNT,…",
@@ -68,14 +72,14 @@ def parse(arguments):
     add("--memory", type=int, default=0, metavar="BYTES",
         help="of each of our nodes in the sweep over keys and with --beside, when it is less than the data")
     add("--without", type=listed(), default=[], metavar="NAME,…",
-        help="servers to leave out: redis, everysec, always, redis-cluster, etcd, moim-one, moim-interval, masters")
+        help="servers to leave out: valkey, kvrocks, redis, everysec, always, redis-cluster, etcd, moim-one, moim-interval, masters")
     add("--directory", help="where servers keep their data meanwhile, instead of the system's temporary directory")
     add("--results", metavar="FILE", help="where rounds are kept")
     add("--fresh", action="store_true", help="forget rounds that were kept")
     add("--document", action="store_true", help="write docs/performance.md and its plots")
     options = parser.parse_args(arguments)
-    if (options.beside or options.misses) and (options.document or options.sweep):
-        parser.error("--beside and --misses are runs of their own: leave out --document and --sweep")
+    if (options.beside or options.misses or options.steps) and (options.document or options.sweep):
+        parser.error("--beside, --misses and --steps are runs of their own: leave out --document and --sweep")
     for name, value in (FULL if options.full else QUICK).items():
         if getattr(options, name) is None:
             setattr(options, name, value)
@@ -116,7 +120,14 @@ def command(arguments):
 def main():
     options = parse(sys.argv[1:])
     leave_on_signals()
+    if options.steps:
+        print(steps.measure(options))
+        return
     stages = engine.stages(options) or Planner(options).stages()
+    names = [stage.name for stage in stages]
+    if unknown := [name for name in options.stages if name not in names]:
+        raise Trouble(f"there is no stage {unknown[0]}; this run has {', '.join(names)}")
+    stages = [stage for stage in stages if stage.name in (options.stages or names)]
     programs = {}
     for stage in stages:
         for server in stage.servers():
@@ -128,7 +139,11 @@ def main():
         results.add(kind="machine", facts=machine.facts(options, programs))
     Runner(options, results).run(stages)
     print(report.machine(results))
+    if alternatives.STAGE in results.stages():
+        print(alternatives.table(results))
     ratios = engine.ratios(options, results)
+    if options.stages:
+        ratios = [ratio for ratio in ratios if ratio.value is not None]
     print(f"{report.stages(results)}\n{engine.table(ratios)}" if ratios else report.whole(results))
     if missed := [ratio.name for ratio in ratios if not ratio.is_met()]:
         raise Trouble(f"beyond their bounds: {'; '.join(missed)}")

@@ -1,11 +1,12 @@
 """docs/performance.md: the part between the markers, and the plots beside it. The tables of each stage are printed only."""
 import os, re
 
-import plot, report
+import alternatives, plot, report
 from goals import STAGE
 from processes import Trouble
 
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
+ALTERNATIVES = "<!-- alternatives: begin -->", "<!-- alternatives: end -->"
 # Sweeps whose stages are points of one line, and those whose tests are.
 BY_STAGE = {"keys-": "keys", "nodes-": "nodes", "size-": "bytes of a value"}
 BY_TEST = {"connections": r"(\w+) C(\d+)", "pipeline": r"(\w+) P(\d+)"}
@@ -14,17 +15,28 @@ BY_TEST = {"connections": r"(\w+) C(\d+)", "pipeline": r"(\w+) P(\d+)"}
 def write(results, command, directory):
     path = os.path.join(directory, "performance.md")
     with open(path) as page:
-        before, begin, rest = page.read().partition(BEGIN)
-        _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise Trouble(f"{path}: the markers {BEGIN} and {END} are missing")
+        text = page.read()
+    if alternatives.STAGE in results.stages():
+        table = f"{alternatives.table(results)}\nPrinted by `{command}` on\n\n{report.machine(results)}"
+        text = replaced(text, ALTERNATIVES, table)
     plots = draw(results)
+    if plots:
+        text = replaced(text, (BEGIN, END), generated(results, command, plots))
     for name, svg in plots.items():
         with open(os.path.join(directory, name), "w") as out:
             out.write(svg)
     with open(path, "w") as out:
-        out.write(before + BEGIN + "\n\n" + generated(results, command, plots) + "\n" + END + after)
+        out.write(text)
     return [path, *(os.path.join(directory, name) for name in plots)]
+
+
+def replaced(text: str, markers: tuple[str, str], content: str) -> str:
+    """Returns the page with new content between the two markers."""
+    before, begin, rest = text.partition(markers[0])
+    _, end, after = rest.partition(markers[1])
+    if not begin or not end:
+        raise Trouble(f"performance.md: the markers {markers[0]} and {markers[1]} are missing")
+    return f"{before}{begin}\n\n{content}\n{end}{after}"
 
 
 def generated(results, command, plots):

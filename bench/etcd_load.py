@@ -3,9 +3,11 @@
 The JSON gateway would cost the server CPU that no client in earnest pays. This client is slow itself; it keeps three
 members busy on two cores, and only CPU time of servers is compared.
 """
-import random, selectors, time
+import asyncio, importlib, random, time
+from collections.abc import Callable
 
-import grpc
+from installers import provide_grpcio
+from processes import Trouble
 
 KV = "/etcdserverpb.KV/"
 SERIALIZABLE = b"\x38\x01"
@@ -20,19 +22,22 @@ class Loader:
         same = size * compressible // 100
         self.random_bytes, self.same = size - same, b"-" * same
         self.size = size
+        self.errors = {}
         self.pool = random.randbytes(POOL_BYTES + size)
 
     def put(self, key):
         at = random.randrange(POOL_BYTES)
         value = self.pool[at:at + self.random_bytes] + self.same
-        return grpc.field(1, key.encode()) + grpc.field(2, value)
+        return field(1, key.encode()) + field(2, value)
 
     def get(self, key):
-        return grpc.field(1, key.encode()) + (SERIALIZABLE if self.serializable else b"")
+        return field(1, key.encode()) + (SERIALIZABLE if self.serializable else b"")
 
     def fill(self, keys, connections):
         numbers = iter(range(keys))
         self.drive("Put", connections, lambda: next((self.put(name(at)) for at in numbers), None))
+        if self.errors:
+            raise Trouble(f"filling etcd failed: {self.errors}")
 
     def measure(self, kind, keys, connections, seconds):
         """Returns (requests answered, seconds, latencies in ms, reads that found nothing)."""
@@ -45,31 +50,41 @@ class Loader:
 
     def drive(self, kind, connections, draw):
         """Calls until `draw()` gives None."""
-        ready = selectors.DefaultSelector()
-        for at in range(connections):
-            host, port = self.addresses[at % len(self.addresses)].rsplit(":", 1)
-            connection = grpc.Connection(host, int(port), KV + kind)
-            ready.register(connection, selectors.EVENT_READ)
-            self.next(ready, connection, draw)
-        latencies, missed = [], 0
-        while ready.get_map():
-            for key, _ in ready.select():
-                answer = key.fileobj.receive()
-                if answer is None:
-                    continue
-                latencies.append((time.monotonic() - key.fileobj.sent) * 1e3)
-                missed += kind == "Range" and len(answer) < self.size
-                self.next(ready, key.fileobj, draw)
+        provide_grpcio()
+        return asyncio.run(self.drive_all(kind, connections, draw))
+
+    async def drive_all(self, kind: str, connections: int, draw: Callable[[], bytes | None]) -> tuple[list[float], int]:
+        grpc = importlib.import_module("grpc")
+        latencies: list[float] = []
+        missed = 0
+
+        async def drive_one(address: str) -> None:
+            nonlocal missed
+            # Without a pool of its own, each channel to an address would use the same connection.
+            options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+            async with grpc.aio.insecure_channel(address, options) as channel:
+                call = channel.unary_unary(KV + kind)
+                while (request := draw()) is not None:
+                    sent = time.monotonic()
+                    try:
+                        answer = await call(request, timeout=30)
+                    except grpc.aio.AioRpcError as error:
+                        self.errors[error.code().name] = self.errors.get(error.code().name, 0) + 1
+                        continue
+                    latencies.append((time.monotonic() - sent) * 1e3)
+                    missed += kind == "Range" and len(answer) < self.size
+
+        await asyncio.gather(*(drive_one(self.addresses[at % len(self.addresses)]) for at in range(connections)))
         return latencies, missed
 
-    def next(self, ready, connection, draw):
-        call = draw()
-        if call is None:
-            ready.unregister(connection)
-            connection.socket.close()
-        else:
-            connection.sent = time.monotonic()
-            connection.call(call)
+
+def field(number: int, value: bytes) -> bytes:
+    """Encodes a `bytes` field of a protocol buffer. The two requests need nothing else, so no code is generated for them."""
+    encoded, length = bytearray([number << 3 | 2]), len(value)
+    while length > 127:
+        encoded.append(length & 127 | 128)
+        length >>= 7
+    return bytes(encoded) + bytes([length]) + value
 
 
 def name(number):

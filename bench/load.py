@@ -12,8 +12,6 @@ QUIET_PART, QUIET_S, QUIET_S_MAX = 0.1, 0.5, 10
 WARM_UP_MS = 300
 # Connecting takes its time as well.
 WARM_UP_MS_PER_CONNECTION = 2
-# A run in which more of the requests failed says nothing.
-FAILED_SHARE_MAX = 0.001
 FILL_CONNECTIONS = 24
 # Runs of so many seconds until one makes files grow by less than this part.
 WEAR_IN_CONNECTIONS, WEAR_IN_S, WEAR_IN_RUNS_MAX, WEAR_IN_GROWTH = 48, 2, 20, 0.05
@@ -67,8 +65,10 @@ class Driver:
         await_quiet(server)
         after = meter.cpu_us(server.pids())
         answered = figures.pop("answered")
-        if not answered or figures["failed"] > FAILED_SHARE_MAX * answered:
-            raise Trouble(f"{subject.label}, {test.name}: {answered} answered, failed: {figures['errors']}")
+        if not answered:
+            raise Trouble(f"{subject.label}, {test.name}: no request was answered; errors: {figures['errors']}")
+        # A round with failed requests counts like any other. The tables show how many failed.
+        figures["requests"] = answered + figures["failed"]
         user, system = ((after[at] - before[at]) / answered for at in (0, 1))
         read, written = ((now - then) / answered
                          for now, then in zip(meter.transferred_bytes(server.pids()), transferred))
@@ -91,8 +91,8 @@ class Driver:
         answered, took, latencies, missed = loader.measure(kind, keys, test.connections, seconds)
         at = statistics.quantiles(latencies, n=1000, method="inclusive")
         part = {"p50_ms": at[499], "p99_ms": at[989], "p999_ms": at[998]}
-        return {"answered": answered, "ops_s": answered / took, "missed": missed, "failed": 0, "errors": {},
-                "reads" if test.reads else "writes": part}
+        return {"answered": answered, "ops_s": answered / took, "missed": missed,
+                "failed": sum(loader.errors.values()), "errors": loader.errors, "reads" if test.reads else "writes": part}
 
 
 def await_quiet(server):

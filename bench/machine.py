@@ -27,7 +27,7 @@ def commit():
 
 
 def version(program):
-    found = re.search(r"v=(\S+)|Version: (\S+)", said(program, "--version"))
+    found = re.search(r"v=(\S+)|[Vv]ersion:? (\S+)", said(program, "--version"))
     return f"{program} {found[1] or found[2]}" if found else None
 
 

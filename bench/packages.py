@@ -1,6 +1,7 @@
 """The programs to compare with, from Debian. Their packages start services; here they only bring programs."""
 import os, shutil, subprocess, sys
 
+from installers import CONDA_FORGE, provide_from_conda_forge
 from processes import Trouble
 
 # Where services are started on installation, unless this file says no (Debian's invoke-rc.d).
@@ -9,6 +10,7 @@ POLICY = "/usr/sbin/policy-rc.d"
 
 def provide(wanted):
     """`wanted`: programs and the packages they are in. Installs what is missing, and says so."""
+    provide_from_conda_forge({program: package for program, package in wanted.items() if package.startswith(CONDA_FORGE)})
     packages = sorted({package for program, package in wanted.items() if not shutil.which(program)})
     if not packages:
         return

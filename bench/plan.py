@@ -5,6 +5,7 @@ same processes. Every test runs in rounds, each of which visits all of its subje
 """
 import dataclasses
 
+import alternatives
 from servers import Etcd, Moim, Redis, RedisCluster
 
 CLIENTS = 48
@@ -99,7 +100,7 @@ class Planner:
         return Subject(key, label, Moim(key, label, self.options.binary, nodes, settings, clusters))
 
     def stages(self):
-        made = [] if self.options.only_sweeps else [self.figures(), self.without_disk(), self.memory()]
+        made = [] if self.options.only_sweeps else [self.alternatives(), self.figures(), self.without_disk(), self.memory()]
         for sweep in self.options.sweep:
             made += getattr(self, f"sweep_{sweep}")()
         return [stage for stage in map(self.without, made) if stage.subjects]
@@ -113,6 +114,14 @@ class Planner:
             test.subjects = [key for key in test.subjects if key in here]
         stage.tests = [test for test in stage.tests if test.subjects]
         return stage
+
+    def alternatives(self) -> Stage:
+        keys, wait = self.options.keys, ["--wait", "1"]
+        subjects = [self.moim("moim", "Moim", keys),
+                    Subject("valkey", "Valkey", alternatives.Valkey("valkey", "Valkey"), wait),
+                    Subject("kvrocks", "Kvrocks", alternatives.Kvrocks("kvrocks", "Kvrocks"), wait)]
+        tests = [self.load_test(kind, alternatives.SUBJECTS, pipeline) for kind in ("GET", "SET") for pipeline in (1, 16)]
+        return Stage(alternatives.STAGE, keys, SIZE, subjects, tests, settles=True)
 
     def figures(self):
         keys = self.options.keys

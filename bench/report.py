@@ -23,6 +23,15 @@ def rate(answered, asked):
     return number(answered, 0) + (f" of {number(asked, 0)}" if asked and answered < 0.95 * asked else "")
 
 
+def failures(results: Results, stage: str, test: str, subject: str) -> str:
+    """Returns how many requests failed in all rounds together, and in how many rounds."""
+    failed = results.values(stage, test, subject, "failed")
+    if not any(failed):
+        return "0"
+    requests = sum(results.values(stage, test, subject, "requests"))
+    return f"{sum(failed):,} of {requests:,}, in {sum(map(bool, failed))} of {len(failed)} rounds"
+
+
 def goals(results):
     rows = []
     for goal in GOALS:
@@ -46,9 +55,10 @@ def stage(results, name):
             rows.append([results.label(name, subject), number(middle("cpu_us")), f"{min(costs):.1f}–{max(costs):.1f}",
                          number(middle("user_us")), rate(middle("ops_s"), middle("rate")),
                          *(number(middle(kind, at), 2) for at in ("p50_ms", "p99_ms", "p999_ms")),
-                         *(number(middle(at), 0) for at in ("read_bytes", "written_bytes"))])
+                         *(number(middle(at), 0) for at in ("read_bytes", "written_bytes")),
+                         failures(results, name, test, subject)])
         heading = [test, "CPU µs/op", "of rounds", "user µs/op", "op/s", "p50 ms", "p99", "p99.9",
-                   "disk read B/op", "written"]
+                   "disk read B/op", "written", "failed"]
         parts.append(table(heading, rows))
     return "\n".join(parts)
 

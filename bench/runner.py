@@ -73,8 +73,9 @@ class Runner:
 
     def logged_bytes(self, stage):
         """What all rounds add to logs that nobody rewrites: those of Redis."""
-        logs = {subject.key for subject in stage.subjects if getattr(subject.server, "log", None)}
-        sets_s = sum((LOGGED_S if test.pipeline == 1 else LOGGED_S_IN_PIPELINES) * len(logs & set(test.subjects))
+        logs = {subject.key: getattr(subject.server, "copies", 1) for subject in stage.subjects
+                if getattr(subject.server, "log", None)}
+        sets_s = sum((LOGGED_S if test.pipeline == 1 else LOGGED_S_IN_PIPELINES) * sum(logs.get(key, 0) for key in test.subjects)
                      for test in stage.tests if test.writes)
         return sets_s * self.options.seconds * self.options.rounds * (stage.size + KEY_BYTES)
 
@@ -145,7 +146,8 @@ class Runner:
             figures = self.driver.measure(subject, test, stage.keys, stage.size, seconds, rate)
             seen[subject.key] = {"label": subject.label, **figures}
             self.say(f"{stage.name}: round {number + 1} of {self.rounds(test)}, {test.name}, {subject.label}: "
-                     f"{figures['cpu_us']:.1f} us/op, {figures['ops_s']:,.0f} op/s")
+                     f"{figures['cpu_us']:.1f} us/op, {figures['ops_s']:,.0f} op/s"
+                     + (f", failed: {figures['errors']}" if figures["failed"] else ""))
         self.results.add(kind="round", stage=stage.name, test=test.name, round=number, at=stage.at, subjects=seen)
 
     def say(self, text):

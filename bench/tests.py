@@ -1,9 +1,9 @@
 """python3 -B -m unittest discover -s bench -p tests.py"""
-import errno, os, runpy, signal, socket, struct, subprocess, sys, tempfile, threading, unittest
+import errno, os, runpy, signal, subprocess, sys, tempfile, unittest
 from types import SimpleNamespace
 from unittest import mock
 
-import disk, document, engine, goals, grpc, plot, report
+import alternatives, disk, document, engine, etcd_load, goals, plot, report
 from plan import SWEEPS, Planner
 from processes import Processes
 from results import Results
@@ -72,7 +72,7 @@ class Tests(unittest.TestCase):
         self.assertEqual([(test.name, test.subjects) for test in stage.tests],
                          [("SET P1", ["wait", "moim"]), ("SET at 45 %", ["wait", "moim"])])
         runner = Runner(SimpleNamespace(binary="moim", directory="/elsewhere"), None)
-        self.assertEqual([runner.directory(stage) for stage in stages], ["/elsewhere", IN_MEMORY, "/elsewhere"])
+        self.assertEqual([runner.directory(stage) for stage in stages], ["/elsewhere", "/elsewhere", IN_MEMORY, "/elsewhere"])
 
     def test_room_is_left_for_what_grows(self):
         given = options(keys=50_000, rounds=5, seconds=10.0, directory=self.directory)
@@ -211,37 +211,19 @@ class Tests(unittest.TestCase):
         self.assertIsNotNone(child.poll())
         self.assertFalse(os.path.exists(processes.directory))
 
-    def test_a_call_is_answered_in_pieces(self):
-        listener = socket.create_server(("127.0.0.1", 0))
-        answer = b"\0" + struct.pack(">I", 5) + b"hello"
-
-        def serve():
-            peer, _ = listener.accept()
-            with peer:
-                peer.recv(65536)
-                peer.sendall(grpc.frame(grpc.SETTINGS, 0, 0, b"") + grpc.frame(grpc.PING, 0, 0, b"8" * 8))
-                peer.recv(65536)
-                peer.sendall(grpc.frame(grpc.HEADERS, grpc.END_HEADERS, 1, b"\x88")
-                             + grpc.frame(grpc.DATA, 0, 1, answer[:7]))
-                peer.sendall(grpc.frame(grpc.DATA, 0, 1, answer[7:])
-                             + grpc.frame(grpc.HEADERS, grpc.END_HEADERS | grpc.END_STREAM, 1, b"\x88"))
-                peer.recv(65536)
-
-        server = threading.Thread(target=serve)
-        server.start()
-        connection = grpc.Connection("127.0.0.1", listener.getsockname()[1], "/a/b")
-        connection.call(grpc.field(1, b"key"))
-        received = None
-        while received is None:
-            received = connection.receive()
-        self.assertEqual(received, b"hello")
-        connection.socket.close()
-        server.join()
-        listener.close()
-
     def test_fields_are_protocol_buffers(self):
-        self.assertEqual(grpc.field(1, b"ab"), b"\x0a\x02ab")
-        self.assertEqual(grpc.varint(300), b"\xac\x02")
+        self.assertEqual(etcd_load.field(1, b"ab"), b"\x0a\x02ab")
+        self.assertEqual(etcd_load.field(2, b"x" * 300)[:3], b"\x12\xac\x02")
+
+    def test_rounds_with_failed_requests_are_counted_and_reported(self):
+        results = measured(self.directory, {})
+        for number, (cost, failed) in enumerate([(10.0, 0), (30.0, 70), (40.0, 30)]):
+            subjects = {"moim": {"label": "Moim", "cpu_us": cost, "failed": failed, "requests": 1000},
+                        "valkey": {"label": "Valkey", "cpu_us": 10.0, "failed": 0, "requests": 1000}}
+            results.add(kind="round", stage=alternatives.STAGE, test="SET P1", round=number, at=None, subjects=subjects)
+        moim, valkey = alternatives.table(results).splitlines()[2:]
+        self.assertIn("100 of 3,000, in 2 of 3 rounds", moim)
+        self.assertIn("3.00", valkey)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,46 @@
+"""Installs what Debian does not have below the build directory: servers from conda-forge, and grpcio from PyPI."""
+import importlib
+import importlib.util
+import os
+import shutil
+import subprocess
+import sys
+
+from processes import Trouble
+
+# Marks a package of conda-forge in a server's `programs`.
+CONDA_FORGE = "conda-forge::"
+GRPCIO = "grpcio==1.86.1"
+ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+DIRECTORY = os.path.join(os.environ.get("CARGO_TARGET_DIR") or os.path.join(ROOT, "target"), "bench")
+
+
+def run(command: list[str]) -> None:
+    print(f"bench: {' '.join(command)}", file=sys.stderr)
+    ended = subprocess.run(command, stdout=subprocess.DEVNULL)
+    if ended.returncode:
+        raise Trouble(f"{' '.join(command)} failed with exit code {ended.returncode}")
+
+
+def provide_from_conda_forge(wanted: dict[str, str]) -> None:
+    """Puts these programs on the PATH. `wanted` maps each program to its package."""
+    for program, package in wanted.items():
+        name = package.removeprefix(CONDA_FORGE)
+        prefix = os.path.join(DIRECTORY, name)
+        os.environ["PATH"] += os.pathsep + os.path.join(prefix, "bin")
+        if shutil.which(program):
+            continue
+        if not shutil.which("micromamba"):
+            raise Trouble(f"{program} is missing. Put it on the PATH, or install micromamba so that it can be fetched from "
+                          "conda-forge, or leave it out with --without valkey,kvrocks.")
+        run(["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge", name])
+
+
+def provide_grpcio() -> None:
+    """Makes `import grpc` work."""
+    directory = os.path.join(DIRECTORY, f"python-{sys.version_info.major}.{sys.version_info.minor}")
+    if directory not in sys.path:
+        sys.path.append(directory)
+    if importlib.util.find_spec("grpc") is None:
+        run([sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--target", directory, GRPCIO])
+        importlib.invalidate_caches()
