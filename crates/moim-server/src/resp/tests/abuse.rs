@@ -84,7 +84,7 @@ fn all_buffers_together_have_a_bound() {
 }
 
 #[test]
-fn what_multi_queues_counts_as_a_buffer_until_exec_has_ended() {
+fn a_queued_transaction_counts_as_a_buffer_until_exec_has_ended() {
     let settings =
         RespSettings { buffers_bytes_max: 1 << 20, login_delay_ms: 200, ..RespSettings::default() };
     with(settings, |ports| async move {
@@ -109,6 +109,27 @@ fn what_multi_queues_counts_as_a_buffer_until_exec_has_ended() {
         assert!(held() > 100_000, "{} bytes are held while it runs", held());
         assert!(slow.say(b"", 1).await[0].starts_with("[+OK -WRONGPASS"));
         until(|| held() == 0).await;
+    });
+}
+
+#[test]
+fn queued_commands_that_arrive_in_pieces_stay_within_the_buffer_limit() {
+    let settings = RespSettings { buffers_bytes_max: 1 << 20, ..RespSettings::default() };
+    with(settings, |ports| async move {
+        let request = [encode("MULTI"), encode("SET a «300000»")].concat();
+        let (first, last) = request.split_at(request.len() - 1);
+        let mut clients = Vec::new();
+        for _ in 0..8 {
+            let mut client = Client::connect(ports.plain).await;
+            let received = ports.server.stats().input_bytes + first.len() as u64;
+            assert_eq!(client.say(first, 1).await, ["+OK"]);
+            until(|| ports.server.stats().input_bytes >= received).await;
+            client.say(last, 1).await;
+            let held = ports.server.stats().buffers_bytes;
+            assert!(held <= 1 << 20, "{held} bytes are held");
+            clients.push(client);
+        }
+        assert_eq!(ports.server.stats().connections_overfull, 2);
     });
 }
 

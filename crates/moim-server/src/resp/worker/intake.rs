@@ -15,6 +15,8 @@ use crate::resp::redis_server::SHARE_BYTES;
 pub(super) struct Intake {
     /// The bytes that are counted for it.
     counted: usize,
+    /// The size of its queued transaction and watches when they were last counted.
+    queued: usize,
     /// Whether it is the one connection that may exceed the limit.
     pub(super) is_receiver: bool,
 }
@@ -64,15 +66,13 @@ impl Worker {
             self.input.capacity() + self.parser.memory_bytes() + self.connection.kept_bytes();
         let held = held.saturating_sub(2 * SHARE_BYTES);
         let before = std::mem::replace(&mut self.intake.counted, held);
-        if held == before {
-            return false;
-        }
         let server = &self.connection.server;
         let total = server.throttle.command_bytes.get() + held - before;
         server.throttle.command_bytes.set(total);
-        held > before
-            && total > server.settings.buffers_bytes_max
-            && self.connection.session.borrow().kept_bytes() > SHARE_BYTES
+        // A command that moves from the input buffer to the queue leaves the total as it was, so the queue is compared itself.
+        let queued = self.connection.session.borrow().kept_bytes();
+        let has_grown = queued > std::mem::replace(&mut self.intake.queued, queued);
+        has_grown && queued > SHARE_BYTES && total > server.settings.buffers_bytes_max
     }
 
     /// Called when the connection ends.
