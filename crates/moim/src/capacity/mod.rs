@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn the_documented_example_is_what_is_printed() {
-        let document = include_str!("../../../../docs/planning.md");
+        let document = include_str!("../../../../docs/operations/planning.md");
         let (_, example) = document.split_once("$ moim plan ").unwrap();
         let (command, shown) = example.split_once("GB\n").unwrap();
         let words: Vec<_> = command.split_whitespace().filter(|word| *word != "\\").collect();

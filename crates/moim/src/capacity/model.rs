@@ -12,7 +12,7 @@ pub(super) const SERVERS_MAX: u32 = 1_000;
 const SHARDS_MAX: f64 = 100.0;
 const NODES_MAX: u32 = 1_000;
 
-/// What a copy takes in memory besides key and value (docs/operations.md, Sizing: 0.5 to 1 KB).
+/// What a copy takes in memory besides key and value (docs/operations/sizing.md: 0.5 to 1 KB).
 const MEMORY_BYTES_BESIDES: f64 = 1_000.0;
 
 /// What a copy takes on disk besides key and value, for header, index and filter: tables of 20,000 pairs that cannot be
@@ -20,11 +20,11 @@ const MEMORY_BYTES_BESIDES: f64 = 1_000.0;
 const DISK_BYTES_BESIDES: f64 = 110.0;
 
 /// The part of a machine's memory that a server may be given, and that of it which keeps objects
-/// (docs/operations.md, Memory).
+/// (docs/operations/sizing.md).
 const MEMORY_OF_SERVER: f64 = 0.5;
 const MEMORY_OF_OBJECTS: f64 = 5.0 / 16.0;
 
-/// The commit log takes as much as the memory budget (docs/operations.md, Sizing).
+/// The commit log takes as much as the memory budget (docs/operations/sizing.md).
 const LOG_OF_MEMORY: f64 = 1.0;
 
 /// What a GET costs, relative to one from memory, by the part of the reads that memory cannot answer: uniform keys, 1, 1.25 and
