@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Findings;
 
 /// Our crates, and those of ours that each may depend on.
-const EDGES: [(&str, &[&str]); 10] = [
+const EDGES: [(&str, &[&str]); 11] = [
     // The allocator of the program: the one crate that may call what the compiler cannot.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
@@ -25,6 +25,7 @@ const EDGES: [(&str, &[&str]); 10] = [
     ("moim", &["moim-alloc", "moim-core", "moim-server"]),
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
+    ("moim-e2e", &[]),
     ("xtask", &[]),
 ];
 

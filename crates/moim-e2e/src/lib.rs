@@ -1,0 +1,133 @@
+//! The harness for end-to-end scenarios: tests that run real `moim` processes and use them as
+//! clients and operators do. This crate depends on no other crate of Moim, so a scenario cannot
+//! share a mistake with the product.
+//!
+//! # Writing a scenario
+//!
+//! Scenarios are ordinary tests in `tests/`, one file for each subject.
+//!
+//! ```ignore
+//! use anyhow::{Result, ensure};
+//! use moim_e2e::{Cluster, Workload, Writer, eventually};
+//!
+//! #[test]
+//! #[ignore = "long"] // Without this line, `make test` runs the scenario too.
+//! fn a_killed_server_loses_no_write() -> Result<()> {
+//!     let cluster = Cluster::start_with(3, |server| server.set("node.memtable_bytes", 2 << 20))?;
+//!     let writer = Writer::start(&cluster, &[1, 2, 3], Workload::default());
+//!     writer.await_writes(100)?;
+//!     cluster.kill(&[2])?;
+//!     eventually("server 1 sees the failure", || {
+//!         let status = cluster.moim(&["status", "--json"])?.json()?;
+//!         ensure!(status["nodes_up"] == 2, "{status}");
+//!         Ok(())
+//!     })?;
+//!     cluster.restart(&[2])?;
+//!     writer.stop()?.verify(&cluster, &[1, 2, 3])
+//! }
+//! ```
+//!
+//! - [`Cluster`] starts, kills, joins and queries servers, which are numbered from 1. [`Server`]
+//!   holds the flags, environment and directory of one.
+//! - [`Writer`] writes in the background and verifies every acknowledged write.
+//! - [`Runbook`] runs the commands of a page in `docs/runbooks`.
+//! - [`SmallDisk`] is a file system that a scenario can fill.
+//! - [`libraries`] runs redis-py and ioredis while faults are injected.
+//! - [`needs`] installs client libraries, and reports what the machine lacks.
+//!
+//! A scenario must pass on a slow, busy machine. Wait for a condition with [`eventually`] or
+//! [`wait_until`] instead of sleeping, and do not assert how long something takes. Use
+//! [`Server::long_timeouts`] where a single request must succeed. Match on error codes, exit codes
+//! and JSON fields rather than on the wording of messages. Mark a scenario `#[ignore = "long"]` if
+//! it takes more than half a minute, or needs root or a client library.
+//!
+//! # Running scenarios
+//!
+//! ```text
+//! make e2e                     # all of them; ARGS=disk selects by name
+//! cargo build -p moim          # cargo does not rebuild the server for this crate
+//! cargo test -p moim-e2e --test FILE -- --include-ignored --nocapture NAME
+//! ```
+//!
+//! The binary under test is the one that the variable `MOIM` names, or else the `moim` that cargo
+//! built with the same profile as the test. Each cluster reserves its own ports between 30000 and
+//! 32700, so tests and checkouts can run side by side. Servers, mounts and directories are removed
+//! when the test ends, even if it is killed. A failed test prints the end of every server's log.
+
+mod cleanup;
+mod cluster;
+mod disk;
+pub mod http;
+pub mod libraries;
+pub mod needs;
+mod network;
+mod ports;
+pub mod process;
+pub mod redis;
+mod runbook;
+mod server;
+mod wait;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Instant;
+use std::{env, fmt, fs};
+
+use anyhow::{Context as _, Result};
+
+pub use self::cluster::Cluster;
+pub use self::disk::{FailingDisk, SmallDisk};
+pub use self::network::{LinkQuality, Network};
+pub use self::ports::{Addresses, SERVERS_MAX};
+pub use self::redis::{Connection, Reply};
+pub use self::runbook::{Runbook, code_blocks};
+pub use self::server::Server;
+pub use self::wait::{TIMEOUT, eventually, eventually_within, wait_until, wait_until_within};
+pub use self::writer::{RequestError, Workload, Writer, Written};
+
+/// Prints a step of a scenario with a timestamp. Takes the arguments of `println!`.
+#[macro_export]
+macro_rules! step {
+    ($($arguments:tt)*) => { $crate::print_step(format_args!($($arguments)*)) };
+}
+
+#[doc(hidden)]
+#[expect(clippy::print_stdout, reason = "the test runner shows this output when a test fails")]
+pub fn print_step(text: fmt::Arguments<'_>) {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    println!("{:7.1} s  {text}", START.elapsed().as_secs_f64());
+}
+
+/// The root of the checkout.
+pub fn checkout() -> PathBuf {
+    // Cargo's value at run time comes first, because checkouts can share a target directory.
+    let package = env::var_os("CARGO_MANIFEST_DIR");
+    package.map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from).join("../..")
+}
+
+/// The binary under test.
+pub fn moim_binary() -> Result<PathBuf> {
+    match env::var_os("MOIM").filter(|path| !path.is_empty()) {
+        Some(path) => fs::canonicalize(checkout().join(path))
+            .context("the program that the variable MOIM names does not exist"),
+        None => built_binary("moim"),
+    }
+}
+
+/// A binary of the workspace that cargo built with the same profile as the running test.
+pub fn built_binary(package: &str) -> Result<PathBuf> {
+    let path = profile_directory()?.join(package);
+    let remedy = format!("build it with `cargo build -p {package}`");
+    fs::canonicalize(&path).with_context(|| format!("{} is missing; {remedy}", path.display()))
+}
+
+/// The directory of the current cargo profile, such as `target/debug`.
+fn profile_directory() -> Result<PathBuf> {
+    let mut directory = env::current_exe()?;
+    directory.pop();
+    if directory.ends_with("deps") {
+        directory.pop();
+    }
+    Ok(directory)
+}

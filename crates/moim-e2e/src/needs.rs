@@ -1,0 +1,100 @@
+//! Checks for what a scenario needs from the machine, and installs client libraries.
+//!
+//! Rust's test runner cannot skip a test at run time. A scenario that cannot run therefore fails
+//! with an error that starts with `SKIPPED:`, and `make e2e` lists it as skipped.
+
+use std::env;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+
+use crate::process::run;
+use crate::wait::TIMEOUT;
+use crate::{checkout, profile_directory, step};
+
+const INSTALL_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// The error of a scenario that cannot run because it lacks `what`.
+pub fn missing(what: &str) -> anyhow::Error {
+    anyhow!("SKIPPED: needs {what}")
+}
+
+/// Turns a failure to set up `what` into a skip.
+pub fn available<T>(what: &str, attempt: Result<T>) -> Result<T> {
+    attempt.map_err(|error| error.context(missing(what)))
+}
+
+/// Skips the scenario unless it runs as root.
+pub fn root() -> Result<()> {
+    if rustix::process::geteuid().is_root() { Ok(()) } else { Err(missing("root")) }
+}
+
+/// Skips the scenario unless a program is in `PATH`.
+pub fn program(name: &str) -> Result<()> {
+    let found = run(Command::new("sh").args(["-c", "command -v \"$0\"", name]), TIMEOUT)?;
+    if found.status.success() { Ok(()) } else { Err(missing(&format!("the program {name}"))) }
+}
+
+/// The binary of an earlier release, which the variable `RELEASE_n` names.
+pub fn release(number: u32) -> Result<PathBuf> {
+    let variable = format!("RELEASE_{number}");
+    let path = env::var_os(&variable).filter(|path| !path.is_empty());
+    let path =
+        path.ok_or_else(|| missing(&format!("{variable}=PATH, a binary of that release")))?;
+    Ok(fs::canonicalize(checkout().join(path))?)
+}
+
+/// The path of a client program in this crate's `clients` directory.
+pub fn client_file(name: &str) -> PathBuf {
+    checkout().join("crates/moim-e2e/clients").join(name)
+}
+
+/// Installs Python packages into a virtual environment, and returns its interpreter.
+pub fn python(packages: &[&str]) -> Result<PathBuf> {
+    let script = format!(
+        "python3 -m venv venv && venv/bin/pip install --disable-pip-version-check {}",
+        packages.join(" ")
+    );
+    Ok(install(&format!("python-{}", packages.join("-")), &[], &script)?.join("venv/bin/python"))
+}
+
+/// Installs npm packages, and returns the `node_modules` directory.
+pub fn node_modules(packages: &[&str]) -> Result<PathBuf> {
+    let script = format!("npm install --no-fund --no-audit {}", packages.join(" "));
+    let name = format!("node-{}", packages.join("-"));
+    Ok(install(&name, &[("package.json", "{}")], &script)?.join("node_modules"))
+}
+
+/// Runs a script in a directory from [`install`], such as a compiler. A failure is not a skip.
+pub fn build(directory: &Path, script: &str) -> Result<()> {
+    step!("{script}");
+    let mut shell = Command::new("sh");
+    run(shell.args(["-ec", script]).current_dir(directory), INSTALL_TIMEOUT)?.successful().map(drop)
+}
+
+/// Writes `files` into a directory and runs `script` there, then returns the directory.
+///
+/// The directory is kept under cargo's target directory. It is reused until the files or the
+/// script change. If the script fails, the scenario is skipped, so the script should only download.
+pub fn install(name: &str, files: &[(&str, &str)], script: &str) -> Result<PathBuf> {
+    let cache = profile_directory()?.join("e2e-clients");
+    fs::create_dir_all(&cache)?;
+    let lock = File::create(cache.join(format!("{name}.lock")))?;
+    lock.lock()?;
+    let (directory, recipe) = (cache.join(name), format!("{files:?}\n{script}"));
+    let stamp = directory.join("installed");
+    if fs::read_to_string(&stamp).is_ok_and(|installed| installed == recipe) {
+        return Ok(directory);
+    }
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::create_dir(&directory)?;
+    files.iter().try_for_each(|(file, text)| fs::write(directory.join(file), text))?;
+    available(&format!("{name}, which failed to install"), build(&directory, script))?;
+    fs::write(stamp, recipe)?;
+    Ok(directory)
+}
