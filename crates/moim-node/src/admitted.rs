@@ -1,4 +1,5 @@
-//! A request that was let in, and what it is to write.
+//! A client request that has passed admission, with its owners, levels and deadline, and the
+//! version that it writes. The coordinator and the replica share these types.
 
 use std::num::NonZeroU64;
 
@@ -15,50 +16,53 @@ use crate::owners::{Centres, OwnerSets, Owners, Voters};
 use crate::stored::Stored;
 use crate::target::Target;
 
-/// A request that was let in: its place, policy, levels and deadline.
+/// An admitted request: its key, owners, policy, levels and deadline.
 #[derive(Clone, Debug)]
 pub(crate) struct Admitted {
     pub(crate) target: Target,
-    /// The version of the cluster record by which it has these owners.
+    /// The version of the cluster record that the owners were taken from.
     pub(crate) record: u64,
     pub(crate) owners: Owners,
-    /// Which of them are in force, and which will be.
+    /// Which of the owners are current owners and which are next owners.
     pub(crate) sets: OwnerSets,
-    /// Which of them are in which data centre, if that counts.
+    /// The owners in each data centre, if the namespace counts data centres.
     pub(crate) centres: Centres,
     pub(crate) conflict: Conflict,
-    /// Whether others may stand in for owners.
+    /// Whether fallbacks may stand in for owners.
     pub(crate) sloppy: bool,
     pub(crate) r: Level,
     pub(crate) w: Level,
-    /// The namespace's own levels for reads and writes.
+    /// The namespace's default read and write levels.
     pub(crate) usual: (Level, Level),
-    /// What key and value may have together, in bytes: the most that a node allows through which the request came.
+    /// The size limit for key and value together, in bytes, as set on the node that the client
+    /// asked.
     pub(crate) pair_bytes_max: u64,
     pub(crate) deadline_mono_ms: u64,
     pub(crate) started_mono_ms: u64,
-    /// When it began in hybrid time: whatever it sends was stamped or read later (see `stability`).
+    /// When the request began, in hybrid time. Every object that it sends was stamped or read later
+    /// (see `stability`).
     pub(crate) begun: Hlc,
-    /// Whether its reads count as a use of the key.
+    /// Whether the request's reads count as a use of the key.
     pub(crate) is_use: bool,
     /// Set for a write that replicas must store together with the other writes of its step.
     pub(crate) group: Option<GroupId>,
-    /// Whether a peer that does not answer in time has missed a deadline. Of the keys that a step reads or writes together only
-    /// the first counts. Otherwise one request with a short timeout would get healthy peers skipped.
+    /// Whether a timeout counts against the peer. Among the keys that a step reads or writes
+    /// together, only the first counts. Otherwise one request with a short timeout would get
+    /// healthy peers skipped.
     pub(crate) counts_misses: bool,
 }
 
-/// Names the writes of one step.
+/// Identifies the writes of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupId(pub(crate) NonZeroU64);
 
 impl Admitted {
-    /// How many of all owners must answer a read.
+    /// The number of owners that must answer a read.
     pub(crate) fn needs_r(&self) -> u8 {
         self.needs(self.r)
     }
 
-    /// How many of all owners must have taken a write, for it to be certain that the level is reached.
+    /// The number of owners that must store a write to guarantee that its level is reached.
     pub(crate) fn needs_w(&self) -> u8 {
         self.needs(self.w)
     }
@@ -70,25 +74,27 @@ impl Admitted {
         level.resolve(self.sets.in_force)
     }
 
-    /// The same while owners come and go, or are counted by data centre.
+    /// The number of owners that a level needs during a ring change, or when data centres are
+    /// counted.
     #[inline(never)]
     fn needs_of_groups(&self, level: Level) -> u8 {
         let threshold = |voters: &Voters| voters.threshold(|copies| level.resolve(copies));
         self.sets.voters_for(level, &self.centres).iter().map(threshold).sum()
     }
 
-    /// Whether reads and writes at the namespace's own levels meet among so many copies.
+    /// Whether reads and writes at the namespace's default levels overlap among `copies` replicas.
     pub(crate) fn is_strong(&self, copies: u8) -> bool {
         let (r, w) = self.usual;
         r.resolve(copies).saturating_add(w.resolve(copies)) > copies
     }
 
-    /// Whether there are owners in this data centre, where that counts. Elsewhere local levels mean the plain ones.
+    /// Whether the namespace counts data centres and has owners in this one. Without local owners,
+    /// local levels mean the plain ones.
     pub(crate) fn has_near_owners(&self) -> bool {
         self.centres.first().is_some_and(|&own| own != 0)
     }
 
-    /// Owners whom a read asks: all, or those of this data centre.
+    /// The owners that a read may ask: all of them, or those in this data centre.
     pub(crate) fn read_owners(&self) -> impl Iterator<Item = NodeId> {
         let are_all = self.centres.is_empty();
         let groups =
@@ -101,33 +107,33 @@ impl Admitted {
             .map(|(_, &owner)| owner)
     }
 
-    /// Groups of owners that a read has to hear from, and how many of each.
+    /// The groups of owners that a read must hear from, each with the number of answers needed.
     pub(crate) fn readers(&self) -> impl Iterator<Item = (Voters, u8)> {
         let groups = self.sets.voters_for(self.r, &self.centres).into_iter();
         groups.map(|voters| (voters, voters.threshold(|copies| self.r.resolve(copies))))
     }
 
-    /// How many owners in force are asked what they hold, and how many of them have to answer.
+    /// The number of current owners that a read may ask, and the number that must answer.
     pub(crate) fn readers_in_force(&self) -> (u8, u8) {
         let groups = self.sets.voters_for(self.r, &self.centres);
         let counts = groups.iter().map(|voters| voters.count());
         counts.fold((0, 0), |(all, needed), count| (all + count, needed + self.r.resolve(count)))
     }
 
-    /// How long its client has waited.
+    /// How long the client has waited.
     pub(crate) fn waited_ms(&self, mono_ms: u64) -> u32 {
         let waited_ms = mono_ms.saturating_sub(self.started_mono_ms);
         u32::try_from(waited_ms).unwrap_or(u32::MAX)
     }
 }
 
-/// What a new version holds.
+/// The contents of a new version.
 #[derive(Debug)]
 pub(crate) struct NewVersion<V = Bytes> {
     pub(crate) content: Content<V>,
-    /// Unix milliseconds, 0 for never.
+    /// The expiry time in Unix milliseconds, or 0 for never.
     pub(crate) expires_ms: u64,
-    /// What it goes back to, if it is a revision.
+    /// For a revision, the blind write on which it is based.
     pub(crate) base: Option<Stamp>,
     /// For a deletion that found nothing, the time of the last write that changed the key.
     pub(crate) unchanged_since: Option<Hlc>,
@@ -143,17 +149,18 @@ impl NewVersion {
     }
 }
 
-/// What a coordinator writes to this node's own copy.
+/// A write from the coordinator to this node's own replica.
 #[derive(Debug)]
 pub(crate) struct OwnWrite {
     pub(crate) target: Target,
     pub(crate) stored: Stored,
-    /// Whether it was let in as a change: then the disk kept up, and no other node is to take it because it does so no more. The next
-    /// update of the key goes on from what this node has.
+    /// Whether the write passed admission. The replica then does not reject it as overload, even if
+    /// the disk has fallen behind since, because the next update of the key builds on this node's
+    /// copy.
     pub(crate) is_admitted: bool,
 }
 
-/// The failure of an operation that heard from too few.
+/// The outcome of an operation for which too few replicas answered.
 pub(crate) fn unavailable(
     intent: Intent,
     level: Level,

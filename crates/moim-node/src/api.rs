@@ -289,11 +289,11 @@ impl fmt::Display for Why {
             Self::ClockSkew(ahead_ms) => {
                 write!(f, "refuses a time stamp {ahead_ms} ms ahead of its clock")
             }
-            Self::Namespace => f.write_str("has no such namespace, or with another policy"),
+            Self::Namespace => f.write_str("lacks the namespace or has a different policy for it"),
             Self::Disk => f.write_str("its disk failed"),
             Self::DiskFull => f.write_str("its disk is full, it takes no new values"),
             Self::Forgotten => f.write_str("refuses a version that was replaced long ago"),
-            Self::TooLarge => f.write_str("holds siblings that are too large together with these"),
+            Self::TooLarge => f.write_str("cannot store the merged siblings: too large"),
             Self::Unsupported => f.write_str("does not understand the request (older version)"),
             Self::HintsFull(limit_bytes) => {
                 write!(f, "its hint store is full ({limit_bytes} bytes)")
@@ -428,7 +428,7 @@ impl fmt::Display for Queue {
             Self::ClockPairs => {
                 "pairs in the key's clock (put with the context that a get returns)"
             }
-            Self::HintStore => "bytes in the hint store (what is kept for owners that are away)",
+            Self::HintStore => "bytes in the hint store (writes held for unreachable owners)",
         })
     }
 }

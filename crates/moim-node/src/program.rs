@@ -1,5 +1,6 @@
-//! Programs as requests: the commands of [`moim_commands::program`] with the keys that they name and the keys that the
-//! client has watched. The owner of the keys' slot runs a program in one step.
+//! Programs as requests to a node. A program is a list of commands ([`moim_commands::program`])
+//! with the keys that they name and the keys that the client has watched. The owner of the keys'
+//! slot runs a program in one step.
 
 use bytes::Bytes;
 use moim_commands::program::{Access, Code, ScriptCall, keys_of};
@@ -12,15 +13,17 @@ use crate::api::{Failure, Found, Outcome};
 /// The most keys that a program may name while the cluster's feature level is the lowest. Release 2 accepts no more.
 pub const BASE_KEYS_MAX: usize = 1_024;
 
-/// The most bytes of values that are kept for one step. Of further keys it is only known that they exist.
+/// The maximum size of the values that one step keeps in memory. For further keys, it only records
+/// that they exist.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// The keys that it names, each once, all of one slot. The first is that of the request. It may use others of that slot.
+    /// The distinct keys that the program names, all in one slot. The first is the request's key.
+    /// The program may also use other keys of that slot.
     pub keys: Vec<Bytes>,
-    /// Its commands.
+    /// The program's commands.
     pub code: Code,
     /// Keys that must not have changed since the client read them; otherwise nothing is done.
     pub watched: Vec<Watched>,
@@ -55,7 +58,7 @@ impl Program {
         Self::new(keys, code, watched)
     }
 
-    /// How it uses its keys.
+    /// How the program uses its keys.
     pub fn access(&self) -> Access {
         self.access
     }
@@ -70,35 +73,36 @@ impl Program {
         self.watched.iter().map(|watched| &self.keys[watched.key])
     }
 
-    /// The time that it gets beyond the usual timeout because of its size, in milliseconds.
+    /// The extra time that the program gets beyond the default timeout because of its size, in
+    /// milliseconds.
     pub(crate) fn extra_time_ms(&self) -> u32 {
         let extra_ms = self.keys.len() / 4 + self.code.weight() / 10_000;
         u32::try_from(extra_ms).unwrap_or(u32::MAX)
     }
 }
 
-/// What a client read of a key when it watched it.
+/// The state of a key at the time when a client watched it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watched {
     /// The key's position in [`Program::keys`].
     pub key: usize,
     /// The context of the read.
     pub context: Option<Context>,
-    /// The live version that it saw. A version can expire without a write.
+    /// The live version that the client saw. A version can expire without a write.
     pub live: Option<Dot>,
     /// When the read began, in Unix milliseconds.
     pub since_ms: u64,
 }
 
 impl Watched {
-    /// What a read that began at `since_ms` found of the key at this position.
+    /// Records the result of a read of the key at position `key` that began at `since_ms`.
     pub fn new(key: usize, found: &Found, since_ms: u64) -> Self {
         let live = found.versions.last().map(|version| version.dot);
         Self { key, context: found.context.clone(), live, since_ms }
     }
 }
 
-/// What commands see of a key with these live versions.
+/// The state that commands see for a key with these live versions.
 pub fn held_of(live: &[Version]) -> Held {
     match live {
         [] => Held::Missing,
@@ -109,7 +113,7 @@ pub fn held_of(live: &[Version]) -> Held {
     }
 }
 
-/// The outcome of a program that was refused.
+/// The outcome of a program that was rejected.
 pub fn outcome_of(refusal: Refusal) -> Outcome {
     let error = match refusal {
         Refusal::TooLarge { pair_bytes, limit_bytes } => {

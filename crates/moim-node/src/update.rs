@@ -1,7 +1,9 @@
-//! Typed changes of one key.
+//! Read-modify-write operations on one key, expressed as enum variants rather than as Redis
+//! commands.
 //!
-//! Releases 1 and 2 forward these to the key's owner instead of commands, and the server uses them for changes that
-//! have no Redis command. They call the same functions as the commands do. New commands get no variant here.
+//! Releases 1 and 2 forward these to the key's owner instead of commands, and the server uses them
+//! for changes that have no Redis command. They call the same functions as the commands do. New
+//! commands get no variant here.
 
 use bytes::Bytes;
 pub use moim_commands::expiry::ExpiryCondition;
@@ -10,49 +12,49 @@ use moim_commands::{Held, Keys, expiry, strings};
 
 use crate::api::{Expiry, Failure, Outcome};
 
-/// A change that depends on the value at hand.
+/// A change that depends on the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// Sets the value if the condition holds. Answers [`Reply::Set`] with the former value.
+    /// Sets the value if the condition holds. Returns [`Reply::Set`] with the previous value.
     Set {
         /// The new value.
         value: Bytes,
-        /// Its expiry; `None` keeps the one at hand.
+        /// The new expiry, or `None` to keep the current one.
         expiry: Option<Expiry>,
-        /// When to set it.
+        /// The condition for setting the value.
         condition: Condition,
     },
-    /// Deletes the key, also where no value was found: the read may have missed one. Answers [`Reply::Value`] with the
-    /// former value.
+    /// Deletes the key even if no value was found, because the read may have missed one. Returns
+    /// [`Reply::Value`] with the previous value.
     Delete,
-    /// Deletes the key if a value was found (`GETDEL`). Answers [`Reply::Value`] with that.
+    /// Deletes the key if a value was found (`GETDEL`). Returns [`Reply::Value`] with that value.
     Take,
-    /// Deletes the key if its value is this. Answers [`Reply::Integer`] 1 or 0.
+    /// Deletes the key if it has this value. Returns [`Reply::Integer`] 1 or 0.
     DeleteIfEqual(Bytes),
-    /// Appends. Answers the new length.
+    /// Appends to the value. Returns the new length.
     Append(Bytes),
-    /// Overwrites from an offset, padding with zeros. Answers the new length.
+    /// Overwrites the value from an offset, padding with zeros. Returns the new length.
     SetRange {
-        /// Where, in bytes.
+        /// The offset, in bytes.
         offset: u32,
-        /// With what; nothing leaves the key as it is.
+        /// The bytes to write. An empty patch leaves the key unchanged.
         patch: Bytes,
     },
-    /// Adds to a decimal integer. Answers the sum.
+    /// Adds to a decimal integer. Returns the sum.
     Add(i64),
-    /// Adds to a decimal number. Answers [`Reply::Value`] with the sum as text. The bits of an `f64`, which stand for its
-    /// shortest decimal text.
+    /// Adds to a decimal number. Returns [`Reply::Value`] with the sum as text. The field holds the
+    /// bits of an `f64`, which stands for its shortest decimal text.
     AddFloat(u64),
-    /// Changes the expiry if the condition holds. Answers [`Reply::Integer`] 1 or 0.
+    /// Changes the expiry if the condition holds. Returns [`Reply::Integer`] 1 or 0.
     Expire {
-        /// The new expiry; [`Expiry::Never`] removes it (and answers 0 if there was none).
+        /// The new expiry. [`Expiry::Never`] removes the expiry, and returns 0 if there was none.
         expiry: Expiry,
-        /// When to change it.
+        /// The condition for changing the expiry.
         condition: ExpiryCondition,
     },
-    /// As [`Self::Expire`], but answers [`Reply::Value`] with the value (`GETEX`).
+    /// Like [`Self::Expire`], but returns [`Reply::Value`] with the value (`GETEX`).
     GetAndExpire(Expiry),
-    /// Changes the expiry if the value is this. Answers [`Reply::Integer`] 1 or 0.
+    /// Changes the expiry if the key has the expected value. Returns [`Reply::Integer`] 1 or 0.
     ExpireIfEqual {
         /// The value to compare with.
         expected: Bytes,
@@ -115,7 +117,8 @@ impl Update {
         })
     }
 
-    /// Bytes that the value has at least when this is done: what can be refused before the value is known.
+    /// The minimum size of the value after the update. It lets an oversized update be rejected
+    /// before the value is read.
     pub(crate) fn bytes_at_least(&self) -> u64 {
         match self {
             Self::Set { value, .. } => value.len() as u64,
@@ -127,32 +130,32 @@ impl Update {
     }
 }
 
-/// What an update answers.
+/// The result of an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// A number.
     Integer(i64),
     /// A value, or none.
     Value(Option<Bytes>),
-    /// Whether [`Update::Set`] did, and the value before it.
+    /// The result of an [`Update::Set`].
     Set {
         /// Whether the condition held.
         applied: bool,
-        /// The former value.
+        /// The previous value.
         previous: Option<Bytes>,
     },
 }
 
-/// Why an update does not fit the value at hand. The texts are Redis's own.
+/// Why an update cannot be applied to the current value. The texts are those of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
-    /// The value, or the sum, is no 64-bit integer.
+    /// The value or the sum is not a 64-bit integer.
     #[error("value is not an integer or out of range")]
     NotAnInteger,
-    /// The sum does not fit.
+    /// The sum overflows.
     #[error("increment or decrement would overflow")]
     Overflow,
-    /// The value is no number.
+    /// The value is not a number.
     #[error("value is not a valid float")]
     NotAFloat,
     /// The sum is not finite.
@@ -161,7 +164,8 @@ pub enum UpdateError {
 }
 
 impl UpdateError {
-    /// The error that a command's function returned. Any other error stands for a refusal, which replaces the outcome.
+    /// Maps the error of a command's function. Any other error means that the update was rejected,
+    /// and the rejection then replaces this outcome.
     fn of(error: &moim_commands::Reply) -> Self {
         let text = error.error_text().unwrap_or_default();
         let is_it = |known: &Self| text.ends_with(known.to_string().as_bytes());
@@ -178,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    /// Applies an update to a key, and shows what is written and what is answered.
+    /// Applies an update to a key, and formats the resulting write and reply.
     fn check(held: Option<&'static str>, update: &Update) -> String {
         let mut keys = Keys::new(Rules::default());
         let value = held.map(|text| Held::Value(Value { bytes: text.into(), expires_ms: 5_000 }));
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_is_written_whatever_was_found() {
+    fn delete_writes_a_tombstone_even_for_a_missing_key() {
         assert_eq!(check(Some("v"), &Update::Delete), r#"deleted; Value(Some(b"v"))"#);
         assert_eq!(check(None, &Update::Delete), "deleted; Value(None)");
         assert_eq!(check(Some("v"), &Update::Take), r#"deleted; Value(Some(b"v"))"#);

@@ -1,4 +1,6 @@
-//! What is let in, and who owns what it is about: its limits, levels and owners, found out anew when other nodes own it.
+//! Admits a client request: checks it against the limits, resolves its read and write levels, and
+//! looks up the owners of its key. When the ring changes, this module also gives running requests
+//! their new owners.
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;
@@ -86,8 +88,9 @@ impl Coordinator {
         })
     }
 
-    /// Refuses what would have to wait too long for the disk. One that is full is no overload: then another node
-    /// coordinates, or a refusal of its own says why (see `serve`).
+    /// Rejects a write that would wait too long for the disk. A full disk does not count as
+    /// overload here. In that case another node coordinates the write, or `serve` rejects it with
+    /// its own error.
     fn admit_change(deadline_mono_ms: u64, turn: &Turn) -> Result<(), Failure> {
         if turn.disk_room == DiskRoom::Exhausted {
             return Ok(());
@@ -103,9 +106,12 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Copies that must hold a joined version before a read returns it: enough to meet every later read at the
-    /// namespace's own level, and a majority, so that whoever writes it anew meets one that has it. One where the
-    /// namespace's levels promise no strong reads. Each group of owners that the read has to hear from counts by itself.
+    /// How many replicas must hold a joined version before a read may return it, for each group of
+    /// owners that the read has to hear from.
+    ///
+    /// The number must overlap with every later read at the namespace's default level. It must also
+    /// be a majority, so that a coordinator that restamps the version meets a replica that has it.
+    /// One replica suffices if the namespace's levels do not promise strong reads.
     pub(super) fn write_back(admitted: &Admitted, turn: &Turn) -> SmallVec<[(Voters, u8); 1]> {
         let groups = admitted.sets.voters_for(admitted.r, &admitted.centres);
         if !admitted.is_strong(groups[0].count()) {
@@ -115,8 +121,11 @@ impl Coordinator {
         groups.into_iter().map(|readers| (readers, readers.threshold(lasting))).collect()
     }
 
-    /// With how many of the owners in force a read may have shown a version, and later reads have to find it. With all of them where
-    /// the namespace's levels promise no strong reads: there a write that asks all to take it must not give way to an older one.
+    /// The number of current owners that must hold a version before a read may have returned it.
+    /// From then on, later reads must find the version too.
+    ///
+    /// If the namespace's levels do not promise strong reads, this is all owners, because a write
+    /// at level ALL must not lose against an older write there.
     pub(super) fn shown(admitted: &Admitted, turn: &Turn) -> u8 {
         let in_force = admitted.sets.in_force;
         let shown = if admitted.is_strong(in_force) {
@@ -124,11 +133,11 @@ impl Coordinator {
         } else {
             in_force
         };
-        debug_assert!((1..=in_force).contains(&shown), "what is shown is held by owners");
+        debug_assert!((1..=in_force).contains(&shown), "the threshold is out of range");
         shown
     }
 
-    /// How many copies others may be content with to read the key.
+    /// The smallest number of replicas that a read of this key may ask.
     pub(super) fn least_read(admitted: &Admitted) -> u8 {
         Self::least_r(admitted, admitted.sets.in_force)
     }
@@ -137,7 +146,7 @@ impl Coordinator {
         admitted.usual.0.resolve(copies).min(admitted.r.resolve(copies))
     }
 
-    /// How many of so many copies are met by every later read.
+    /// How many of `copies` replicas must hold a version so that every later read finds it.
     fn lasting(admitted: &Admitted, copies: u8, turn: &Turn) -> u8 {
         let least_r = Self::least_r(admitted, copies);
         let readers = copies.saturating_sub(least_r) + 1;
@@ -147,8 +156,8 @@ impl Coordinator {
         }
     }
 
-    /// Other nodes own things from now on than by the record of the version `before`: what is under way about them begins anew,
-    /// and votes that were counted among others count no more.
+    /// Reacts to a ring change since record version `before`. Operations on partitions whose owners
+    /// changed start again, and their earlier votes are discarded.
     pub(crate) fn ring_changed(&mut self, before: u64, turn: &mut Turn) {
         let has_moved =
             |target: &Target, turn: &Turn| !turn.placement.is_known_at(before, target.partition);
@@ -185,14 +194,14 @@ impl Coordinator {
         (owners, OwnerSets { next: 0, ..sets })
     }
 
-    /// Makes sure that a request is about the owners that there are now: it may have waited for something while the ring changed.
+    /// Updates the owners of a request if the ring has changed while the request was waiting.
     pub(super) fn follow_ring(admitted: &mut Admitted, turn: &Turn) {
         if admitted.record != turn.placement.version() {
             Self::place_anew(admitted, turn);
         }
     }
 
-    /// Finds out anew who the owners of an admitted request are.
+    /// Looks up the owners of an admitted request again.
     pub(super) fn place_anew(admitted: &mut Admitted, turn: &Turn) {
         let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return };
         let (owners, sets) = Self::owners(admitted.target.partition, policy, turn);
@@ -200,14 +209,14 @@ impl Coordinator {
         admitted.usual = (policy.r, policy.w);
         debug_assert!(
             admitted.record <= turn.placement.version(),
-            "owners are never those of before"
+            "the record version moved backwards"
         );
         admitted.record = turn.placement.version();
         (admitted.owners, admitted.sets) = (owners, sets);
     }
 }
 
-/// The seen part of a context, if it fits the namespace's kind.
+/// The version vector in the context of a `siblings` write. An `lww` context is rejected.
 pub(crate) fn seen_by(
     context: Option<Context>,
 ) -> Result<moim_core::clock::VersionVector, Failure> {
@@ -227,7 +236,7 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
     }
 }
 
-/// Refuses levels that all copies together cannot reach, before anything is written.
+/// Rejects a level that needs more replicas than exist, before anything is written.
 fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Result<(), Failure> {
     let copies = sets.in_force;
     let asked = match action {

@@ -1,8 +1,10 @@
-//! How many values partitions hold, without reading a key: owners look at the sums that anti-entropy keeps anyway.
+//! Counts the values in each partition without reading any key. The owners report the sums that
+//! they already keep for anti-entropy.
 //!
-//! A page asks all owners and waits for R of each partition, as a listing does, so that what was acknowledged is seen:
-//! a partition that nobody holds anything in has no live key. Where owners that answer hold the same, the number is
-//! that of their versions; elsewhere it is the highest of theirs, and says that it is about right only.
+//! Each page asks all owners and waits for R owners of every partition, as a key listing does, so
+//! it sees every acknowledged write. A partition that is empty on all of them has no live key. If
+//! the owners that answered hold the same data, the count is exact. Otherwise it is the highest of
+//! their counts and is marked as approximate.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use crate::api::{CountsPage, Intent, Outcome, PartitionValues, Why};
 use crate::message::{Message, OpId, ValueSums};
 use crate::turn::Turn;
 
-/// A count under way.
+/// A count in progress.
 #[derive(Debug)]
 pub(crate) struct CountingOp {
     job: Job,
@@ -30,7 +32,8 @@ impl CountingOp {
 }
 
 impl CountingOp {
-    /// Whether more answers would change nothing: R owners of every partition have answered for sure, or all have.
+    /// Whether further answers are unnecessary: either R owners of every partition have certainly
+    /// answered, or all members have.
     fn is_complete(&self) -> bool {
         let open = self.answers.iter().filter(|(_, answer)| answer.is_none()).count();
         let silent =
@@ -100,7 +103,7 @@ impl Coordinator {
     }
 
     fn answer_counting(&mut self, op: CountingOp, turn: &mut Turn) {
-        debug_assert!(op.is_complete(), "an owner that is still to answer may hold more");
+        debug_assert!(op.is_complete(), "the count is still waiting for owners");
         let outcome = match Self::join_sums(&op, turn) {
             Ok(page) => Outcome::Counts(page),
             Err(got) => {
@@ -115,8 +118,9 @@ impl Coordinator {
         self.finish(op.job.origin, outcome, turn);
     }
 
-    /// Joins the members' sums up to where all of them are complete, each member's of the partitions that it owns; or
-    /// says how few owners of some partition have answered.
+    /// Joins the members' sums for the partitions that all their pages cover. Each member counts
+    /// only for the partitions that it owns. If fewer than R owners of a partition answered, the
+    /// error is their number.
     fn join_sums(op: &CountingOp, turn: &Turn) -> Result<CountsPage, u8> {
         let admitted = &op.job.admitted;
         let policy = turn.placement.policy(admitted.target.namespace);
@@ -140,7 +144,7 @@ impl Coordinator {
     }
 }
 
-/// What owners hold of one partition; `None` if that is nothing.
+/// Joins the owners' sums for one partition. Returns `None` if the partition is empty.
 fn join_partition(
     partition: Partition,
     held: &[&[(Partition, Slice, Cell)]],

@@ -1,13 +1,15 @@
-//! Fallbacks: nodes that stand in for owners that cannot be reached (sloppy quorum; Dynamo, section 4.6).
+//! Sloppy quorums: fallback nodes stand in for owners that cannot be reached (Dynamo, section 4.6).
 //!
-//! Owners are preferred: somebody stands in only when too few of them can be reached, when a round has become
-//! impossible, or when an owner has not answered for `stand_in_after_ms`. So what strict quorums promise holds here as
-//! well whenever W, or R, owners answer. A node stands in for one owner in a round and is none itself. What cut owners off may
-//! have cut fallbacks off, too, before anybody knew: so a request looks again after as long, and asks the next.
+//! The coordinator prefers owners. It asks a fallback only when too few owners are reachable, when
+//! a round can no longer succeed, or when an owner has not answered within `stand_in_after_ms`. The
+//! guarantees of strict quorums therefore still hold whenever W, or R, owners answer. In one round,
+//! a fallback stands in for a single owner and is never an owner itself. The failure that cut off
+//! the owners may have cut off a fallback too, so the request checks again after the same delay and
+//! asks the next fallback.
 //!
-//! What R means: a fallback that keeps the key answers like an owner. One that does not knows nothing: its answer counts
-//! only beside that of an owner in force, or of somebody who has the key. So a key is never reported as missing because
-//! everybody who could know was away.
+//! In a read, a fallback that holds the key counts towards R like an owner. A fallback without the
+//! key counts only together with a current owner or a node that has the key. A key is therefore
+//! never reported as missing just because all nodes that could know it were away.
 
 use moim_core::NodeId;
 
@@ -20,7 +22,7 @@ use crate::turn::Timer;
 use crate::turn::Turn;
 
 impl Coordinator {
-    /// The first node that may stand in for owners of this key and can be asked, of those that `asked` does not know.
+    /// The first reachable fallback for this key for which `asked` returns `false`.
     pub(super) fn next_fallback(
         admitted: &Admitted,
         asked: impl Fn(NodeId) -> bool,
@@ -33,27 +35,28 @@ impl Coordinator {
         fallbacks.find(|&node| turn.can_ask(node) && !asked(node))
     }
 
-    /// Has a request look at who is late when it has waited long enough for them.
+    /// Sets the timer after which a request treats silent owners as late.
     pub(super) fn watch_owners(id: OpId, turn: &mut Turn) {
         turn.timers.set(Self::late_mono_ms(turn), Timer::OwnersLate(id));
     }
 
-    /// Whether a request that begins now may have others stand in for owners that are late.
+    /// Whether a request that starts now could use a fallback if an owner is late.
     pub(super) fn may_seek_fallbacks(admitted: &Admitted, turn: &Turn) -> bool {
         admitted.sloppy
             && Self::late_mono_ms(turn) < admitted.deadline_mono_ms
             && Self::next_fallback(admitted, |_| false, turn).is_some()
     }
 
-    /// When owners that are asked now are late.
+    /// The time at which owners that are asked now count as late.
     fn late_mono_ms(turn: &Turn) -> u64 {
         turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms)
     }
 
-    /// Owners that have not answered until now are late: others stand in for them, and for fallbacks that do not answer either.
+    /// Asks fallbacks in place of the owners, and of the earlier fallbacks, that have not answered
+    /// yet.
     pub(crate) fn on_owners_late(&mut self, id: OpId, turn: &mut Turn) {
         match self.operations.get_mut(id) {
-            // An owner has said that something outranks it: it is stamped anew before anybody stands in.
+            // An owner holds a later version, so restamp the write before asking any fallback.
             Some(Operation::Write(op)) if op.is_open() && op.slots.is_contested() => {
                 self.begin_anew(id, turn);
             }
@@ -79,7 +82,7 @@ impl Coordinator {
         }
     }
 
-    /// Who may stand in for this owner of a write, of those that have not been asked.
+    /// A fallback for this owner that the write has not asked yet.
     fn write_fallback(op: &WriteOp, owner: NodeId, turn: &Turn) -> Option<NodeId> {
         let target = &op.admitted.target;
         let asked =
@@ -87,7 +90,7 @@ impl Coordinator {
         Self::next_fallback(&op.admitted, asked, turn)
     }
 
-    /// Asks as many fallbacks as a write is short of.
+    /// Asks as many fallbacks as the write needs to reach its level.
     pub(super) fn seek_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         loop {
             let Some(Operation::Write(op)) = self.operations.get(id) else { return };
@@ -95,15 +98,16 @@ impl Coordinator {
             if shortage == 0 {
                 return;
             }
-            // For some of them there may be nobody, as where all nodes of their data centre are owners.
+            // Some owners may have no fallback, for example if all nodes of their data centre are
+            // owners.
             let fallback = |owner| Some((Self::write_fallback(op, owner, turn)?, owner));
             let Some((node, owner)) = op.slots.vacant(short).find_map(fallback) else { return };
             self.ask_write_fallback(id, node, owner, turn);
         }
     }
 
-    /// Gives up fallbacks of a write that have fallen silent, if others can take their place. One that is only slow is nearer to its
-    /// answer than the next would be.
+    /// Replaces the fallbacks of a write that have become unreachable, if others are available. A
+    /// fallback that is merely slow is kept, because it will probably answer sooner than a new one.
     fn replace_silent_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         while let Some(Operation::Write(op)) = self.operations.get_mut(id) {
             let replacement = op.slots.awaited_fallbacks().find_map(|(node, owner)| {
@@ -130,7 +134,7 @@ impl Coordinator {
         turn.send(node, turn.clock_bound_batch(written), message);
     }
 
-    /// Asks one more node that may keep the key of a read. Returns whether there was one.
+    /// Asks one more fallback for the key of a read. Returns whether there was one.
     pub(super) fn ask_read_fallback(&mut self, id: OpId, turn: &mut Turn) -> bool {
         let Some(Operation::Read(read)) = self.operations.get(id) else { return false };
         let target = &read.admitted().target;

@@ -1,5 +1,6 @@
-//! How busy all members are: each is asked, and the answer names those that did not say. Also asked while a node is
-//! overloaded, which is when people want to know.
+//! Collects the load reports of all members, including their hottest keys. The result names the
+//! members that did not answer. These requests bypass load shedding, because operators need them
+//! most when a node is overloaded.
 
 use moim_core::NodeId;
 
@@ -9,7 +10,7 @@ use crate::heat::HeatReport;
 use crate::message::{Message, OpId};
 use crate::turn::Turn;
 
-/// A question to all members.
+/// A request for the load reports of all members.
 #[derive(Debug)]
 pub(crate) struct HeatOp {
     origin: Origin,
@@ -24,7 +25,7 @@ impl HeatOp {
 }
 
 impl Coordinator {
-    /// Asks all members how busy they are.
+    /// Asks all members for their load reports.
     pub(super) fn begin_heat(&mut self, origin: Origin, timeout_ms: Option<u32>, turn: &mut Turn) {
         let members: Vec<NodeId> = match turn.record() {
             Some(record) => record.members.iter().map(|info| info.member.node).collect(),
@@ -46,7 +47,7 @@ impl Coordinator {
         }
     }
 
-    /// A member asks how busy this one is.
+    /// Answers a member's request for this node's load report.
     pub(crate) fn on_heat(&mut self, from: NodeId, op: OpId, turn: &mut Turn) {
         let report = HeatReport {
             p99_ms: turn.rate_limiter.view().p99_ms,
@@ -56,7 +57,7 @@ impl Coordinator {
         turn.send_plain(from, Message::HeatReply { op, report: Box::new(report) });
     }
 
-    /// A member has said how busy it is, or will not.
+    /// Records a member's load report, or the reason why there is none.
     pub(crate) fn on_heat_reply(
         &mut self,
         from: NodeId,
@@ -76,7 +77,7 @@ impl Coordinator {
         }
     }
 
-    /// All have answered, or time is over.
+    /// Replies to the client once all members have answered or the deadline has passed.
     pub(crate) fn heat_deadline(&mut self, op: HeatOp, turn: &mut Turn) {
         let waited_ms = turn.now.mono_ms.saturating_sub(op.started_mono_ms);
         let silent = Why::NoAnswer(u32::try_from(waited_ms).unwrap_or(u32::MAX));

@@ -1,11 +1,17 @@
-//! When a read asks one more replica, and how often reads may: hedged requests, as in Dean and Barroso's "The Tail at
-//! Scale".
+//! Hedged reads: decides when a slow read asks an additional replica, and limits how often that
+//! happens (Dean and Barroso, "The Tail at Scale").
 //!
-//! Each replica's recent answers give its p95; a read that waits longer than that asks one more. Because that doubles
-//! the work just when there is too much of it, hedges are limited to a twentieth of all reads. After `read_retry_ms` a
-//! read asks again in any case if who was asked has not said a word since, for it may be dead; if it talks and is only
-//! slow, such retries are limited to a fifth of all reads. At half its time a read asks once more whatever that costs.
-//! A replica whose p95 has grown to `read_retry_ms` is asked last, until it has not been asked for a while.
+//! The coordinator tracks the p95 of each replica's recent response times. A read can ask another
+//! replica at three points:
+//!
+//! 1. After that p95. Such a *hedge* adds work just when the cluster may be overloaded, so hedges
+//!    are limited to a twentieth of all reads.
+//! 2. After `read_retry_ms`. This *retry* always happens if the replica has sent nothing since it
+//!    was asked, because it may be dead. If the replica is only slow, retries are limited to a
+//!    fifth of all reads.
+//! 3. At half of the read's timeout, without any limit.
+//!
+//! A replica whose p95 has reached `read_retry_ms` is asked last, until its measurements expire.
 
 use std::collections::BTreeMap;
 
@@ -14,33 +20,34 @@ use moim_core::NodeId;
 use crate::latency::{FADE_AT, Latencies};
 use crate::options::Options;
 
-/// Answers that make a p95 worth heeding.
+/// The number of samples needed before the p95 is used.
 const SAMPLES_MIN: u32 = 20;
 
-const _: () = assert!(SAMPLES_MIN < FADE_AT / 4, "enough are left when latencies fade");
+const _: () = assert!(SAMPLES_MIN < FADE_AT / 4, "fading would leave too few samples");
 
-/// What was seen of a replica counts for so long after its last answer, in milliseconds; then it gets a new chance.
+/// A replica's measurements expire this many milliseconds after its last answer, which gives a slow
+/// replica a new chance.
 const MEMORY_MS: u64 = 5_000;
 
-/// A read earns hedges and retries in these hundredths.
+/// The cost of one hedge or retry. Each read earns credit in hundredths of this.
 const WHOLE: u32 = 100;
 const HEDGE_SHARE: u32 = 5;
 const RETRY_SHARE: u32 = 20;
 
-/// Hedges, or retries, that may be saved up.
+/// The maximum number of hedges, and of retries, that can be saved up.
 const SAVED_MAX: u32 = 10;
 
-/// Latencies of replicas as seen from here, and what may still be asked twice.
+/// The measured latencies of replicas, and the remaining credit for hedges and retries.
 #[derive(Debug)]
 pub(crate) struct Hedging {
-    by_node: BTreeMap<NodeId, Replica>,
+    by_node: BTreeMap<NodeId, ReplicaLatencies>,
     hedges: u32,
     retries: u32,
 }
 
-/// What was seen of one replica. There is one for each member that was ever asked.
+/// The measurements of one replica. There is one for each member that was ever asked.
 #[derive(Debug, Default)]
-struct Replica {
+struct ReplicaLatencies {
     latencies: Latencies,
     last_mono_ms: u64,
 }
@@ -53,24 +60,24 @@ impl Default for Hedging {
 }
 
 impl Hedging {
-    /// A read began: so much more may be asked twice.
+    /// Adds the credit that one read earns.
     pub(crate) fn earn(&mut self) {
         let earn = |saved: &mut u32, share: u32| *saved = (*saved + share).min(SAVED_MAX * WHOLE);
         earn(&mut self.hedges, HEDGE_SHARE);
         earn(&mut self.retries, RETRY_SHARE);
     }
 
-    /// Takes one hedge, if there is one.
+    /// Spends the credit for one hedge. Returns whether there was enough.
     pub(crate) fn take_hedge(&mut self) -> bool {
         take(&mut self.hedges)
     }
 
-    /// Takes one retry, if there is one.
+    /// Spends the credit for one retry. Returns whether there was enough.
     pub(crate) fn take_retry(&mut self) -> bool {
         take(&mut self.retries)
     }
 
-    /// A replica answered after so long, or has not answered for so long.
+    /// Records how long a replica took to answer, or how long it has been silent so far.
     pub(crate) fn observe(&mut self, node: NodeId, mono_ms: u64, latency_ms: u64) {
         let replica = self.by_node.entry(node).or_default();
         if mono_ms.saturating_sub(replica.last_mono_ms) > MEMORY_MS {
@@ -80,22 +87,22 @@ impl Hedging {
         replica.latencies.record(latency_ms);
     }
 
-    /// After how many milliseconds a read that asked this replica asks one more as well.
+    /// How many milliseconds a read waits for this replica before it asks another.
     pub(crate) fn delay_ms(&self, node: NodeId, mono_ms: u64, options: &Options) -> u32 {
         match self.p95_ms(node, mono_ms) {
-            // The clock may be a millisecond off either way.
+            // Add a millisecond for the resolution of the clock.
             Some(p95_ms) => (p95_ms + 1)
                 .clamp(options.read_hedge_ms_min.min(options.read_retry_ms), options.read_retry_ms),
             None => options.read_retry_ms,
         }
     }
 
-    /// Whether others are asked before it.
+    /// Whether the replica is so slow that others should be asked first.
     pub(crate) fn is_slow(&self, node: NodeId, mono_ms: u64, options: &Options) -> bool {
         self.p95_ms(node, mono_ms).is_some_and(|p95_ms| p95_ms >= options.read_retry_ms)
     }
 
-    /// The p95 of its recent answers, in milliseconds, if there were enough.
+    /// The p95 of the replica's recent response times in milliseconds, if there are enough samples.
     pub(crate) fn p95_ms(&self, node: NodeId, mono_ms: u64) -> Option<u32> {
         let replica = self.by_node.get(&node)?;
         let fresh = mono_ms.saturating_sub(replica.last_mono_ms) <= MEMORY_MS;

@@ -1,5 +1,6 @@
-//! Who may hold the key that is read, what they have said, and what to do next: the part of the read path that only
-//! decides.
+//! The decision logic of a quorum read. It tracks the *holders* of a key, which are its owners and
+//! any fallbacks that were asked, records their replies, and chooses the next step. `read` performs
+//! the steps.
 
 use std::borrow::Cow;
 
@@ -17,17 +18,18 @@ use crate::message::{ReadResult, Want};
 use crate::stored::Stored;
 use crate::turn::Turn;
 
-/// Somebody who may hold the key.
+/// A node that may hold the key.
 #[derive(Debug)]
 pub(super) struct Holder {
     pub(super) node: NodeId,
-    /// It is no owner, but may keep the key for one.
+    /// Whether the node is a fallback rather than an owner.
     pub(super) is_fallback: bool,
     pub(super) reply: HolderReply,
 }
 
 impl Holder {
-    /// Whether it knows of the key: as an owner, or because it keeps it for one.
+    /// Whether the reply is informative: it comes from an owner, or from a fallback that has the
+    /// key.
     fn knows(&self) -> bool {
         match self.reply {
             HolderReply::Digest(Some(_)) | HolderReply::Object(Some(_)) => true,
@@ -36,21 +38,22 @@ impl Holder {
         }
     }
 
-    /// Whether it stands in and keeps nothing.
+    /// Whether this is a fallback that does not have the key.
     pub(super) fn is_empty_handed(&self) -> bool {
         self.is_fallback
             && matches!(self.reply, HolderReply::Digest(None) | HolderReply::Object(None))
     }
 }
 
-/// What a holder has said so far.
+/// A holder's reply so far.
 #[derive(Clone, Debug)]
 pub(super) enum HolderReply {
     Unasked,
-    /// For this much, and when on the monotonic clock.
+    /// The holder was asked for this part of the object at this time on the monotonic clock.
     Asked(Want, u64),
     Digest(Option<u128>),
-    /// Boxed: one of the holders gives it, and all take the room.
+    /// The object is boxed because usually only one holder sends it, and every reply would
+    /// otherwise be this large.
     Object(Option<Box<DigestedObject>>),
     Failed(Why),
 }
@@ -65,7 +68,7 @@ impl HolderReply {
     }
 }
 
-/// An object at hand, and its digest, which is looked at several times.
+/// An object with its digest, which is cached because it is compared several times.
 #[derive(Clone, Debug)]
 pub(super) struct DigestedObject {
     pub(super) stored: Stored,
@@ -79,7 +82,7 @@ impl DigestedObject {
     }
 }
 
-/// What is known of an owner's version: it may be known that there is none.
+/// The digest of a holder's copy, if known. `Known(None)` means that the holder has no copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CopyState {
     Unknown,
@@ -92,30 +95,31 @@ impl CopyState {
     }
 }
 
-/// A read under way.
+/// A read in progress.
 #[derive(Debug)]
 pub(crate) struct ReadOp {
     pub(super) job: Job,
-    /// Reads that came later, and wait for the next quorum read.
+    /// Later reads of the same key, which wait for the next quorum read.
     pub(super) next: Option<Box<Job>>,
-    /// In the order in which they are asked.
+    /// The holders, in the order in which they are asked.
     pub(super) holders: SmallVec<[Holder; 3]>,
-    /// Who was asked because another was late.
+    /// The replica that was asked because another one was slow.
     pub(super) hedge: Option<NodeId>,
-    /// When it began, in Unix milliseconds, if it is one of those that are looked at again.
+    /// When the read began, in Unix milliseconds, if it is sampled for staleness.
     pub(super) sampled_wall_ms: Option<u64>,
     pub(super) mismatch: bool,
-    /// Somebody who has answered had to wait for its disk.
+    /// Whether any replica that answered had to read its disk.
     pub(super) from_disk: bool,
-    /// Owners that have not answered until now are not counted upon, nor fallbacks that were asked by this time.
+    /// If set, the read no longer expects an answer from silent owners, nor from fallbacks that
+    /// were asked up to this time.
     late_mono_ms: Option<u64>,
-    /// Nobody else may stand in.
+    /// Whether no further fallback can be asked.
     pub(super) alone: bool,
-    /// Whose copy must be among those that are read, if it can be.
+    /// This node, if its own copy must be part of the result whenever it is available.
     own: Option<NodeId>,
 }
 
-/// What a replica is asked.
+/// A read request for one replica.
 pub(super) struct ReadQuestion {
     pub(super) namespace: NamespaceId,
     pub(super) key: Bytes,
@@ -124,42 +128,44 @@ pub(super) struct ReadQuestion {
     pub(super) deadline_mono_ms: u64,
 }
 
-/// How many holders have said what.
+/// The number of holders in each state.
 #[derive(Clone, Copy, Default)]
 struct ReplyCounts {
     unasked: usize,
     asked: usize,
-    /// Of those that were asked, who is counted upon to answer soon.
+    /// The asked holders that are still expected to answer soon.
     awaited: usize,
-    /// Who knows of the key.
+    /// Owners that answered, and fallbacks that have the key.
     known: usize,
-    /// Fallbacks without it.
+    /// Fallbacks that do not have the key.
     empty_handed: usize,
 }
 
 impl ReplyCounts {
-    /// Answers that count: those of all who know of the key, and beside such a one, those of fallbacks without it.
+    /// The answers that count towards R. Fallbacks without the key count only if there is also an
+    /// informative answer.
     fn answered(&self) -> usize {
         if self.known == 0 { 0 } else { self.known + self.empty_handed }
     }
 }
 
-/// What to do next.
+/// The next step of a read.
 pub(super) enum ReadStep {
     Wait,
-    /// Ask one more owner for this much.
+    /// Ask one more owner for this part of the object.
     AskMore(Want),
-    /// Ask somebody who may keep the key for an owner.
+    /// Ask a fallback.
     Fallback,
-    /// Ask owners that gave a digest for their objects.
+    /// Ask these owners, which sent a digest, for their objects.
     Fetch(Vec<NodeId>),
-    /// All that answered agree, or everything they hold is at hand.
+    /// All holders that answered agree, or all their objects have arrived.
     Done,
     Impossible,
 }
 
 impl ReadOp {
-    /// Reads what an answer will need: what is known so far, and who shares the object, which the client is about to share.
+    /// Loads into the CPU cache what handling a reply will touch: the replies so far, and the
+    /// object's reference count, which changes when the client gets the value.
     pub(super) fn prefetch(&self) -> usize {
         let object = self.holders.iter().find_map(|holder| match &holder.reply {
             HolderReply::Object(held) => held.as_deref(),
@@ -193,7 +199,7 @@ impl ReadOp {
         }
     }
 
-    /// What it is for, to begin anew.
+    /// Returns the request, so that the read can start again.
     pub(super) fn into_job(self) -> Job {
         self.job
     }
@@ -219,7 +225,8 @@ impl ReadOp {
         self.holders.push(Holder { node, is_fallback: true, reply: HolderReply::Unasked });
     }
 
-    /// Owners that have not answered until now are not counted upon, nor fallbacks that were asked by this time.
+    /// Stops expecting an answer from silent owners, and from fallbacks that were asked up to this
+    /// time.
     pub(super) fn are_late(&mut self, asked_mono_ms: u64) {
         self.late_mono_ms = Some(asked_mono_ms);
     }
@@ -230,9 +237,9 @@ impl ReadOp {
         }
     }
 
-    /// Notes that a replica is asked, and returns the question.
+    /// Records that a replica is being asked, and returns the request to send.
     pub(super) fn ask(&mut self, node: NodeId, want: Want, mono_ms: u64) -> ReadQuestion {
-        debug_assert!(self.has_asked(node), "nobody waits for the answer of who is no holder");
+        debug_assert!(self.has_asked(node), "the node is not a holder of this read");
         self.set(node, HolderReply::Asked(want, mono_ms));
         let Admitted { target, deadline_mono_ms, .. } = self.admitted();
         ReadQuestion {
@@ -244,7 +251,7 @@ impl ReadOp {
         }
     }
 
-    /// Who was asked and has not answered, and when.
+    /// The holders that have not answered yet, each with the time at which it was asked.
     pub(super) fn late(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.holders.iter().filter_map(|holder| match holder.reply {
             HolderReply::Asked(_, at_mono_ms) => Some((holder.node, at_mono_ms)),
@@ -252,7 +259,7 @@ impl ReadOp {
         })
     }
 
-    /// Whether the replica that was asked in addition answered while another is still awaited.
+    /// Whether the additional replica answered while another is still pending.
     pub(super) fn hedge_won(&self) -> bool {
         self.hedge.is_some_and(|node| !self.waits_for(node)) && self.late().next().is_some()
     }
@@ -261,13 +268,13 @@ impl ReadOp {
         self.holders.iter().filter(|holder| wanted(&holder.reply)).count()
     }
 
-    /// Answers that count.
+    /// The number of answers that count towards R.
     pub(super) fn answered(&self) -> u8 {
         u8::try_from(self.heard().answered())
             .expect("owners and fallbacks are at most twice COPIES_MAX")
     }
 
-    /// How many holders have said what.
+    /// Counts the holders in each state.
     fn heard(&self) -> ReplyCounts {
         let mut heard = ReplyCounts::default();
         for holder in &self.holders {
@@ -290,8 +297,8 @@ impl ReadOp {
         heard
     }
 
-    /// Whether enough have answered, but none of them has the key or is an owner in force. An owner whose partition is still on its
-    /// way knows as little as a fallback.
+    /// Whether R holders have answered, but none of them has the key or is a current owner. A next
+    /// owner that has not received the partition yet knows as little as a fallback.
     fn is_quorum_empty_handed(&self, heard: ReplyCounts) -> bool {
         let Admitted { owners, sets, .. } = self.admitted();
         let is_in_force = |node| owners.iter().take(sets.in_force.into()).any(|&it| it == node);
@@ -303,19 +310,19 @@ impl ReadOp {
             && !self.holders.iter().any(would_know)
     }
 
-    /// Whether owners alone do not make up the level.
+    /// Whether the read needs fallbacks to reach its level.
     pub(super) fn is_sloppy(&self) -> bool {
         let owners = self.holders.iter().filter(|holder| !holder.is_fallback && holder.knows());
         owners.count() < usize::from(self.job.admitted.needs_r())
     }
 
-    /// Whether it was asked and is counted upon to answer soon.
+    /// Whether the holder was asked and is still expected to answer soon.
     fn is_awaited(&self, holder: &Holder) -> bool {
         let HolderReply::Asked(_, asked_ms) = holder.reply else { return false };
         self.late_mono_ms.is_none_or(|late_ms| holder.is_fallback && asked_ms > late_ms)
     }
 
-    /// Owners that are asked and do not answer.
+    /// The owners that failed or are late.
     pub(super) fn away(&self) -> impl Iterator<Item = NodeId> + '_ {
         let is_away = |holder: &&Holder| match holder.reply {
             HolderReply::Failed(_) => true,
@@ -326,7 +333,8 @@ impl ReadOp {
         owners.filter(is_away).map(|holder| holder.node)
     }
 
-    /// What is missing of groups of owners that have to answer each by itself; `None` if nothing is, or there is only one.
+    /// The next step if each data centre needs its own quorum. Returns `None` if all of them have
+    /// one.
     fn missing_of_groups(&self) -> Option<ReadStep> {
         let admitted = &self.job.admitted;
         let owner_at = |node| admitted.owners.iter().position(|&owner| owner == node);
@@ -365,12 +373,12 @@ impl ReadOp {
         let needed = usize::from(self.job.admitted.needs_r());
         let heard = self.heard();
         let (answered, ReplyCounts { asked, unasked, awaited, .. }) = (heard.answered(), heard);
-        // Others must be asked: too few owners answer soon.
+        // Too few owners will answer soon, so a fallback is needed.
         if !self.alone && answered + awaited + unasked < needed {
             return ReadStep::Fallback;
         }
         if answered + asked + unasked < needed {
-            // Those that were asked are still heard, so that the error can say how many answered.
+            // Wait for the pending replies, so that the error can say how many replicas answered.
             return if asked > 0 { ReadStep::Wait } else { ReadStep::Impossible };
         }
         if answered + asked < needed {
@@ -382,7 +390,8 @@ impl ReadOp {
         self.reconcile()
     }
 
-    /// Somebody must be asked for the object; digests do from the others.
+    /// What to ask the next holder for. One holder must send the object, and digests suffice from
+    /// the others.
     pub(super) fn wanted(&self) -> Want {
         let object = |reply: &HolderReply| {
             matches!(reply, HolderReply::Object(_) | HolderReply::Asked(Want::Object, _))
@@ -390,9 +399,9 @@ impl ReadOp {
         if self.count(object) == 0 { Want::Object } else { Want::Digest }
     }
 
-    /// Enough have answered: is everything they hold at hand?
+    /// Once R holders have answered, decides whether any of their objects still have to be fetched.
     fn reconcile(&self) -> ReadStep {
-        debug_assert!(self.answered() >= self.admitted().needs_r(), "fewer than R would decide");
+        debug_assert!(self.answered() >= self.admitted().needs_r(), "fewer than R have answered");
         let at_hand = |holder: &&Holder| {
             matches!(holder.reply, HolderReply::Object(_)) && !holder.is_empty_handed()
         };
@@ -404,7 +413,7 @@ impl ReadOp {
             HolderReply::Digest(_) => !is_at_hand(holder.reply.state()),
             _ => false,
         });
-        // None, as a rule, and then no allocation.
+        // This is usually empty and then does not allocate.
         let mut fetch: Vec<NodeId> = unknown.map(|holder| holder.node).collect();
         if fetch.is_empty() {
             return ReadStep::Done;
@@ -415,7 +424,7 @@ impl ReadOp {
             || self.holders.iter().any(|holder| is_asked(holder) && self.is_awaited(holder));
         let nothing_at_hand = !self.holders.iter().any(|holder| at_hand(&holder));
         match () {
-            // The value is on its way from the one that was asked for it: wait for that before asking all.
+            // One holder is already sending the object. Wait for it before asking the others.
             () if nothing_at_hand && awaits_object() => ReadStep::Wait,
             () if nothing_at_hand => {
                 fetch.truncate(1);
@@ -425,8 +434,9 @@ impl ReadOp {
         }
     }
 
-    /// Leaves out copies that were stamped where a clock is far ahead, if others differ: those refuse them until their time has come,
-    /// so they could not be returned for good. Answers whether there were any.
+    /// If the copies differ, ignores those whose timestamps are too far in the future. The other
+    /// replicas reject such a version until its time comes, so the read could not write it back.
+    /// Returns whether any copy was ignored.
     pub(super) fn leave_out_early(&mut self, turn: &Turn) -> bool {
         let mut states = self.holders.iter().map(|holder| holder.reply.state());
         let first = states.find(|&state| state != CopyState::Unknown);
@@ -446,7 +456,7 @@ impl ReadOp {
         left_out
     }
 
-    /// Everything at hand, joined.
+    /// The join of all objects received.
     pub(super) fn joined(&self) -> Option<Cow<'_, DigestedObject>> {
         let held = self.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Object(Some(held)) => Some(Cow::Borrowed(&**held)),
@@ -460,7 +470,7 @@ impl ReadOp {
     }
 }
 
-/// What a holder's answer says of its copy, or why it says nothing.
+/// Converts a replica's result into a reply, or into the reason for its failure.
 pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, Why> {
     match result {
         ReadResult::Object(None) => Ok(HolderReply::Object(None)),
@@ -473,7 +483,7 @@ pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, Why> {
     }
 }
 
-/// The object of any replica, when all that answered hold the same.
+/// The object of any replica, given that all replicas that answered agree.
 pub(super) fn agreed_object(holders: &[Holder]) -> Option<&Stored> {
     holders.iter().find_map(|holder| match &holder.reply {
         HolderReply::Object(held) => held.as_ref().map(|held| &held.stored),

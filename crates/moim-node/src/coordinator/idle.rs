@@ -1,7 +1,8 @@
-//! For how long no client has read a key, for `OBJECT IDLETIME`.
+//! Finds out how long ago a client last read a key, for `OBJECT IDLETIME`.
 //!
-//! A read reaches only some of the owners, so all of them are asked and the shortest time counts. Applications delete keys
-//! that seem idle. So the answer is never too high: an owner that does not answer may have served a read just now.
+//! A read reaches only some of the owners, so this asks all of them and returns the shortest time.
+//! Applications delete keys that seem idle, so the result must never be too high. If an owner does
+//! not answer, the result is zero, because that owner may have just served a read.
 
 use moim_core::NodeId;
 
@@ -11,7 +12,7 @@ use crate::message::{Message, OpId, ReadResult, Want};
 use crate::owners::Owners;
 use crate::turn::Turn;
 
-/// A question to all owners of a key.
+/// A request to all owners of a key for its idle time.
 #[derive(Debug)]
 pub(crate) struct IdleOp {
     job: Job,
@@ -45,7 +46,7 @@ impl Coordinator {
         }
     }
 
-    /// An owner has answered, or will not. Release 2 sends the object instead of a time.
+    /// Records an owner's reply or failure. Release 2 sends the object instead of a time.
     pub(super) fn idle_reply(
         &mut self,
         from: NodeId,

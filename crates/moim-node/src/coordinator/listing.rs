@@ -1,7 +1,8 @@
-//! Pages of keys, and every replica's copy of one key for people.
+//! Coordinates two requests: listing the keys of a partition page by page, and inspecting every
+//! owner's copy of one key for diagnostics.
 //!
-//! A page asks R owners of a partition and joins their lists, so that a key whose write was acknowledged is in it even
-//! if one of them missed it. Keys are ordered by hash: see [`crate::keyspace`].
+//! A page joins the lists of R owners, so it contains every acknowledged key even if one owner
+//! missed the write. Keys are ordered by hash; see [`crate::keyspace`].
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ use crate::owners::Owners;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// A listing under way.
+/// A listing in progress.
 #[derive(Debug)]
 pub(crate) struct ListingOp {
     job: Job,
@@ -34,7 +35,7 @@ impl ListingOp {
     }
 }
 
-/// An inspection under way.
+/// An inspection in progress.
 #[derive(Debug)]
 pub(crate) struct InspectOp {
     job: Job,
@@ -49,9 +50,9 @@ impl InspectOp {
 
 impl Coordinator {
     pub(crate) fn begin_listing(&mut self, job: Job, from_hash: u32, limit: u16, turn: &mut Turn) {
-        // All owners that count are asked at once; the page is answered as soon as R have.
+        // Ask all eligible owners at once, and return the page as soon as R have answered.
         let owners: Owners = job.admitted.read_owners().collect();
-        debug_assert!(!owners.is_empty(), "a listing that asks nobody waits for its deadline");
+        debug_assert!(!owners.is_empty(), "the listing has no owner to ask");
         let deadline = job.admitted.deadline_mono_ms;
         let Target { namespace, partition, .. } = job.admitted.target;
         let answers = owners.iter().map(|&owner| (owner, None)).collect();
@@ -223,8 +224,8 @@ fn emptied(version: &Version) -> Version {
     Version { content, ..version.clone() }
 }
 
-/// Joins the replicas' pages up to where all of them are complete; of a key that they hold differently, the newest
-/// write decides.
+/// Joins the replicas' pages, up to the hash at which the first of them ends. If replicas differ on
+/// a key, the newest write decides whether it is listed.
 fn join_pages(pages: Vec<KeyEntries>) -> KeysPage {
     let end = pages.iter().filter_map(|page| page.complete_below).min();
     let mut newest: BTreeMap<(u32, Bytes), (Hlc, bool)> = BTreeMap::new();

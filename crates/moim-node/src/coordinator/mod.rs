@@ -1,27 +1,34 @@
-//! The coordinator: the node that serves a client's request. Any node coordinates any key; it treats its own replica
-//! like the others and counts answers ([`moim_core::quorum::Verdict`]).
+//! The coordinator serves a client's request by sending it to the replicas of the key and counting
+//! their answers ([`moim_core::quorum::Verdict`]). Any node can coordinate any key, and it treats
+//! its own replica like the others.
 //!
-//! Invariants: an operation answers its origin once; it ends when all replicas have answered or its deadline passes,
-//! whichever is first, and what a replica then lacks becomes a write retry; every round of a write has an id of its
-//! own, so that a late answer to an earlier round counts for nothing.
+//! Invariants:
 //!
-//! | file | what |
+//! - An operation replies to its origin exactly once.
+//! - An operation ends when all replicas have answered or its deadline passes. An owner that still
+//!   lacks the write then gets a write retry.
+//! - Every round of a write has its own id, so a late answer to an earlier round is ignored.
+//!
+//! | file | contents |
 //! |---|---|
-//! | `admission` | what is let in: limits, levels, owners |
-//! | `write` | send to all owners, acknowledge at W |
-//! | `restamp` | a write that is outranked, or whose key has other owners, begins anew |
-//! | `slots`, `fallback` | who has voted; who is a fallback for owners |
-//! | `read` | value from one, digests from the rest, join, write back, repair |
-//! | `holders` | who may hold what is read, what they have said, what to do next |
-//! | `operations` | what is under way, by id |
-//! | `sharing` | reads that wait for one key share one quorum read |
-//! | `hedge` | when a read asks one more replica, and how often reads may |
-//! | `staleness` | how stale reads are: a few are looked at again |
-//! | `sibling_write` | writes of which a replica makes the version first |
-//! | `update` | requests that read and write: one queue for each slot, at one node |
-//! | `heat` | how busy all members are |
-//! | `idle` | for how long a key has not been read |
-//! | `listing` | pages of keys, and every replica's copy for people |
+//! | `admission` | checking limits, and resolving levels and owners |
+//! | `write` | sending a write to all owners and acknowledging it at W |
+//! | `restamp` | resending a write that was superseded or whose owners changed |
+//! | `slots` | counting the votes on a write |
+//! | `fallback` | asking fallbacks in place of unreachable owners |
+//! | `relay` | sending a write to another data centre only once |
+//! | `read` | quorum reads, write-back and read repair |
+//! | `holders` | the replies to a read, and the choice of its next step |
+//! | `operations` | the table of operations in progress |
+//! | `sharing` | concurrent reads of one key share a quorum read |
+//! | `hedge` | when a slow read asks another replica |
+//! | `staleness` | sampling reads to measure how stale they are |
+//! | `sibling_write` | writes in `siblings` namespaces |
+//! | `update` | read-modify-write requests, with one queue for each slot |
+//! | `heat` | collecting the load reports of all members |
+//! | `idle` | the time since a key was last read |
+//! | `listing` | listing keys, and inspecting every copy of a key |
+//! | `counting` | counting the values in each partition |
 
 mod admission;
 mod counting;
@@ -67,13 +74,13 @@ use operations::{Operation, Operations};
 use sharing::{Reader, Sharing};
 use update::{Event, ForwardOp, Forwarded, Handover, Outbox, StepPart, Task, Updates};
 
-/// What this node coordinates.
+/// The state of all requests that this node coordinates.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     operations: Operations,
     updates: Updates,
     outbox: Outbox,
-    /// Who waits for versions of siblings that are being made, by their numbers.
+    /// The origins of the writes whose sibling the local replica is creating, by sibling number.
     siblings: BTreeMap<u64, Origin>,
     last_sibling: u64,
     handover: Handover,
@@ -85,7 +92,7 @@ pub(crate) struct Coordinator {
     lww_counter: u64,
 }
 
-/// Who gets the outcome of an operation.
+/// The receiver of an operation's outcome.
 #[derive(Debug)]
 pub(crate) enum Origin {
     /// A client of this node.
@@ -94,22 +101,22 @@ pub(crate) enum Origin {
     Forwarded(NodeId, OpId),
     /// A step of a slot's queue.
     Step(StepPart),
-    /// A deletion that had to read first what it deletes.
+    /// A deletion that first has to read the versions that it deletes.
     DeleteOfRead(Box<Job>),
-    /// Several that read the same.
+    /// Several reads that share one quorum read.
     Readers(Vec<Reader>),
-    /// Nobody: repair.
+    /// No receiver. Used for read repair.
     Nobody,
 }
 
 impl Origin {
-    /// Whether clients wait for it alone, and not a change that they have asked for.
+    /// Whether the outcome goes directly to clients, rather than to a write that depends on it.
     pub(crate) fn is_asked(&self) -> bool {
         matches!(self, Self::Client(_) | Self::Forwarded(..) | Self::Readers(_))
     }
 }
 
-/// An admitted request and who waits for it.
+/// An admitted request and the receiver of its outcome.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) origin: Origin,
@@ -134,42 +141,43 @@ impl Coordinator {
         }
     }
 
-    /// When the oldest request began that may still send objects.
+    /// The start time of the oldest request that may still send objects.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.operations.oldest()
     }
 
-    /// Requests in progress.
+    /// The number of requests in progress.
     pub(crate) fn load(&self) -> usize {
         self.operations.len() + self.sharing.readers()
     }
 
-    /// The share of requests that is refused now because others keep the node busy, in thousandths.
+    /// The share of requests currently rejected by load shedding, in thousandths.
     pub(crate) fn shed_per_mille(&self) -> u32 {
         self.shedding.share()
     }
 
-    /// How stale reads were.
+    /// The results of the staleness checks.
     pub(crate) fn staleness(&self) -> StalenessView {
         self.staleness.view
     }
 
-    /// Whether updates are under way that nobody else may do meanwhile.
+    /// Whether any updates are queued or running on this node.
     pub(crate) fn has_updates(&self) -> bool {
         !self.updates.is_empty()
     }
 
-    /// The same of one namespace.
+    /// Whether any updates of one namespace are queued or running.
     pub(crate) fn has_updates_of(&self, namespace: moim_core::NamespaceId) -> bool {
         self.updates.has_any_of(namespace)
     }
 
-    /// An answer to this operation is about to come: brings what it changes into the processor's cache.
+    /// Loads an operation into the CPU cache before its reply is handled.
     pub(crate) fn prefetch(&self, id: OpId) -> usize {
         self.operations.prefetch(id)
     }
 
-    /// What this node writes in an operation, if these are the very bytes: its own replica need not decode them.
+    /// The decoded object of a write operation, if `encoded` is the same buffer. This saves the
+    /// local replica from decoding it again.
     pub(crate) fn written(&self, id: OpId, encoded: &Bytes) -> Option<OwnWrite> {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return None };
         let is_same = std::ptr::eq(op.stored.encoded.as_ref(), encoded.as_ref());
@@ -180,7 +188,7 @@ impl Coordinator {
         })
     }
 
-    /// Where the key lies that this node reads in an operation.
+    /// The target of a read operation.
     pub(crate) fn read_target(&self, id: OpId) -> Option<Target> {
         self.operations.get(id)?.read().cloned()
     }
@@ -195,7 +203,7 @@ impl Coordinator {
         self.advance_handover(turn);
     }
 
-    /// A client asks.
+    /// Handles a client's request.
     pub(crate) fn on_request(&mut self, id: RequestId, request: Request, turn: &mut Turn) {
         if matches!(request.action, Action::Heat) {
             return self.begin_heat(Origin::Client(id), request.timeout_ms, turn);
@@ -217,7 +225,8 @@ impl Coordinator {
         allowed_bytes: u64,
         turn: &mut Turn,
     ) {
-        // What peers forward is refused in its place: behind what was taken before.
+        // A stopping node rejects a forwarded request only after the requests that it accepted
+        // earlier.
         let is_in_order = |failure: &Failure| {
             matches!(failure, Failure::NotReady(NotReady::Stopping))
                 && matches!(origin, Origin::Forwarded(..))
@@ -228,7 +237,7 @@ impl Coordinator {
             Ok(admitted) => admitted,
             Err(failure) => return self.finish(origin, Outcome::Failed(failure), turn),
         };
-        debug_assert!(admitted.sets.in_force > 0, "a level would be reached without any owner");
+        debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
         if matches!(origin, Origin::Client(_)) && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
         }
@@ -255,11 +264,11 @@ impl Coordinator {
         }
     }
 
-    /// Does here what a request asks, if that can be.
+    /// Coordinates a request on this node, or fails it if this node cannot.
     fn serve(&mut self, job: Job, action: Action, turn: &mut Turn) {
         debug_assert!(
             job.admitted.record <= turn.placement.version(),
-            "owners are by a known ring"
+            "the request refers to an unknown ring"
         );
         if !turn.has_room_for(job.admitted.conflict, &action) {
             let failure = turn.disk_full();
@@ -291,7 +300,7 @@ impl Coordinator {
         }
     }
 
-    /// Gives an operation its outcome.
+    /// Delivers an outcome to its origin.
     pub(crate) fn finish(&mut self, origin: Origin, outcome: Outcome, turn: &mut Turn) {
         if let Origin::Readers(readers) = origin {
             return self.finish_readers(readers, &outcome, turn);
@@ -315,7 +324,7 @@ impl Coordinator {
         }
     }
 
-    /// Gives a read its result: the object, for those that go on from it.
+    /// Delivers the result of a read. Origins that continue with a write get the whole object.
     pub(crate) fn finish_read(
         &mut self,
         origin: Origin,
@@ -341,7 +350,8 @@ impl Coordinator {
         }
     }
 
-    /// Something was answered that this node coordinated: what background work watches. Repairs wait for nobody.
+    /// Reports the latency of a finished request to the rate limiter for background work. Read
+    /// repairs are not reported, because no client waits for them.
     pub(crate) fn observe_latency(origin: &Origin, started_mono_ms: u64, turn: &mut Turn) {
         let mut observe = |started_mono_ms| {
             let latency_ms = turn.now.mono_ms.saturating_sub(started_mono_ms);
@@ -358,7 +368,7 @@ impl Coordinator {
         }
     }
 
-    /// An operation's time is over. Returns whether this coordinator knows it.
+    /// Ends an operation whose deadline has passed. Returns whether it belongs to the coordinator.
     pub(crate) fn on_deadline(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.operations.remove(id) {
             Some(Operation::Write(write)) => self.write_deadline(write, turn),
@@ -375,14 +385,14 @@ impl Coordinator {
         true
     }
 
-    /// Nothing that is under way will end well: the disk failed.
+    /// Ends all operations, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
         for id in self.operations.ids() {
             self.on_deadline(id, turn);
         }
     }
 
-    /// Nothing more will come from `node`: operations that wait for it must not.
+    /// Stops all operations from waiting for `node`, which will send no more replies.
     pub(crate) fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
         for id in self.operations.ids() {
             let waits = match self.operations.get(id) {
@@ -403,7 +413,8 @@ impl Coordinator {
         }
     }
 
-    /// `node` does not do its part of an operation. Returns whether this coordinator knows it.
+    /// Records that `node` failed its part of an operation. Returns whether the operation belongs
+    /// to the coordinator.
     pub(crate) fn refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) -> bool {
         match self.operations.get(id) {
             Some(Operation::Write(_)) => self.write_refused(id, node, why, turn),
@@ -420,7 +431,7 @@ impl Coordinator {
         true
     }
 
-    /// Begins an operation that ends at `deadline_mono_ms` at the latest.
+    /// Registers an operation and sets the timer for its deadline.
     pub(crate) fn register(
         &mut self,
         deadline_mono_ms: u64,

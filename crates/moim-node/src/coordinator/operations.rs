@@ -1,4 +1,5 @@
-//! What is under way and waits for other replicas, by id. Late answers find nothing here and count for nothing.
+//! The table of operations that are waiting for replicas, by id. A reply that arrives after its
+//! operation has ended finds no entry and is ignored.
 
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
@@ -8,8 +9,8 @@ use crate::message::OpId;
 use crate::stored::Stored;
 use crate::target::Target;
 
-/// Something under way that waits for other replicas. All are boxed: the table of operations is met at every step of each,
-/// and stays in the processor's cache only while its places are small.
+/// An operation that is waiting for replicas. All variants are boxed, because every reply accesses
+/// the table, and small entries keep it in the CPU cache.
 #[derive(Debug)]
 pub(crate) enum Operation {
     Write(Box<write::WriteOp>),
@@ -24,7 +25,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// What it writes, and where, if it is a write.
+    /// The target and the object, if this is a write.
     pub(crate) fn written(&self) -> Option<(&Target, &Stored)> {
         match self {
             Self::Write(write) => Some((&write.admitted.target, &write.stored)),
@@ -32,7 +33,7 @@ impl Operation {
         }
     }
 
-    /// Where the key lies that it reads, if it is a read.
+    /// The target, if this is a read.
     pub(crate) fn read(&self) -> Option<&Target> {
         match self {
             Self::Read(read) => Some(&read.admitted().target),
@@ -40,7 +41,7 @@ impl Operation {
         }
     }
 
-    /// Where the key lies, if its owners are asked for their votes or copies.
+    /// The target, if this is a read or a write.
     pub(super) fn target(&self) -> Option<&Target> {
         self.written().map(|(target, _)| target).or_else(|| self.read())
     }
@@ -49,7 +50,7 @@ impl Operation {
         matches!(self, Self::Write(write) if write.admitted.group.is_some())
     }
 
-    /// When it began, if it may send objects.
+    /// When the operation began, if it may send objects.
     fn begun(&self) -> Option<Hlc> {
         match self {
             Self::Write(write) => Some(write.begun()),
@@ -67,11 +68,11 @@ impl Operation {
 
 #[expect(
     clippy::disallowed_types,
-    reason = "the hasher is seeded by an argument; whoever iterates sorts"
+    reason = "the hasher is seeded by an argument; every iteration sorts"
 )]
 type Map = std::collections::HashMap<OpId, Operation, FixedState>;
 
-/// Operations under way, by id.
+/// The operations in progress, by id.
 #[derive(Debug)]
 pub(crate) struct Operations {
     by_id: Map,
@@ -95,7 +96,8 @@ impl Operations {
         Some(operation)
     }
 
-    /// Writes of steps with several keys. One large request makes many, so they do not count as requests.
+    /// The number of writes that belong to steps with several keys. One large request causes many
+    /// of them, so they do not count as requests.
     pub(crate) fn grouped(&self) -> usize {
         self.grouped
     }
@@ -108,8 +110,8 @@ impl Operations {
         self.by_id.get_mut(&id)
     }
 
-    /// An answer to this one is about to come: brings what it changes into the processor's cache. What is read is
-    /// returned, so that it is read.
+    /// Loads an operation into the CPU cache before its reply is handled. The return value only
+    /// keeps the compiler from removing the loads.
     pub(crate) fn prefetch(&self, id: OpId) -> usize {
         match self.by_id.get(&id) {
             Some(Operation::Write(write)) => write.prefetch(),
@@ -118,7 +120,7 @@ impl Operations {
         }
     }
 
-    /// When the oldest request began that may still send objects.
+    /// The start time of the oldest request that may still send objects.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.by_id.values().filter_map(Operation::begun).min()
     }

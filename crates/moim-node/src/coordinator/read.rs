@@ -1,6 +1,9 @@
-//! The read path: the value from one replica, digests from the others; on a mismatch the objects, joined; written back
-//! before the answer where levels promise strong reads; the rest repaired afterwards. In sloppy namespaces nodes
-//! that may keep the key for owners are asked where too few owners can be (`fallback`).
+//! The read path. The coordinator asks one replica for the object and the others for a digest. If
+//! they differ, it fetches the objects and joins them.
+//!
+//! If the namespace's levels promise strong reads, the joined object is written back to enough
+//! owners before the client gets it. Otherwise the stale owners are repaired after the reply. In a
+//! sloppy namespace, fallbacks are asked when too few owners are reachable (`fallback`).
 
 use std::borrow::Cow;
 
@@ -28,7 +31,7 @@ use crate::turn::Timer;
 use crate::turn::Turn;
 
 impl Coordinator {
-    /// Reads a key at its level.
+    /// Starts a read at the request's level.
     pub(crate) fn begin_read(&mut self, mut job: Job, turn: &mut Turn) {
         Self::follow_ring(&mut job.admitted, turn);
         let own = Self::own_copy_of(&job, turn);
@@ -36,7 +39,7 @@ impl Coordinator {
         let watched = Self::may_seek_fallbacks(&job.admitted, turn);
         let sampled_wall_ms = self.sample_staleness(&job.origin, turn);
         let owners = owners.into_iter().map(|(_, owner)| owner);
-        // Where it stays from the first: it is large.
+        // The operation is large, so build it directly on the heap.
         let mut read =
             Box::write(Box::new_uninit(), ReadOp::new(job, owners, own, sampled_wall_ms));
         let id = turn.next_op();
@@ -55,8 +58,8 @@ impl Coordinator {
         self.look_later(id, turn);
     }
 
-    /// This node, if it must read its own copy: whoever serialises a key goes on from what it wrote last, and may not miss that
-    /// because its disk is slow.
+    /// Returns this node if the read must include its own copy. The node that serialises a key
+    /// builds on its own last write, and must not miss that write just because its disk is slow.
     fn own_copy_of(job: &Job, turn: &Turn) -> Option<NodeId> {
         let own = turn.own();
         let serialises = matches!(job.origin, Origin::Step(_))
@@ -64,7 +67,8 @@ impl Coordinator {
         (serialises && job.admitted.owners.contains(&own)).then_some(own)
     }
 
-    /// The time, if a read that begins now is to be looked at again: one that a client made.
+    /// Returns the current time if this read is sampled for staleness. Only client reads are
+    /// sampled.
     fn sample_staleness(&mut self, origin: &Origin, turn: &mut Turn) -> Option<u64> {
         let (one_in, checks_max) =
             (turn.options.staleness_one_in, turn.options.staleness_checks_max);
@@ -73,7 +77,7 @@ impl Coordinator {
         sampled.then_some(turn.now.wall_ms)
     }
 
-    /// Looks at a read again when the slowest of those that were asked is late.
+    /// Sets the read's hedge timer, using the longest delay among the replicas that were asked.
     fn look_later(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let now_ms = turn.now.mono_ms;
@@ -83,7 +87,8 @@ impl Coordinator {
         Self::look_at(id, at, read.job.admitted.deadline_mono_ms, turn);
     }
 
-    /// A read has one timer at a time, the last of which ends it: most have their answer before the first.
+    /// Sets the read's next timer, or its deadline if that comes first. A read has only one timer
+    /// at a time, because most reads finish before the first one fires.
     fn look_at(id: OpId, at_mono_ms: u64, deadline_mono_ms: u64, turn: &mut Turn) {
         if at_mono_ms < deadline_mono_ms {
             turn.timers.set(at_mono_ms, Timer::ReadRetry(id));
@@ -92,9 +97,15 @@ impl Coordinator {
         }
     }
 
-    /// This node first, then one of its machine, which costs no network, then others that talk, those of other data centres last, then
-    /// those that have been slow of late, then the silent. Who cannot be reached is not asked. Of those that talk first whom something is said to in
-    /// this turn anyway: what goes to one peer goes in one piece, and pieces are what a small message costs.
+    /// Sorts the owners in the order in which a read asks them:
+    ///
+    /// 1. This node.
+    /// 2. Nodes on the same machine, which cost no network traffic.
+    /// 3. Peers that already get a message in this turn. Messages to one peer are sent together, so
+    ///    this saves a separate send, which is the main cost of a small message.
+    /// 4. Other peers in this data centre, then peers in other data centres.
+    /// 5. Nodes that were slow recently, then silent ones. Unreachable nodes come last and are
+    ///    never asked.
     fn read_order(
         &self,
         owners: impl Iterator<Item = NodeId>,
@@ -123,7 +134,8 @@ impl Coordinator {
         order
     }
 
-    /// Asks as many as have to agree, before anybody else hears of the read. Returns whether nothing is left to do but wait.
+    /// Sends the first R requests, before the operation is registered. Returns whether the read now
+    /// only has to wait.
     fn ask_first(id: OpId, read: &mut ReadOp, turn: &mut Turn) -> bool {
         let mut missing = read.admitted().needs_r();
         for at in 0..read.holders.len() {
@@ -141,11 +153,14 @@ impl Coordinator {
             }
         }
         let is_asked = missing == 0 && read.admitted().r != Level::EachQuorum;
-        debug_assert!(!is_asked || matches!(read.step(), ReadStep::Wait), "more is to be done");
+        debug_assert!(
+            !is_asked || matches!(read.step(), ReadStep::Wait),
+            "the read has further steps"
+        );
         is_asked
     }
 
-    /// A replica has answered a read.
+    /// Handles a replica's reply to a read.
     pub(crate) fn on_read_reply(
         &mut self,
         from: NodeId,
@@ -181,7 +196,7 @@ impl Coordinator {
         }
     }
 
-    /// A read has waited long enough: it asks one more, if it may.
+    /// Handles a read's hedge timer: asks another replica if the credit allows it.
     pub(crate) fn on_read_retry(&mut self, id: OpId, turn: &mut Turn) {
         if self.operations.get(id).is_none() {
             return;
@@ -205,13 +220,13 @@ impl Coordinator {
         }
     }
 
-    /// Asks one more: for the object, if that has not come yet.
+    /// Asks one more replica, for the object if none has arrived yet and otherwise for a digest.
     fn hedge(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let object_missing = read.count(|reply| matches!(reply, HolderReply::Object(_))) == 0;
         let want = if object_missing { Want::Object } else { Want::Digest };
         let Some(node) = self.ask_more(id, want, turn) else {
-            // Who was left is not there, and not hoped for any more.
+            // The remaining owners are unreachable and are now marked as failed.
             return self.drive_read(id, turn);
         };
         turn.stats.read_retries += 1;
@@ -226,7 +241,7 @@ impl Coordinator {
             match read.step() {
                 ReadStep::Wait => {
                     let asked = || read.count(|reply| matches!(reply, HolderReply::Asked(..)));
-                    debug_assert!(asked() > 0, "a read that asks nobody waits for its deadline");
+                    debug_assert!(asked() > 0, "the read is waiting but has asked no replica");
                     return;
                 }
                 ReadStep::AskMore(want) => {
@@ -247,7 +262,7 @@ impl Coordinator {
         }
     }
 
-    /// Asks the next owner that has not been asked; those that cannot be are passed over. Returns which it was.
+    /// Asks the next owner that has not been asked, skipping unreachable ones. Returns that owner.
     fn ask_more(&mut self, id: OpId, want: Want, turn: &mut Turn) -> Option<NodeId> {
         loop {
             let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return None };
@@ -278,7 +293,7 @@ impl Coordinator {
     }
 
     fn fetch(&mut self, id: OpId, nodes: &[NodeId], turn: &mut Turn) {
-        debug_assert!(!nodes.is_empty(), "a read that asks nobody waits for its deadline");
+        debug_assert!(!nodes.is_empty(), "the read is waiting but has asked no replica");
         if let Some(Operation::Read(read)) = self.operations.get_mut(id)
             && !std::mem::replace(&mut read.mismatch, true)
         {
@@ -293,7 +308,8 @@ impl Coordinator {
         }
     }
 
-    /// Everything that R replicas hold is at hand: answer, after writing back where that is promised.
+    /// Finishes a read that has the objects of R replicas. The reply follows the write-back, if one
+    /// is required.
     fn read_done(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(mut read)) = self.operations.remove(id) else { return };
         let next = read.next.take();
@@ -306,8 +322,9 @@ impl Coordinator {
         Self::observe_latency(&read.job.origin, read.job.admitted.started_mono_ms, turn);
         turn.stats.read_hedges_won += u64::from(read.hedge_won());
         let asked_again = turn.stats.read_retries;
-        debug_assert!(turn.stats.read_hedges_won <= asked_again, "who wins was asked in addition");
-        // What held up the one that is still silent nobody knows; memory does not.
+        debug_assert!(turn.stats.read_hedges_won <= asked_again, "more hedges won than were sent");
+        // The cause of the slow replica's delay is unknown, but it cannot have answered from
+        // memory.
         let from_disk = read.from_disk || read.hedge_won();
         self.observe_late(&read, turn);
         let joined = match turn.options.mutation {
@@ -347,11 +364,12 @@ impl Coordinator {
         };
         let stored = stored.clone();
         if !stored.is_readable() {
-            // Siblings of several sides that no replica takes together. Their reader gets them all, for only who has read
-            // them can resolve them; that later reads see as many is not promised until then.
+            // The siblings together are too large for any replica to store. Return all of them
+            // anyway, because a client can resolve only siblings that it has read. Until it does,
+            // later reads may see fewer.
             return self.finish_read(read.job.origin, Some(&stored), from_disk, turn);
         }
-        // What fallbacks keep they hand over themselves.
+        // Fallbacks need no repair, because they hand off their copies themselves.
         let owners = read.holders.iter().filter(|holder| !holder.is_fallback);
         let stale: Owners =
             owners.filter(|holder| !holds(&holder.reply)).map(|holder| holder.node).collect();
@@ -367,8 +385,8 @@ impl Coordinator {
         self.begin_write_back(repair, stored, (stale, slots), turn);
     }
 
-    /// How many `stale` owners of each group have to take what a read returns before it does. Whoever has answered that it holds it
-    /// counts already.
+    /// How many `stale` owners in each group must store the result before the read may return it.
+    /// Holders that already reported this version count towards the requirement.
     fn still_missing(
         read: &ReadOp,
         state: CopyState,
@@ -376,7 +394,8 @@ impl Coordinator {
         turn: &Turn,
     ) -> SmallVec<[Quota; 1]> {
         let admitted = read.admitted();
-        // Where fallbacks count nothing is promised about later reads: the owners that can be are brought up to date.
+        // A sloppy read promises nothing about later reads, so it waits only for the reachable
+        // owners.
         let within_reach = stale.iter().filter(|&&owner| turn.can_ask(owner)).count();
         let within_reach = u8::try_from(within_reach).unwrap_or(u8::MAX);
         let most = if read.is_sloppy() { within_reach } else { u8::MAX };
@@ -399,7 +418,8 @@ impl Coordinator {
         Self::write_back(admitted, turn).into_iter().filter_map(quota).collect()
     }
 
-    /// The planted fault: of copies that differ, one with a value wins, as if it were written now.
+    /// A deliberate bug for the simulator: if the copies differ, a live value wins and gets a new
+    /// timestamp.
     fn resurrected(read: &ReadOp, turn: &mut Turn) -> Option<DigestedObject> {
         let wall_ms = turn.now.wall_ms;
         let known = read.holders.iter().filter(|holder| holder.reply.state() != CopyState::Unknown);
@@ -418,7 +438,8 @@ impl Coordinator {
         Some(DigestedObject::new(Stored::new(Object::Lww(Version { written, ..live }))))
     }
 
-    /// Who is still awaited takes at least as long as it has taken so far.
+    /// Records the time that each pending replica has taken so far, as a lower bound of its
+    /// latency.
     fn observe_late(&mut self, read: &ReadOp, turn: &mut Turn) {
         for (node, asked_ms) in read.late() {
             let took_ms = turn.now.mono_ms.saturating_sub(asked_ms);

@@ -1,7 +1,9 @@
-//! Writes to other data centres for which nobody waits: the object goes to one owner there, which passes it on to the others. All of
-//! them answer the coordinator. One that it is not passed on to, because the two cannot reach each other, gets it as a write retry.
+//! Relays a write to a data centre whose owners do not count towards the write's level. The
+//! coordinator sends the object to one owner there, which passes it on to the others. All of them
+//! reply to the coordinator. An owner that the relay cannot reach gets a write retry later.
 //!
-//! Where a level counts owners there, each is sent the object: one that hangs would hold it up for all of them.
+//! If the level does count the owners of that data centre, each gets the object directly, because a
+//! stuck relay would delay all of them.
 
 use moim_core::NodeId;
 use smallvec::SmallVec;
@@ -11,11 +13,12 @@ use crate::admitted::Admitted;
 use crate::membership::RELAYS_SINCE;
 use crate::turn::Turn;
 
-/// Who passes a write on, and to whom.
+/// Each relay, with the owners that it passes the write on to.
 pub(super) type Relays = SmallVec<[(NodeId, Vec<NodeId>); 1]>;
 
 impl Coordinator {
-    /// One for each data centre whose owners do not count, if several of them can be reached.
+    /// Chooses one relay for each data centre that does not count towards the level and has several
+    /// reachable owners.
     pub(super) fn relays(admitted: &Admitted, turn: &Turn) -> Relays {
         if admitted.centres.is_empty() || admitted.group.is_some() {
             return Relays::new();

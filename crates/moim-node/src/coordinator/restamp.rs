@@ -1,10 +1,17 @@
-//! A write that begins anew: it has met later versions, or other nodes own its key from now on.
+//! Sends a write again because owners hold a later version, or because the key has new owners.
 //!
-//! One that is outranked is stamped above what it met, and sent again, before it is acknowledged. Before that all owners that can be
-//! reached are heard: a read may have shown it by one of them, and then those that hold something later count as if they had taken it
-//! first (`slots`). So do those to whom the later version came after the write had begun: they are asked once more, with the same
-//! stamp, if an owner that may have shown it cannot be reached. What was decided on the strength of what was read is decided anew
-//! instead (`update`), and a read reads again.
+//! A superseded write gets a timestamp above the versions that it met, and is sent again before it
+//! is acknowledged. That is safe only if no read has returned the write yet, so the coordinator
+//! first waits for all reachable owners. If a read may have returned it, the write keeps its
+//! timestamp, and owners with a later version count as if they had stored the write first
+//! (`slots`).
+//!
+//! An owner also counts that way if its later version arrived after the write began. To find that
+//! out, the owners are asked once more with the same timestamp if an owner that may have served the
+//! write is unreachable.
+//!
+//! Two kinds of writes are not restamped. A revision, which depends on the value that was read, is
+//! decided again (`update`). A read whose write-back is superseded reads again.
 
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -21,7 +28,7 @@ use crate::stored::Stored;
 use crate::turn::{Timer, Turn};
 
 impl Coordinator {
-    /// An owner holds a later version.
+    /// Handles an owner's reply that it holds a later version.
     pub(super) fn write_superseded(
         &mut self,
         id: OpId,
@@ -34,7 +41,8 @@ impl Coordinator {
             return self.write_refused(id, node, Why::ClockSkew(ahead_ms), turn);
         }
         turn.clock.observe(by);
-        // A repair is content with that, and so is nobody else: what is returned must be what later reads find.
+        // Only a background repair can accept that. A read must return a version that later reads
+        // will find.
         let is_content = |op: &WriteOp| match op.origin {
             None | Some(Origin::Nobody) => op.intent == Intent::Read,
             Some(_) => {
@@ -56,8 +64,8 @@ impl Coordinator {
         turn.timers.set(retry_at, Timer::Restamp(id));
     }
 
-    /// A write that met a later version has waited for the others. Those that can be reached are waited for on, because they
-    /// may have shown it; for the rest it is not.
+    /// Handles the timer of a superseded write. The write keeps waiting for reachable owners,
+    /// because they may have served it to a read. It does not wait for unreachable ones.
     pub(crate) fn on_restamp(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return };
         if op.is_open() && op.slots.awaited().any(|owner| turn.can_ask(owner)) {
@@ -66,15 +74,16 @@ impl Coordinator {
         self.begin_anew(id, turn);
     }
 
-    /// A write that is still waited for goes on above what it has met.
+    /// Restamps a superseded write, unless it has already been answered.
     pub(super) fn begin_anew(&mut self, id: OpId, turn: &mut Turn) {
         if matches!(self.operations.get(id), Some(Operation::Write(op)) if op.is_open()) {
             self.outranked(id, turn);
         }
     }
 
-    /// Whether it depends on owners that have not answered yet if an outranked update may have been read. They are worth waiting for,
-    /// even in another data centre: one that nobody has read is decided anew, and any other ends with an unknown outcome.
+    /// Whether it depends on pending owners if a superseded update may have been read. Those owners
+    /// are worth waiting for, even in another data centre. An update that no one has read is
+    /// decided again, whereas any other ends with an unknown outcome.
     pub(super) fn is_in_doubt(&self, id: OpId) -> bool {
         let Some(Operation::Write(op)) = self.operations.get(id) else { return false };
         let least = Self::least_read(&op.admitted);
@@ -83,11 +92,12 @@ impl Coordinator {
             && op.slots.may_hold() >= least
     }
 
-    /// Too few took it because they hold later versions: stamp above those and send again. What was decided on the strength
-    /// of what was read is decided anew instead, and a read reads again.
+    /// Handles a write that too few owners stored because they hold later versions. A blind write
+    /// gets a later timestamp and is sent again. A revision is decided again, and a read starts
+    /// again.
     pub(super) fn outranked(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(mut op)) = self.operations.remove(id) else { return };
-        debug_assert!(op.is_open(), "a write that was answered keeps its stamp");
+        debug_assert!(op.is_open(), "an answered write must not be restamped");
         if op.has_more_to_hear(turn) {
             op.asked_again = true;
             op.slots = op.slots.again(&op.admitted.owners);
@@ -106,8 +116,8 @@ impl Coordinator {
         };
         turn.stats.restamped += 1;
         let written = turn.stamp();
-        debug_assert!(written > version.written, "a write that is stamped anew would lose again");
-        debug_assert!(op.intent == Intent::Write, "what a read has found keeps its stamp");
+        debug_assert!(written > version.written, "the new timestamp is not later");
+        debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
         // A deletion that found nothing now deletes the version that outranked it.
         let created_ms = version.creation_ms();
         let object = Object::Lww(Version { written, created_ms, ..version });
@@ -118,8 +128,9 @@ impl Coordinator {
         self.send_round(op, None, turn);
     }
 
-    /// Other nodes own the key from now on: the same version is sent to them, and what others said counts no more. Of one that has
-    /// been answered, owners that were silent get it once more, and those that come compare what they hold.
+    /// Sends the same version to the key's new owners and discards the earlier votes. If the write
+    /// has already been acknowledged, silent owners get a write retry, and new owners receive it
+    /// through anti-entropy.
     pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let Some(origin) = op.origin.take() else {
             op.slots.close(&Why::Unreachable);
@@ -134,9 +145,9 @@ impl Coordinator {
         self.send_round(op, None, turn);
     }
 
-    /// What a read was about to return has been replaced: it returns what replaced it.
+    /// Starts a read again because the version that it was about to return has been replaced.
     fn read_again(&mut self, origin: Origin, op: WriteOp, turn: &mut Turn) {
-        debug_assert!(op.intent == Intent::Read, "a write would be answered by a read");
+        debug_assert!(op.intent == Intent::Read, "only a write-back can read again");
         let mut admitted = op.admitted;
         Self::place_anew(&mut admitted, turn);
         let policy = turn.placement.policy(admitted.target.namespace);
@@ -145,12 +156,12 @@ impl Coordinator {
     }
 }
 
-/// How far two monotonic clocks may be apart over one request, each of which counts whole milliseconds.
+/// The most that two monotonic clocks with millisecond resolution may disagree over one request.
 const CLOCKS_APART_MS: u64 = 3;
 
 impl WriteOp {
-    /// Whether something that an owner has held for so long came to it after this write had begun, so that this write, which is
-    /// not there, counts as if it had been there before.
+    /// Whether a later version that an owner has held for `held_ms` arrived after this write began.
+    /// If so, the write counts as stored there before that version.
     fn came_first(&self, held_ms: u32, turn: &Turn) -> bool {
         let asked_after_ms = self.asked_mono_ms - self.admitted.started_mono_ms;
         self.is_independent()
@@ -158,9 +169,10 @@ impl WriteOp {
             && turn.options.mutation != Some(Mutation::LaterUndated)
     }
 
-    /// Whether owners are to be asked again before it is stamped anew: those that were away and are back may have got it from a read,
-    /// which has shown it then; and whoever holds something later may say that this came later. Not if so many hold something
-    /// later that nobody can have read it.
+    /// Whether to ask the owners again before restamping. An owner that was away and is back may
+    /// have received the write from a read, which then returned it. An owner with a later version
+    /// may report that this version arrived after the write began. Neither matters if so many
+    /// owners hold a later version that no read can have returned the write.
     fn has_more_to_hear(&self, turn: &Turn) -> bool {
         let may_have_come_first = self.is_independent() && !self.asked_again;
         !self.slots.standing().outranked
@@ -168,7 +180,8 @@ impl WriteOp {
             && (may_have_come_first || self.slots.have_returned(|owner| turn.can_ask(owner)))
     }
 
-    /// Whether it was decided without a look at what was there, and every acknowledged write is with the key's owners.
+    /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged
+    /// write is on the key's owners.
     fn is_independent(&self) -> bool {
         let is_revision =
             matches!(&self.stored.header, Header::Lww(version) if version.is_revision());

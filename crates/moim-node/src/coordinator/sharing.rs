@@ -1,16 +1,19 @@
-//! Reads that wait for one key share one quorum read, so that a hot key costs its owners little more than a cold one.
+//! Lets concurrent reads of one key share a quorum read, so that a hot key costs its owners little
+//! more than a cold one.
 //!
-//! A quorum read may answer every read that arrived before it began: it sees all that was acknowledged until then. So
-//! while one is under way for a key, further reads of it at the same level wait, and the next one answers them all. What
-//! arrived in one turn arrived before anything began in it, and shares at once.
+//! A quorum read sees every write that was acknowledged before it began, so it can answer all reads
+//! that had arrived by then. While one is in progress, further reads of the key at the same level
+//! wait, and the next quorum read answers all of them. Reads that arrive in the same turn share at
+//! once, because they all arrived before the turn began.
 //!
-//! The next quorum read begins when the one before it ends, or is late as `hedge` judges, or [`READERS_MAX`] wait; and
-//! before a write of the key that came after them, because connections go by that order. So nobody waits for longer
-//! than `read_retry_ms`, and who has less than twice that left does not wait. If it fails, all fail at the earliest of
-//! their deadlines, which lie no more than that apart.
+//! The next quorum read begins when the previous one ends or is late (see `hedge`), or when
+//! [`READERS_MAX`] reads are waiting. It also begins before a later write of the key, because
+//! connections rely on that order. A read therefore waits at most `read_retry_ms`, and a read with
+//! less than twice that time left does not wait at all. The deadlines of reads that share are at
+//! most that far apart, and the earliest applies to all of them.
 //!
-//! A key that one client reads at a time leaves a number in a table of fixed size, and allocates nothing. Left out:
-//! what reads for an update, which must see this node's own copy.
+//! A key that only one client reads at a time costs an entry in a fixed-size table and no
+//! allocation. Reads for an update are never shared, because they must see this node's own copy.
 
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::Admitted;
@@ -20,10 +23,12 @@ use crate::options::Mutation;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// Reads that one quorum read answers at the most: it does so in one turn, and others wait for that to end.
+/// The maximum number of reads that share one quorum read. They are all answered in one turn, which
+/// delays other work.
 pub(super) const READERS_MAX: usize = 1_024;
 
-/// Keys whose last quorum read is known. One that is read often is soon back where another took its place.
+/// The size of the table of latest quorum reads. If a hot key loses its entry to another key, it
+/// soon gets it back.
 const PLACES: usize = 512;
 
 /// One of the reads that share a quorum read.
@@ -33,24 +38,24 @@ pub(crate) struct Reader {
     pub(super) started_mono_ms: u64,
 }
 
-/// The quorum read of a key that began last.
+/// The latest quorum read of a key.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct LatestRead {
     hash: u32,
-    /// Reads wait for it, and must be found: no other key takes the place.
+    /// Whether reads are waiting for it. In that case no other key may take over the entry.
     is_awaited: bool,
     op: OpId,
 }
 
-const NOBODY: Place = Place { hash: 0, is_awaited: false, op: OpId(0) };
+const NOBODY: LatestRead = LatestRead { hash: 0, is_awaited: false, op: OpId(0) };
 
-/// Which quorum reads others may wait for.
+/// The quorum reads that other reads may share or wait for.
 #[derive(Debug)]
 pub(crate) struct Sharing {
-    places: Box<[Place]>,
+    places: Box<[LatestRead]>,
     /// The last operation before this turn.
     before_turn: OpId,
-    /// Reads that are answered together with another.
+    /// The number of reads that share another read's operation.
     readers: usize,
 }
 
@@ -65,32 +70,32 @@ impl Sharing {
         self.before_turn = last_op;
     }
 
-    /// Reads in progress that are no operations of their own.
+    /// The number of reads in progress that have no operation of their own.
     pub(super) fn readers(&self) -> usize {
         self.readers
     }
 
-    /// So many reads that shared a quorum read have their answer.
+    /// Records that this many reads that shared a quorum read were answered.
     pub(super) fn answered(&mut self, readers: usize) {
-        debug_assert!(readers > 1, "who reads alone is an operation, and no reader");
+        debug_assert!(readers > 1, "a single read is not shared");
         self.readers -= readers - 1;
     }
 
-    /// A quorum read begins that later reads may wait for.
+    /// Records a new quorum read that later reads may wait for.
     pub(super) fn note(&mut self, target: &Target, op: OpId) {
         let hash = target.hash();
         let place = self.place(hash);
         if !place.is_awaited {
-            *place = Place { hash, is_awaited: false, op };
+            *place = LatestRead { hash, is_awaited: false, op };
         }
     }
 
-    fn place(&mut self, hash: u32) -> &mut Place {
+    fn place(&mut self, hash: u32) -> &mut LatestRead {
         &mut self.places[hash as usize % PLACES]
     }
 
-    /// The last quorum read of a key with this hash, if known.
-    fn last(&mut self, target: &Target) -> Option<Place> {
+    /// The latest quorum read of a key with this hash, if known.
+    fn last(&mut self, target: &Target) -> Option<LatestRead> {
         let hash = target.hash();
         Some(*self.place(hash)).filter(|place| place.hash == hash)
     }
@@ -102,14 +107,15 @@ impl Sharing {
         }
     }
 
-    /// Whether a quorum read began after everything had arrived that this turn takes.
+    /// Whether a quorum read began in this turn, and therefore after all of the turn's requests
+    /// arrived.
     fn is_of_this_turn(&self, op: OpId) -> bool {
         op.0.wrapping_sub(self.before_turn.0).cast_signed() > 0
     }
 
-    /// Has the quorum read that `shared` is for answer one more.
+    /// Adds a read to the quorum read of `shared`.
     fn add(&mut self, shared: &mut Job, job: Job, turn: &mut Turn) {
-        debug_assert!(!shared.is_full(), "one turn would have to answer too many");
+        debug_assert!(!shared.is_full(), "too many reads share one quorum read");
         let reader =
             |job: Job| Reader { origin: job.origin, started_mono_ms: job.admitted.started_mono_ms };
         self.readers += 1;
@@ -131,7 +137,8 @@ impl Job {
     }
 }
 
-/// Whether what answers `first` answers `second` as well, and about as soon.
+/// Whether one quorum read can answer both requests: they have the same key and level, and similar
+/// deadlines.
 fn are_alike(first: &Admitted, second: &Admitted, apart_ms: u64) -> bool {
     let deadlines = first.deadline_mono_ms..=first.deadline_mono_ms.saturating_add(apart_ms);
     first.target == second.target
@@ -140,12 +147,12 @@ fn are_alike(first: &Admitted, second: &Admitted, apart_ms: u64) -> bool {
 }
 
 impl Coordinator {
-    /// Reads a key for somebody who asks: together with others, if they are many.
+    /// Starts a client's read, sharing a quorum read with other reads of the key if possible.
     pub(super) fn read_or_share(&mut self, job: Job, turn: &mut Turn) {
         let wait_ms_max = u64::from(turn.options.read_retry_ms);
         let has_time = job.admitted.deadline_mono_ms >= turn.now.mono_ms + 2 * wait_ms_max;
         let last = self.sharing.last(&job.admitted.target).filter(|_| has_time);
-        let Some(Place { op: id, .. }) = last else { return self.begin_read(job, turn) };
+        let Some(LatestRead { op: id, .. }) = last else { return self.begin_read(job, turn) };
         let read = match self.operations.get_mut(id) {
             Some(Operation::Read(read))
                 if are_alike(read.admitted(), &job.admitted, wait_ms_max) =>
@@ -170,14 +177,15 @@ impl Coordinator {
         }
     }
 
-    /// A write of a key follows reads that wait: those begin first.
+    /// Starts the reads that are waiting for this key, so that they precede a write that arrived
+    /// after them.
     pub(super) fn begin_reads_before(&mut self, target: &Target, turn: &mut Turn) {
         if let Some(place) = self.sharing.last(target).filter(|place| place.is_awaited) {
             self.begin_next(place.op, turn);
         }
     }
 
-    /// Nobody waits for this quorum read any more: the next one begins now, if one is wanted.
+    /// Stops reads from waiting for this quorum read, and starts the next one if any were waiting.
     pub(super) fn begin_next(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         self.sharing.forget(&read.job.admitted.target, id);
@@ -185,7 +193,7 @@ impl Coordinator {
         self.begin_waiting(next, turn);
     }
 
-    /// The quorum read that others waited for has ended.
+    /// Starts the reads that were waiting for a quorum read that has ended.
     pub(super) fn read_ended(&mut self, id: OpId, next: Option<Box<Job>>, turn: &mut Turn) {
         if let Some(next) = &next {
             self.sharing.forget(&next.admitted.target, id);
@@ -198,12 +206,13 @@ impl Coordinator {
         if let Some(reason) = turn.halted.clone() {
             return self.finish(job.origin, Outcome::Failed(Failure::Stopped(reason)), turn);
         }
-        // Nothing was sent for them so far, and no low watermark waited for them.
+        // These reads have sent nothing yet and did not hold back the low watermark, so they begin
+        // now.
         job.admitted.begun = turn.clock.last();
         self.begin_read(*job, turn);
     }
 
-    /// Answers all that shared a read, or a write that a read had to make.
+    /// Gives the same outcome to all reads that shared a quorum read or its write-back.
     pub(super) fn finish_readers(
         &mut self,
         readers: Vec<Reader>,

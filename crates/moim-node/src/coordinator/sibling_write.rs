@@ -1,5 +1,5 @@
-//! Writes in `siblings` namespaces: a replica makes the version of the object that it holds ([`crate::replica`]), and then the
-//! whole object goes to the other owners.
+//! Writes in `siblings` namespaces. The local replica first adds the new version to the object that
+//! it holds ([`crate::replica`]). The coordinator then sends the whole object to the other owners.
 
 use moim_core::clock::VersionVector;
 use moim_core::object::{Context, Header};
@@ -13,7 +13,7 @@ use crate::turn::Turn;
 use crate::turn::{NewSibling, SiblingMade, Task};
 
 impl Coordinator {
-    /// Has a version made that replaces what `context` covers.
+    /// Starts a write of a version that replaces the versions that `context` covers.
     pub(super) fn begin_sibling_write(
         &mut self,
         job: Job,
@@ -27,7 +27,8 @@ impl Coordinator {
         }
     }
 
-    /// Deletes what `context` covers, or without one what a read at R sees.
+    /// Deletes the versions that `context` covers or, without a context, those that a read at R
+    /// sees.
     pub(super) fn begin_sibling_delete(
         &mut self,
         job: Job,
@@ -41,7 +42,7 @@ impl Coordinator {
         self.begin_read(Job { origin: Origin::DeleteOfRead(Box::new(job)), admitted }, turn);
     }
 
-    /// A deletion has read what it deletes.
+    /// Continues a deletion once it has read the versions to delete.
     pub(super) fn delete_what_was_read(
         &mut self,
         job: Job,
@@ -57,7 +58,7 @@ impl Coordinator {
         turn.tasks.push_back(Task::MakeSibling(Box::new(wanted)));
     }
 
-    /// Records who waits for a new version, and returns the order for the replica.
+    /// Records the origin of a new version, and returns the request for the replica.
     pub(super) fn want_sibling(
         &mut self,
         mut job: Job,
@@ -68,7 +69,7 @@ impl Coordinator {
         debug_assert_eq!(
             job.admitted.conflict,
             Conflict::Siblings,
-            "a replica makes siblings only"
+            "the namespace does not keep siblings"
         );
         Self::follow_ring(&mut job.admitted, turn);
         self.last_sibling += 1;
@@ -77,17 +78,14 @@ impl Coordinator {
         NewSibling { number, admitted: job.admitted, new, seen }
     }
 
-    /// A version was made and is kept here, or could not be.
+    /// Continues a write once the local replica has stored the new version, or has failed to.
     pub(crate) fn on_sibling_made(
         &mut self,
         number: u64,
         made: Result<Box<SiblingMade>, Outcome>,
         turn: &mut Turn,
     ) {
-        debug_assert!(
-            self.siblings.contains_key(&number),
-            "a version is wanted once, and made once"
-        );
+        debug_assert!(self.siblings.contains_key(&number), "no write is waiting for this sibling");
         let Some(origin) = self.siblings.remove(&number) else { return };
         match made {
             Ok(made) => {

@@ -1,8 +1,9 @@
-//! Who has voted on a write: one slot for each owner, filled by the owner or, in sloppy namespaces, by a node that
-//! stands in for just this owner. However many nodes take a write, a slot counts once.
+//! Counts the votes on a write. Each owner has one *slot*, which is unrelated to the hash slots of
+//! Redis. The slot is filled by the owner or, in a sloppy namespace, by a fallback for that owner.
+//! A slot counts once, even if both store the write.
 //!
-//! While a partition moves, a write needs its level among the owners in force and among those that will be; who is both counts in
-//! both.
+//! While a partition moves, a write must reach its level among the current owners and also among
+//! the next owners. A node that is in both sets counts in both.
 
 use moim_core::NodeId;
 use moim_core::quorum::Verdict;
@@ -11,7 +12,7 @@ use smallvec::SmallVec;
 use crate::api::Why;
 use crate::owners::{OwnerSets, Voters};
 
-/// What a node has said so far.
+/// A node's answer to a write so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
     Waiting,
@@ -20,17 +21,17 @@ pub(crate) enum Vote {
     Failed(Why),
 }
 
-/// One owner, and its fallback.
+/// The votes of one owner and its fallback.
 #[derive(Debug)]
 struct Slot {
     owner: NodeId,
     vote: Vote,
-    /// Never one that failed: that one leaves, and the next may come.
+    /// The current fallback. One that fails is removed, so that the next can take its place.
     fallback: Option<(NodeId, Vote)>,
 }
 
 impl Slot {
-    /// Whether somebody in it has voted like this.
+    /// Whether the vote of the owner or of its fallback matches `wanted`.
     fn has(&self, wanted: impl Fn(&Vote) -> bool) -> bool {
         wanted(&self.vote) || matches!(&self.fallback, Some((_, vote)) if wanted(vote))
     }
@@ -43,38 +44,40 @@ impl Slot {
         self.has(|vote| matches!(vote, Vote::Waiting))
     }
 
-    /// Whether a yes may come soon: an owner that is `late` is heard, but not waited for.
+    /// Whether an acknowledgement is expected soon. If owners are `late`, their answers still count
+    /// but are no longer expected.
     fn is_hopeful(&self, late: bool) -> bool {
         let fallback = matches!(self.fallback, Some((_, Vote::Waiting)));
         fallback || (matches!(self.vote, Vote::Waiting) && !late)
     }
 }
 
-/// What the votes of a round come to so far: looked at after each of them, so it is found out in one pass.
+/// A summary of the votes in a round. It is needed after every vote, so it is computed in one pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) verdict: Verdict,
-    /// Everybody has voted.
+    /// Whether all nodes have voted.
     pub(crate) complete: bool,
-    /// So many hold later versions, and have never had this one, that nobody can have read it.
+    /// Whether so many owners hold later versions, and never had this one, that no read can have
+    /// returned it.
     pub(crate) outranked: bool,
-    /// Somebody holds a later version.
+    /// Whether any node holds a later version.
     pub(crate) contested: bool,
-    /// How many fallbacks are wanted: what is missing even if all that are waited for say yes.
+    /// The number of fallbacks needed, even if all expected answers are acknowledgements.
     pub(crate) shortage: u8,
-    /// Owners of whom too few can say yes, a bit for each.
+    /// A bit for each owner in a group that is short of acknowledgements.
     pub(crate) short: u32,
 }
 
-/// Owners among whom so many have to take a write.
+/// A group of owners, and how many of them must store a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quota {
     pub(crate) voters: Voters,
     pub(crate) needed: u8,
-    /// The same among the owners that will be.
+    /// The number needed among the next owners.
     pub(crate) needed_next: u8,
-    /// Once so many of those in force have it, a read may have shown it: it is not stamped anew, and those that hold something later
-    /// count as if they had taken it first.
+    /// Once this many current owners have the write, a read may have returned it. It is then not
+    /// restamped, and owners with a later version count as if they had stored it first.
     pub(crate) shown: u8,
 }
 
@@ -82,31 +85,33 @@ pub(crate) struct Quota {
 #[derive(Debug)]
 pub(crate) struct Slots {
     by_owner: SmallVec<[Slot; 3]>,
-    /// All of them have to be met: one, unless levels are reached by data centre.
+    /// The quotas, all of which must be met. There is only one unless the level counts each data
+    /// centre.
     quotas: SmallVec<[Quota; 1]>,
-    /// Nodes that could not stand in, and why.
+    /// The fallbacks that failed, with the reasons.
     refused: Vec<(NodeId, Why)>,
-    /// Owners that have not answered until now are not counted upon.
+    /// Whether owners that have not answered yet are no longer expected to.
     late: bool,
-    /// Somebody took it, or may have: it is not certain that it was never written.
+    /// Whether any node has or may have stored the write.
     doubtful: bool,
 }
 
-/// How the owners of one set have voted.
+/// The votes of one set of owners.
 #[derive(Clone, Copy, Debug, Default)]
 struct SetVotes {
     owners: u8,
     stored: u8,
     waiting: u8,
-    /// Hold a later version, and nobody stands in for them.
+    /// Owners that hold a later version and have no pending fallback.
     later: u8,
-    /// Have taken it, or are counted upon.
+    /// Owners that have stored the write or are expected to.
     counted: u8,
 }
 
 impl SetVotes {
-    /// What they come to. Of owners that hold something later, it depends on whether a read `may` have shown this version, or has,
-    /// whether they count as if they had taken it first.
+    /// The verdict of this set. Owners with a later version count as acknowledgements if enough
+    /// owners have the write for a read to have returned it (`is_shown`). They count as undecided
+    /// while that is still possible (`may_be_shown`), and otherwise as rejections.
     fn verdict(self, needed: u8, is_shown: bool, may_be_shown: bool) -> Verdict {
         let Self { owners, stored, waiting, later, .. } = self;
         let yes = stored + if is_shown { later } else { 0 };
@@ -116,16 +121,17 @@ impl SetVotes {
 }
 
 impl Slots {
-    /// Nobody has voted. `needed` may exceed the owners: the verdict is then `Impossible` from the start.
+    /// Creates slots without votes. If `needed` exceeds the number of owners, the verdict is
+    /// `Impossible` from the start.
     pub(crate) fn new(owners: &[NodeId], needed: u8, shown: u8) -> Self {
         let voters = OwnerSets::at_rest(owners.len()).voters();
         let quota = Quota { voters, needed, needed_next: needed, shown };
         Self::among(owners, SmallVec::from_iter([quota]))
     }
 
-    /// The same where quotas are to be met among some of the owners.
+    /// Creates slots without votes, with quotas for subsets of the owners.
     pub(crate) fn among(owners: &[NodeId], quotas: SmallVec<[Quota; 1]>) -> Self {
-        assert!(!quotas.is_empty(), "a write on which nobody votes would be acknowledged at once");
+        assert!(!quotas.is_empty(), "a write needs at least one quota");
         let is_new = |(at, owner): (usize, &NodeId)| !owners[..at].contains(owner);
         debug_assert!(owners.iter().enumerate().all(is_new), "one owner's copy would count twice");
         let slot = |&owner: &NodeId| Slot { owner, vote: Vote::Waiting, fallback: None };
@@ -134,23 +140,24 @@ impl Slots {
         Self { by_owner, quotas, refused, late, doubtful }
     }
 
-    /// The next round: nobody has voted, but what became of this one is remembered.
+    /// The slots for the next round. They have no votes, but remember whether the write may have
+    /// been stored.
     pub(crate) fn again(&self, owners: &[NodeId]) -> Self {
         Self { doubtful: self.doubtful, ..Self::among(owners, self.quotas.clone()) }
     }
 
-    /// The same among other owners.
+    /// Like [`Self::again`], but with the `slots` of different owners.
     pub(crate) fn again_among(&self, slots: Self) -> Self {
         Self { doubtful: self.doubtful, ..slots }
     }
 
-    /// Reads what a vote will need.
+    /// Loads the data that counting a vote needs into the CPU cache.
     pub(super) fn prefetch(&self) -> usize {
         let last = self.by_owner.last().is_some_and(|slot| matches!(slot.vote, Vote::Waiting));
         self.quotas.len() + usize::from(last)
     }
 
-    /// Whether there are fewer owners than have to take it.
+    /// Whether a quota needs more owners than exist.
     pub(crate) fn ask_too_much(&self) -> bool {
         self.quotas.iter().any(|quota| {
             let Quota { voters, needed, needed_next, .. } = *quota;
@@ -172,7 +179,8 @@ impl Slots {
         self.count(Slot::has_copy)
     }
 
-    /// Whether owners alone do not make up the level that was reached: among those in force, or among those that will be.
+    /// Whether the level was reached only with fallbacks, among either the current or the next
+    /// owners.
     pub(crate) fn is_sloppy(&self) -> bool {
         let is_short = |set: u32, needed: u8| {
             let slots = self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
@@ -186,7 +194,7 @@ impl Slots {
         })
     }
 
-    /// Whether somebody holds a later version.
+    /// Whether any node holds a later version.
     pub(crate) fn is_contested(&self) -> bool {
         self.by_owner.iter().any(|slot| slot.has(|vote| matches!(vote, Vote::Superseded)))
     }
@@ -195,8 +203,8 @@ impl Slots {
         !self.by_owner.iter().any(Slot::is_waiting)
     }
 
-    /// How a set of owners has voted. Who stands in knows nothing of what outranks it: beside somebody who does, its copy says
-    /// nothing.
+    /// Counts the votes of a set of owners. A fallback cannot know of later versions, so its copy
+    /// does not count once any node has reported one.
     fn votes_of(&self, set: u32, contested: bool) -> SetVotes {
         let mut votes = SetVotes::default();
         for (_, slot) in self.by_owner.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1) {
@@ -224,12 +232,13 @@ impl Slots {
         let undisputed = self.undisputed();
         debug_assert!(
             undisputed.is_none_or(|it| it == self.judged()),
-            "a short cut leads elsewhere"
+            "the fast path disagrees with the full count"
         );
         undisputed.unwrap_or_else(|| self.judged())
     }
 
-    /// What it comes to while nothing moves and owners answer for themselves, nobody having anything against it: as mostly.
+    /// The fast path for the common case: no ring change, no fallbacks, and no failed or superseded
+    /// votes.
     fn undisputed(&self) -> Option<Standing> {
         let &[Quota { voters, needed, .. }] = &self.quotas[..] else { return None };
         let owners = voters.count();
@@ -266,7 +275,7 @@ impl Slots {
         };
         for quota in &self.quotas {
             let in_force = self.votes_of(quota.voters.in_force, contested);
-            // A read shows what enough owners in force have, whatever else it asks for.
+            // Whether a read may return the write depends only on the current owners.
             let is_shown = in_force.stored >= quota.shown;
             let may_be_shown = in_force.stored + in_force.waiting >= quota.shown;
             let verdict = in_force.verdict(quota.needed, is_shown, may_be_shown);
@@ -294,10 +303,10 @@ impl Slots {
         })
     }
 
-    /// Takes the vote of a node that was asked and is waited for. Returns whether it was.
+    /// Records a node's vote. Returns `false` if no vote from that node was pending.
     pub(crate) fn vote(&mut self, node: NodeId, vote: Vote) -> bool {
         let refused = match &vote {
-            // One that is not ready joins what comes, and only does not count.
+            // A replica that is not ready still stores the write, although its vote does not count.
             Vote::Failed(why) => {
                 !matches!(why, Why::NoAnswer(_) | Why::Unreachable | Why::NotReady)
             }
@@ -308,10 +317,10 @@ impl Slots {
         counts
     }
 
-    /// An owner is not asked, because it cannot be reached.
+    /// Marks an unreachable owner as failed without asking it.
     pub(crate) fn skip(&mut self, owner: NodeId, why: Why) {
         let was_awaited = self.fill(owner, Vote::Failed(why));
-        debug_assert!(was_awaited, "who has voted is not passed over");
+        debug_assert!(was_awaited, "an owner was skipped after it voted");
     }
 
     fn fill(&mut self, node: NodeId, vote: Vote) -> bool {
@@ -336,19 +345,19 @@ impl Slots {
         false
     }
 
-    /// Whether owners that could not be asked, or did not answer, can be asked now.
+    /// Whether an owner that was unreachable or timed out can be asked now.
     pub(crate) fn have_returned(&self, can_ask: impl Fn(NodeId) -> bool) -> bool {
         let was_away =
             |vote: &Vote| matches!(vote, Vote::Failed(Why::Unreachable | Why::NoAnswer(_)));
         self.by_owner.iter().any(|slot| was_away(&slot.vote) && can_ask(slot.owner))
     }
 
-    /// How many hold it, or may do so for all that they have said.
+    /// The number of slots that have the write or have not answered yet.
     pub(crate) fn may_hold(&self) -> u8 {
         self.count(|slot| slot.has_copy() || slot.is_waiting())
     }
 
-    /// Who has not answered yet.
+    /// The owners that have not answered yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         let owners = self.by_owner.iter().filter(|slot| matches!(slot.vote, Vote::Waiting));
         owners.map(|slot| slot.owner)
@@ -362,23 +371,23 @@ impl Slots {
         })
     }
 
-    /// Nobody is waited for any more. Returns those that were.
+    /// Marks all pending nodes as failed, and returns them.
     pub(crate) fn close(&mut self, why: &Why) -> Vec<NodeId> {
         let mut silent: Vec<_> = self.awaited().collect();
         silent.extend(self.awaited_fallbacks().map(|(node, _)| node));
         for &node in &silent {
             self.vote(node, Vote::Failed(why.clone()));
         }
-        debug_assert!(self.is_complete(), "somebody is waited for whose time is over");
+        debug_assert!(self.is_complete(), "a vote is still pending after closing");
         silent
     }
 
-    /// Owners that have not answered until now are not counted upon.
+    /// Stops expecting an answer from the owners that have not answered yet.
     pub(crate) fn owners_are_late(&mut self) {
         self.late = true;
     }
 
-    /// Owners for whom somebody may stand in, of those of whom there are too few: they failed or are late.
+    /// The owners in `short` that need a fallback, because they failed or are late.
     pub(crate) fn vacant(&self, short: u32) -> impl Iterator<Item = NodeId> {
         let away = |slot: &Slot| match slot.vote {
             Vote::Failed(_) => true,
@@ -390,24 +399,25 @@ impl Slots {
         vacant.map(|(_, slot)| slot.owner)
     }
 
-    /// Whether this node has been asked to stand in in this round.
+    /// Whether `node` has already been asked as a fallback in this round.
     pub(crate) fn has_asked(&self, node: NodeId) -> bool {
         let stands = |slot: &Slot| slot.fallback.as_ref().is_some_and(|(known, _)| *known == node);
         self.by_owner.iter().any(stands) || self.refused.iter().any(|(known, _)| *known == node)
     }
 
-    /// `node` was asked to stand in for `owner`.
+    /// Records that `node` was asked to stand in for `owner`.
     pub(crate) fn appoint(&mut self, node: NodeId, owner: NodeId) {
-        assert!(!self.has_asked(node), "a node stands in for one owner in a round");
+        assert!(!self.has_asked(node), "the fallback was already asked in this round");
         let is_other = |slot: &Slot| slot.owner != node;
-        debug_assert!(self.by_owner.iter().all(is_other), "an owner stands in for another");
+        debug_assert!(self.by_owner.iter().all(is_other), "an owner cannot be a fallback");
         if let Some(slot) = self.by_owner.iter_mut().find(|slot| slot.owner == owner) {
             debug_assert!(slot.fallback.is_none(), "the vote of one fallback would be lost");
             slot.fallback = Some((node, Vote::Waiting));
         }
     }
 
-    /// `node` has made what is written and keeps it: if it is no owner, then for `away`, if somebody is.
+    /// Records that `node` created the version and has stored it. If `node` is not an owner, it
+    /// becomes the fallback for the owner `away`.
     pub(crate) fn is_kept_by(&mut self, node: NodeId, away: Option<NodeId>) {
         self.doubtful = true;
         if let Some(owner) = away
@@ -417,7 +427,7 @@ impl Slots {
         }
     }
 
-    /// Who did not take it, and why: owners first.
+    /// The nodes that failed, with the reasons. Owners come first.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Why)> {
         let owners = self.by_owner.iter().filter_map(|slot| match &slot.vote {
             Vote::Failed(why) => Some((slot.owner, why.clone())),
@@ -426,8 +436,8 @@ impl Slots {
         owners.chain(self.refused.iter().cloned())
     }
 
-    /// The bound of the hint store that was full when somebody was asked to stand in, if that is all that became of the
-    /// write: certainly nobody holds it.
+    /// The limit of a full hint store, if a fallback rejected the write for that reason and no node
+    /// can have stored it.
     pub(crate) fn hints_full(&self) -> Option<u64> {
         if self.doubtful || !self.is_complete() {
             return None;
@@ -438,10 +448,10 @@ impl Slots {
         })
     }
 
-    /// Owners that lack it and for whom nobody keeps it.
+    /// The owners that lack the write and have no fallback that stored it.
     pub(crate) fn lacking(&self) -> Vec<NodeId> {
         let lacks = |slot: &&Slot| match slot.vote {
-            // One that refuses a forgotten version knows better.
+            // An owner that rejects the version as forgotten knows that it was replaced.
             Vote::Stored | Vote::Superseded | Vote::Failed(Why::Forgotten) => false,
             Vote::Failed(_) | Vote::Waiting => true,
         };
@@ -451,7 +461,7 @@ impl Slots {
     }
 }
 
-/// What it comes to where both have to be reached.
+/// The combined verdict of two quotas that must both be met.
 fn both(one: Verdict, other: Verdict) -> Verdict {
     match (one, other) {
         (Verdict::Reached, verdict) | (verdict, Verdict::Reached) => verdict,
@@ -469,13 +479,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_counts_once_whoever_fills_it() {
+    fn a_slot_counts_once_for_its_owner_and_fallback() {
         let mut slots = slots(2);
         slots.owners_are_late();
         assert_eq!(slots.vacant(u32::MAX).count(), 3);
         slots.appoint(NodeId(4), NodeId(1));
         assert!(slots.vote(NodeId(4), Vote::Stored));
-        assert!(slots.vote(NodeId(1), Vote::Stored), "late, but there");
+        assert!(slots.vote(NodeId(1), Vote::Stored), "a late vote still counts");
         assert_eq!((slots.got(), slots.standing().verdict), (1, Verdict::Pending));
         assert!(slots.vote(NodeId(2), Vote::Stored));
         assert_eq!((slots.got(), slots.standing().verdict), (2, Verdict::Reached));
@@ -494,17 +504,17 @@ mod tests {
         assert_eq!(slots.standing().shortage, 0);
         assert!(slots.vote(NodeId(4), Vote::Failed(Why::HintsFull(9))));
         assert_eq!(slots.standing().shortage, 1);
-        assert!(slots.has_asked(NodeId(4)), "and not again");
+        assert!(slots.has_asked(NodeId(4)), "a failed fallback is not asked again");
         slots.appoint(NodeId(5), NodeId(1));
         assert!(slots.vote(NodeId(5), Vote::Stored));
         assert!(slots.vote(NodeId(3), Vote::Stored));
         assert_eq!(slots.standing().verdict, Verdict::Reached);
         assert!(slots.is_sloppy());
-        assert_eq!(slots.lacking(), [NodeId(2)], "what is kept for 1 is not owed to it");
+        assert_eq!(slots.lacking(), [NodeId(2)], "a hint replaces the retry for node 1");
     }
 
     #[test]
-    fn a_full_hint_store_is_the_reason_only_if_nobody_can_hold_the_write() {
+    fn a_full_hint_store_is_reported_only_if_no_node_can_have_the_write() {
         let full = |votes: &[Vote]| {
             let mut slots = Slots::new(&[NodeId(1), NodeId(2)], 1, 2);
             slots.skip(NodeId(1), Why::Unreachable);
@@ -519,13 +529,18 @@ mod tests {
         assert_eq!(full(&[Vote::Failed(Why::Overloaded)]), Some(9));
         assert_eq!(full(&[Vote::Failed(Why::NoAnswer(1))]), None);
         assert_eq!(full(&[Vote::Failed(Why::Unreachable)]), None, "the answer may have got lost");
-        assert_eq!(full(&[Vote::Failed(Why::NotReady)]), None, "it joins without counting");
+        assert_eq!(
+            full(&[Vote::Failed(Why::NotReady)]),
+            None,
+            "a replica that is not ready still stores it"
+        );
         assert_eq!(full(&[Vote::Superseded]), None);
     }
 
-    /// Stamped anew is only what nobody can have read: it would be seen, be gone, and be seen again.
+    /// A write is restamped only if no read can have returned it. Otherwise clients would see it,
+    /// lose it and see it again.
     #[test]
-    fn a_write_that_may_have_been_read_keeps_its_place() {
+    fn a_write_that_may_have_been_read_is_not_restamped() {
         use Vote::{Stored, Superseded, Waiting};
         let after = |needed, votes: [Vote; 3]| {
             let mut slots = slots(needed);
@@ -545,9 +560,10 @@ mod tests {
         assert_eq!(after(3, [Stored, Stored, failed()]), (Verdict::Impossible, false));
     }
 
-    /// A value written while two owners were slow was acknowledged by nodes that had never heard of the later one.
+    /// Fallbacks that never saw the later version must not acknowledge a write while two owners are
+    /// slow.
     #[test]
-    fn beside_a_later_version_only_owners_count() {
+    fn fallbacks_do_not_count_once_an_owner_holds_a_later_version() {
         let mut slots = slots(2);
         assert!(slots.vote(NodeId(1), Vote::Superseded));
         slots.owners_are_late();
@@ -562,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_ends_with_the_round() {
+    fn closing_a_round_fails_the_pending_votes() {
         let mut slots = slots(3);
         slots.owners_are_late();
         slots.appoint(NodeId(4), NodeId(2));
@@ -571,7 +587,7 @@ mod tests {
         assert_eq!(slots.missing().count(), 4);
     }
 
-    /// 1, 2 and 3 are owners, and 4 comes in the place of 3.
+    /// Nodes 1, 2 and 3 are the current owners, and node 4 replaces node 3.
     #[test]
     fn while_a_partition_moves_both_sets_have_to_be_reached() {
         let sets = OwnerSets { in_force: 3, next: 0b1011 };
@@ -586,15 +602,15 @@ mod tests {
             }
             slots.standing().verdict
         };
-        assert_eq!(after(&[1, 2], &[]), Verdict::Reached, "they are in both");
-        assert_eq!(after(&[1, 3], &[]), Verdict::Pending, "one of those that will be");
-        assert_eq!(after(&[1, 4], &[]), Verdict::Pending, "one of those in force");
+        assert_eq!(after(&[1, 2], &[]), Verdict::Reached, "both nodes are in both sets");
+        assert_eq!(after(&[1, 3], &[]), Verdict::Pending, "only one next owner has it");
+        assert_eq!(after(&[1, 4], &[]), Verdict::Pending, "only one current owner has it");
         assert_eq!(after(&[1, 3, 4], &[]), Verdict::Reached);
         assert_eq!(after(&[1, 3], &[2, 4]), Verdict::Impossible);
         assert_eq!(after(&[], &[1]), Verdict::Pending);
     }
 
-    /// The same owners; 5 stands in for one of them.
+    /// The owners are the same as above, and node 5 is a fallback for one of them.
     #[test]
     fn a_fallback_makes_a_write_sloppy_where_one_of_the_sets_needs_it() {
         let sets = OwnerSets { in_force: 3, next: 0b1011 };
@@ -609,13 +625,13 @@ mod tests {
             assert_eq!(slots.standing().verdict, Verdict::Reached);
             slots.is_sloppy()
         };
-        assert!(is_sloppy(&[1, 4], 2), "one of those in force has it");
-        assert!(is_sloppy(&[1, 3], 2), "one of those that will be");
+        assert!(is_sloppy(&[1, 4], 2), "only one current owner has it");
+        assert!(is_sloppy(&[1, 3], 2), "only one next owner has it");
         assert!(!is_sloppy(&[1, 3, 4], 2) && !is_sloppy(&[1, 2], 3));
     }
 
     #[test]
-    fn owners_that_hold_something_later_are_no_fallbacks() {
+    fn superseded_votes_do_not_make_a_write_sloppy() {
         let mut slots = Slots::new(&[1, 2, 3].map(NodeId), 3, 2);
         for (node, vote) in [(1, Vote::Stored), (2, Vote::Stored), (3, Vote::Superseded)] {
             assert!(slots.vote(NodeId(node), vote));
@@ -623,7 +639,7 @@ mod tests {
         assert_eq!((slots.standing().verdict, slots.is_sloppy()), (Verdict::Reached, false));
     }
 
-    /// 1, 2 and 3 are in this data centre, 4 and 5 in another.
+    /// Nodes 1, 2 and 3 are in this data centre, and nodes 4 and 5 are in another.
     #[test]
     fn each_data_centre_has_its_quota() {
         let quota = |in_force, needed| Quota {
@@ -650,6 +666,6 @@ mod tests {
         assert_eq!(after(&[here, there], &[1, 2, 3, 4], &[]), (Verdict::Pending, false));
         assert_eq!(after(&[here, there], &[1, 2, 4, 5], &[]), (Verdict::Reached, false));
         let beside = after(&[here], &[3, 4, 5], &[1, 2]);
-        assert_eq!(beside, (Verdict::Impossible, true), "copies elsewhere show nothing here");
+        assert_eq!(beside, (Verdict::Impossible, true), "remote copies do not count here");
     }
 }

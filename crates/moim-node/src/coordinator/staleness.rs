@@ -1,16 +1,20 @@
-//! How stale reads are: a few are looked at again, after they were answered, with all owners' copies.
+//! Measures how stale reads are. After a sampled read has been answered, the coordinator compares
+//! its result with the copies of all owners.
 //!
-//! A read *missed* a version if that was stamped before the read began, at least W of the owners hold it, and what was
-//! answered does not cover it; it lagged by the time between that stamp and the read's beginning. The owners that the
-//! answer came from are taken at their word of then, so with R + W > N too few others are left for any version to
-//! count: the share is 0 by construction of the quorums, and anything else is a fault. A version that is still on its
-//! way when a weak read begins may count although nobody was told that it is written: the share is at most that much
-//! too high. Times are compared as nodes' clocks stamped them, so the lag is as exact as the clocks are; the share
-//! in probabilistically bounded staleness (Bailis et al. 2012) is the same, there predicted and here seen.
+//! A read *missed* a version if the version was stamped before the read began, at least W owners
+//! hold it, and the result does not cover it. The read's *lag* is the time from that timestamp to
+//! the start of the read. This is the quantity that probabilistically bounded staleness predicts
+//! (Bailis et al. 2012).
 //!
-//! Where a version that came later hides what was there, or an owner does not answer, nobody can say: counted apart.
-//! Bounded: one read in `staleness_one_in`, and the first of each second, never more than `staleness_checks_max` at
-//! once. Looking changes nothing: it repairs nothing and the figures of reads do not count it. Left out: fallbacks.
+//! Owners that answered the read are not asked again. With R + W > N, fewer than W others remain,
+//! so the stale share must be 0 and anything else is a bug. With weaker levels the share can be
+//! slightly too high, because a write that was still in flight and unacknowledged may count as
+//! missed. The lag is only as accurate as the nodes' clocks.
+//!
+//! A sample is counted as unknown if an owner does not answer, or if a newer version hides the one
+//! that it held. One read in `staleness_one_in` is sampled, as is the first read of each second,
+//! with at most `staleness_checks_max` checks at once. A check repairs nothing, does not count in
+//! the read statistics, and ignores fallbacks.
 
 use moim_core::NodeId;
 use moim_core::object::{Header, Version};
@@ -23,44 +27,44 @@ use crate::stored::Stored;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// Time between two checks at the most while there are reads, in milliseconds.
+/// The longest time between two checks while there are reads, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 
-/// Which reads are looked at, and what came of it.
+/// The sampling state and the results so far.
 #[derive(Debug)]
 pub(crate) struct Staleness {
     random: u64,
-    /// Reads until the next check.
+    /// The number of reads until the next check.
     left: u64,
     last_mono_ms: Option<u64>,
     checks: usize,
     pub(crate) view: StalenessView,
 }
 
-/// A check under way.
+/// A check in progress.
 #[derive(Debug)]
 pub(crate) struct StalenessOp {
     target: Target,
     began_wall_ms: u64,
     answer: Option<Header>,
     needs_w: usize,
-    /// Owners that the answer did not come from.
-    others: Vec<(NodeId, Heard)>,
+    /// The owners that did not take part in the read.
+    others: Vec<(NodeId, OwnerReply)>,
 }
 
-/// What an owner has said so far.
+/// An owner's reply to a check so far.
 #[derive(Clone, Debug)]
-enum Heard {
+enum OwnerReply {
     Waiting,
-    /// It holds what was answered.
+    /// The owner holds the same object that the read returned.
     Same,
     Holds(Option<Header>),
     Failed,
 }
 
-/// What can be said of a read.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Judgement {
+enum Freshness {
     Fresh,
     Stale { lag_ms: u64 },
     Unknown,
@@ -68,7 +72,7 @@ enum Judgement {
 
 impl Staleness {
     pub(crate) fn new(seed: u64) -> Self {
-        // Any odd number will do for a generator that must not stay at zero.
+        // The generator's state must not be zero.
         Self {
             random: seed | 1,
             left: 0,
@@ -78,7 +82,8 @@ impl Staleness {
         }
     }
 
-    /// Whether to look at the read at hand. The distance between two varies, so that no rhythm of clients hides.
+    /// Whether to sample this read. The distance between samples is random, so that a periodic
+    /// access pattern cannot hide staleness.
     pub(crate) fn samples(&mut self, mono_ms: u64, one_in: u32, checks_max: usize) -> bool {
         if one_in == 0 || self.checks >= checks_max {
             return false;
@@ -93,7 +98,7 @@ impl Staleness {
         true
     }
 
-    /// The next of Marsaglia's xorshift numbers.
+    /// The next number from Marsaglia's xorshift generator.
     fn draw(&mut self) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -101,25 +106,26 @@ impl Staleness {
         self.random >> 8
     }
 
-    fn count(&mut self, found: Judgement) {
+    fn count(&mut self, found: Freshness) {
         match found {
-            Judgement::Fresh => self.view.samples += 1,
-            Judgement::Unknown => self.view.unknown += 1,
-            Judgement::Stale { lag_ms } => {
+            Freshness::Fresh => self.view.samples += 1,
+            Freshness::Unknown => self.view.unknown += 1,
+            Freshness::Stale { lag_ms } => {
                 self.view.samples += 1;
                 self.view.stale += 1;
                 self.view.lag_ms = self.view.lag_ms.saturating_add(lag_ms);
                 let bucket = LAG_BOUNDS_MS.iter().position(|&bound_ms| lag_ms <= bound_ms);
                 self.view.lags[bucket.unwrap_or(LAG_BOUNDS_MS.len())] += 1;
                 let StalenessView { lags, stale, .. } = &self.view;
-                debug_assert_eq!(lags.iter().sum::<u64>(), *stale, "a lag is in one bucket");
+                debug_assert_eq!(lags.iter().sum::<u64>(), *stale, "the buckets do not add up");
             }
         }
     }
 }
 
 impl StalenessOp {
-    /// Of a read that began then and was answered with this; `others` are the owners that the answer did not come from.
+    /// Creates a check for a read that began at `began_wall_ms` and returned `answer`. `others` are
+    /// the owners that did not take part in the read.
     pub(super) fn new(
         admitted: &Admitted,
         began_wall_ms: u64,
@@ -131,32 +137,34 @@ impl StalenessOp {
             began_wall_ms,
             answer,
             needs_w: usize::from(admitted.needs_w()),
-            others: others.map(|owner| (owner, Heard::Waiting)).collect(),
+            others: others.map(|owner| (owner, OwnerReply::Waiting)).collect(),
         }
     }
 
     pub(crate) fn waits_for(&self, node: NodeId) -> bool {
-        self.others.iter().any(|(owner, heard)| *owner == node && matches!(heard, Heard::Waiting))
+        self.others
+            .iter()
+            .any(|(owner, heard)| *owner == node && matches!(heard, OwnerReply::Waiting))
     }
 
-    fn set(&mut self, node: NodeId, heard: Heard) {
+    fn set(&mut self, node: NodeId, heard: OwnerReply) {
         if let Some(slot) = self.others.iter_mut().find(|(owner, _)| *owner == node) {
             slot.1 = heard;
         }
     }
 
     fn is_complete(&self) -> bool {
-        !self.others.iter().any(|(_, heard)| matches!(heard, Heard::Waiting))
+        !self.others.iter().any(|(_, heard)| matches!(heard, OwnerReply::Waiting))
     }
 
     fn held(&self) -> impl Iterator<Item = &Header> {
         self.others.iter().filter_map(|(_, heard)| match heard {
-            Heard::Holds(object) => object.as_ref(),
+            OwnerReply::Holds(object) => object.as_ref(),
             _ => None,
         })
     }
 
-    fn judge(&self) -> Judgement {
+    fn judge(&self) -> Freshness {
         let early = |version: &Version<()>| version.written.millis() < self.began_wall_ms;
         let missed = self
             .held()
@@ -167,22 +175,24 @@ impl StalenessOp {
                 self.held().filter(|held| covers(held, version)).count() >= self.needs_w
             });
         let lag = missed.map(|version| self.began_wall_ms - version.written.millis()).max();
-        let silent =
-            self.others.iter().any(|(_, heard)| matches!(heard, Heard::Failed | Heard::Waiting));
-        // What came after the read's beginning may have replaced what it missed.
+        let silent = self
+            .others
+            .iter()
+            .any(|(_, heard)| matches!(heard, OwnerReply::Failed | OwnerReply::Waiting));
+        // A version written after the read began may have replaced one that the read missed.
         let hidden = self.held().any(|held| {
             held.written().millis() >= self.began_wall_ms
                 && !self.answer.as_ref().is_some_and(|answer| answer.covers(held))
         });
         match lag {
-            Some(lag_ms) => Judgement::Stale { lag_ms },
-            None if silent || hidden => Judgement::Unknown,
-            None => Judgement::Fresh,
+            Some(lag_ms) => Freshness::Stale { lag_ms },
+            None if silent || hidden => Freshness::Unknown,
+            None => Freshness::Fresh,
         }
     }
 }
 
-/// Whether this version is in the object, or something that replaced it.
+/// Whether the object contains this version or one that replaced it.
 fn covers(object: &Header, version: &Version<()>) -> bool {
     match object {
         Header::Lww(held) => !version.outranks(held),
@@ -191,7 +201,7 @@ fn covers(object: &Header, version: &Version<()>) -> bool {
 }
 
 impl Coordinator {
-    /// A read is looked at again: the owners that have not said what they hold are asked.
+    /// Starts a check by asking the owners that did not take part in the read.
     pub(crate) fn check_staleness(&mut self, op: StalenessOp, turn: &mut Turn) {
         let deadline = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms);
         let others: Vec<NodeId> = op.others.iter().map(|&(owner, _)| owner).collect();
@@ -201,7 +211,7 @@ impl Coordinator {
             if turn.can_ask(owner) {
                 self.ask_staleness(id, owner, Want::Digest, turn);
             } else {
-                self.hear_staleness(id, owner, Heard::Failed);
+                self.hear_staleness(id, owner, OwnerReply::Failed);
             }
         }
         self.end_staleness_if_complete(id);
@@ -217,7 +227,7 @@ impl Coordinator {
         );
     }
 
-    /// An owner has answered a check.
+    /// Handles an owner's reply to a check.
     pub(crate) fn staleness_reply(
         &mut self,
         from: NodeId,
@@ -231,22 +241,22 @@ impl Coordinator {
         }
         let answered = op.answer.as_ref().map(Header::digest);
         let heard = match result {
-            ReadResult::Digest(digest) if digest == answered => Heard::Same,
+            ReadResult::Digest(digest) if digest == answered => OwnerReply::Same,
             ReadResult::Digest(_) => return self.ask_staleness(id, from, Want::Object, turn),
-            ReadResult::Object(None) => Heard::Holds(None),
+            ReadResult::Object(None) => OwnerReply::Holds(None),
             ReadResult::Object(Some(encoded)) => Stored::decode(encoded)
-                .map_or(Heard::Failed, |stored| Heard::Holds(Some(stored.header))),
-            ReadResult::Refused(_) | ReadResult::Idle { .. } => Heard::Failed,
+                .map_or(OwnerReply::Failed, |stored| OwnerReply::Holds(Some(stored.header))),
+            ReadResult::Refused(_) | ReadResult::Idle { .. } => OwnerReply::Failed,
         };
         self.hear_staleness(id, from, heard);
     }
 
-    /// An owner will not answer a check.
+    /// Records that an owner will not answer a check.
     pub(crate) fn staleness_refused(&mut self, id: OpId, node: NodeId) {
-        self.hear_staleness(id, node, Heard::Failed);
+        self.hear_staleness(id, node, OwnerReply::Failed);
     }
 
-    fn hear_staleness(&mut self, id: OpId, node: NodeId, heard: Heard) {
+    fn hear_staleness(&mut self, id: OpId, node: NodeId, heard: OwnerReply) {
         if let Some(Operation::Staleness(op)) = self.operations.get_mut(id) {
             op.set(node, heard);
         }
@@ -262,7 +272,7 @@ impl Coordinator {
         }
     }
 
-    /// A check is over: all have answered, or its time has passed.
+    /// Counts the result of a check once all owners have answered or its deadline has passed.
     pub(crate) fn end_staleness(&mut self, op: &StalenessOp) {
         self.staleness.checks -= 1;
         self.staleness.count(op.judge());
@@ -284,8 +294,9 @@ mod tests {
         Header::Lww(Version::of_value(Hlc::from_millis(at_ms), dot, Bytes::new()).header())
     }
 
-    /// A read that began at 1,000 ms and was answered with what was written at `answer`, while others hold that.
-    fn check(answer: Option<u64>, others: &[Heard], needs_w: usize) -> Judgement {
+    /// Checks a read that began at 1,000 ms and returned the version written at `answer`, given the
+    /// replies of the other owners.
+    fn check(answer: Option<u64>, others: &[OwnerReply], needs_w: usize) -> Freshness {
         let partition = PartitionCount::DEFAULT.partition(0).unwrap();
         StalenessOp {
             target: Target::new(NamespaceId(0), b"key", partition),
@@ -297,31 +308,37 @@ mod tests {
         .judge()
     }
 
-    fn holds(at_ms: u64) -> Heard {
-        Heard::Holds(Some(version(at_ms)))
+    fn holds(at_ms: u64) -> OwnerReply {
+        OwnerReply::Holds(Some(version(at_ms)))
     }
 
     #[test]
     fn a_version_counts_as_missed_when_it_is_early_newer_and_held_by_enough() {
-        assert_eq!(check(Some(10), &[Heard::Same, Heard::Same], 1), Judgement::Fresh);
-        assert_eq!(check(Some(10), &[holds(5), Heard::Holds(None)], 1), Judgement::Fresh);
-        assert_eq!(check(Some(10), &[holds(990), Heard::Same], 1), Judgement::Stale { lag_ms: 10 });
-        assert_eq!(check(None, &[holds(990), Heard::Same], 1), Judgement::Stale { lag_ms: 10 });
-        assert_eq!(check(Some(10), &[holds(990), Heard::Same], 2), Judgement::Fresh);
+        assert_eq!(check(Some(10), &[OwnerReply::Same, OwnerReply::Same], 1), Freshness::Fresh);
+        assert_eq!(check(Some(10), &[holds(5), OwnerReply::Holds(None)], 1), Freshness::Fresh);
+        assert_eq!(
+            check(Some(10), &[holds(990), OwnerReply::Same], 1),
+            Freshness::Stale { lag_ms: 10 }
+        );
+        assert_eq!(
+            check(None, &[holds(990), OwnerReply::Same], 1),
+            Freshness::Stale { lag_ms: 10 }
+        );
+        assert_eq!(check(Some(10), &[holds(990), OwnerReply::Same], 2), Freshness::Fresh);
         let both = [holds(700), holds(990)];
-        assert_eq!(check(Some(10), &both, 2), Judgement::Stale { lag_ms: 300 });
+        assert_eq!(check(Some(10), &both, 2), Freshness::Stale { lag_ms: 300 });
     }
 
     #[test]
-    fn what_nobody_can_say_is_not_counted() {
-        assert_eq!(check(Some(10), &[holds(1_000), Heard::Same], 1), Judgement::Unknown);
-        assert_eq!(check(Some(10), &[Heard::Failed, Heard::Same], 1), Judgement::Unknown);
-        let both = [Heard::Failed, holds(990)];
-        assert_eq!(check(Some(10), &both, 1), Judgement::Stale { lag_ms: 10 });
+    fn inconclusive_checks_count_as_unknown() {
+        assert_eq!(check(Some(10), &[holds(1_000), OwnerReply::Same], 1), Freshness::Unknown);
+        assert_eq!(check(Some(10), &[OwnerReply::Failed, OwnerReply::Same], 1), Freshness::Unknown);
+        let both = [OwnerReply::Failed, holds(990)];
+        assert_eq!(check(Some(10), &both, 1), Freshness::Stale { lag_ms: 10 });
     }
 
     #[test]
-    fn about_one_in_so_many_is_looked_at_and_one_a_second() {
+    fn samples_the_configured_share_and_at_least_one_read_per_second() {
         let mut staleness = Staleness::new(7);
         let looked = (0..256_000).filter(|_| staleness.samples(5, 256, 10)).count();
         assert!((900..1_100).contains(&looked), "{looked} of 256,000");
@@ -329,7 +346,7 @@ mod tests {
         let looked = (0..100).filter(|second| rare.samples(second * 1_000, 1_000_000, 10)).count();
         assert_eq!(looked, 100);
         rare.checks = 10;
-        assert!(!rare.samples(1_000_000, 1, 10), "enough are under way");
+        assert!(!rare.samples(1_000_000, 1, 10), "the limit on checks is reached");
         assert!(!Staleness::new(7).samples(0, 0, 10), "switched off");
     }
 }

@@ -1,4 +1,4 @@
-//! A coordinator by itself: no node, no replica.
+//! Tests of the coordinator alone, without a node or a replica.
 
 use bytes::Bytes;
 use moim_core::object::Draft;
@@ -15,7 +15,7 @@ use crate::namespace::{Conflict, Namespace, Namespaces};
 use crate::turn::Task;
 use crate::wire;
 
-/// From the fourth on, they are in another data centre.
+/// Nodes from number 4 on are in another data centre.
 fn info(number: u64) -> MemberInfo {
     let (zone, dc) = ("z".to_owned(), if number > 3 { "far" } else { "near" }.to_owned());
     let (node, machine) = (NodeId(number), MachineId(number));
@@ -30,7 +30,7 @@ fn info(number: u64) -> MemberInfo {
     }
 }
 
-/// The first of three members, which reaches the others.
+/// The state of the first of three members, connected to the other two.
 pub(super) fn turn() -> Turn {
     turn_of(3, Namespaces::default())
 }
@@ -47,7 +47,7 @@ fn turn_of(count: u64, namespaces: Namespaces) -> Turn {
         namespaces,
         ..Boot::on_empty_disk(members[0].clone())
     };
-    let mut turn = Turn::new(now, boot).expect("it begins");
+    let mut turn = Turn::new(now, boot).expect("the node starts");
     for info in members.into_iter().skip(1) {
         let hello = Hello {
             protocol: PROTOCOL,
@@ -77,19 +77,19 @@ fn get(key: &'static str) -> Request {
     Request { action: Action::Get, ..put(key) }
 }
 
-/// The operation that this node's own replica is asked about.
+/// The id of the write that was sent to this node's own replica.
 fn asked(turn: &mut Turn) -> OpId {
     match turn.local.pop_front() {
         Some(Message::Write { op, .. }) => op,
-        other => panic!("a write to its own replica, not {other:?}"),
+        other => panic!("expected a write to the local replica, got {other:?}"),
     }
 }
 
 #[test]
-fn a_put_is_answered_at_w_and_what_an_owner_lacks_is_left_to_the_replica() {
+fn a_put_is_acknowledged_at_w_and_retried_for_the_missing_owner() {
     let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
     coordinator.on_request(RequestId(9), put("k"), &mut turn);
-    // The bound of the clock is not durable yet, and the stamp may not leave before it.
+    // The clock bound is not durable yet, so the timestamp must not leave the node.
     assert!(turn.local.is_empty() && turn.effects.is_empty());
     turn.end_batch();
     turn.on_durable(turn.store.last_batch());
@@ -97,7 +97,7 @@ fn a_put_is_answered_at_w_and_what_an_owner_lacks_is_left_to_the_replica() {
     let sent = |effect: &Effect| matches!(effect, Effect::Send(_, Message::Write { .. }));
     assert_eq!(turn.effects.drain(..).filter(sent).count(), 2);
     for owner in [1, 2] {
-        assert!(turn.effects.is_empty(), "answered by one");
+        assert!(turn.effects.is_empty(), "only one replica has answered");
         let unknown = coordinator.on_write_reply(NodeId(owner), op, WriteResult::Stored, &mut turn);
         assert_eq!(unknown, None);
     }
@@ -108,7 +108,7 @@ fn a_put_is_answered_at_w_and_what_an_owner_lacks_is_left_to_the_replica() {
     assert_eq!((coordinator.load(), coordinator.on_deadline(op, &mut turn)), (0, false));
 }
 
-/// What is asked of other nodes: a letter for each message.
+/// The requests sent to other nodes, with one letter for each message.
 fn sent(turn: &mut Turn) -> String {
     turn.local.clear();
     let letter = |effect: Effect| match effect {
@@ -120,7 +120,7 @@ fn sent(turn: &mut Turn) -> String {
 }
 
 #[test]
-fn reads_that_wait_are_asked_before_a_write_that_follows_them() {
+fn waiting_reads_are_sent_before_a_later_write() {
     let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
     coordinator.on_request(RequestId(1), put("k"), &mut turn);
     turn.end_batch();
@@ -139,7 +139,7 @@ fn reads_that_wait_are_asked_before_a_write_that_follows_them() {
 }
 
 #[test]
-fn one_quorum_read_answers_no_more_than_it_may() {
+fn the_number_of_reads_sharing_a_quorum_read_is_limited() {
     let (mut coordinator, mut turn) = (Coordinator::new(1), turn());
     coordinator.begin_turn(&mut turn);
     for id in 0..=2 * sharing::READERS_MAX as u64 {
@@ -150,7 +150,7 @@ fn one_quorum_read_answers_no_more_than_it_may() {
 }
 
 #[test]
-fn a_write_goes_once_to_a_data_centre_that_nobody_waits_for() {
+fn a_write_is_relayed_to_a_data_centre_outside_its_level() {
     let numbered = Namespace {
         n: "near:3,far:3".parse().expect("copies"),
         w: Level::LocalQuorum,
@@ -169,9 +169,10 @@ fn a_write_goes_once_to_a_data_centre_that_nobody_waits_for() {
     }
 }
 
-/// Who coordinated it elsewhere would count the owners there, and the client would not find what it wrote.
+/// A coordinator in another data centre would count its own owners, and the client would not see
+/// its write.
 #[test]
-fn what_counts_this_data_centre_is_coordinated_in_it() {
+fn local_levels_are_coordinated_in_the_local_data_centre() {
     let carts = Namespace {
         n: "near:1,far:1".parse().expect("copies"),
         conflict: Conflict::Siblings,

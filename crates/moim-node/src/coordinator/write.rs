@@ -1,9 +1,12 @@
-//! The write path: send to all owners, acknowledge at W, go on until all have it or it is left to write retries.
+//! The write path. The coordinator sends the object to all owners and acknowledges the write once W
+//! have stored it. It then waits for the remaining owners, and schedules a write retry for each one
+//! that fails.
 //!
-//! In `lww` an owner that holds a later version answers *superseded*. Without W plain acknowledgements the write is
-//! stamped anew above what it met (`restamp`) and sent again, before it is acknowledged: so with strict quorums and 2W > N a write
-//! that begins after another's acknowledgement outranks it, whatever the clocks say. In sloppy namespaces others stand
-//! in for owners that cannot be reached (`fallback`).
+//! In an `lww` namespace, an owner that holds a later version answers *superseded*. If that leaves
+//! fewer than W acknowledgements, the write gets a later timestamp (`restamp`) and is sent again
+//! before it is acknowledged. With strict quorums and 2W > N, a write that begins after another was
+//! acknowledged therefore supersedes it, regardless of clock skew. In a sloppy namespace, fallbacks
+//! stand in for unreachable owners (`fallback`).
 
 use moim_core::NodeId;
 use moim_core::clock::{Actor, Dot, Epoch, Hlc};
@@ -24,29 +27,29 @@ use crate::target::Target;
 use crate::turn::Turn;
 use crate::turn::{NOTHING, Task};
 
-/// A write under way.
+/// A write in progress.
 #[derive(Debug)]
 pub(crate) struct WriteOp {
-    /// Taken when it is answered.
+    /// The receiver of the outcome, or `None` once the write has been answered.
     pub(super) origin: Option<Origin>,
     pub(super) admitted: Admitted,
     pub(super) stored: Stored,
-    /// What the client gets back to replace just this.
+    /// The context that the client gets back, with which it can replace exactly this version.
     pub(super) context: Context,
     pub(super) slots: Slots,
     pub(super) intent: Intent,
-    /// When its owners were asked last, on the monotonic clock.
+    /// When the latest round was sent, on the monotonic clock.
     pub(super) asked_mono_ms: u64,
-    /// They were asked a second time with the same stamp.
+    /// Whether the owners were asked a second time with the same timestamp.
     pub(super) asked_again: bool,
 }
 
-/// What a write has come to, for whoever waits for it.
+/// The outcome of a write, ready to be delivered to its origin.
 struct ClientAnswer {
     origin: Origin,
     outcome: Outcome,
     started_mono_ms: u64,
-    /// What a read wrote back, and returns.
+    /// For a write-back, the object that the read returns.
     read: Option<Stored>,
 }
 
@@ -61,7 +64,7 @@ impl WriteOp {
         self.admitted.begun
     }
 
-    /// Reads what a vote will need.
+    /// Loads the data that counting a vote needs into the CPU cache.
     pub(super) fn prefetch(&self) -> usize {
         usize::from(self.origin.is_some()) + self.slots.prefetch()
     }
@@ -70,8 +73,9 @@ impl WriteOp {
         self.slots.waits_for(node)
     }
 
-    /// The batch that must be durable before others see the version. What a read brings elsewhere was told by replicas that have it
-    /// durable; there is no stamp of ours to cover.
+    /// The batch that must be durable before other nodes may see the version. A write-back waits
+    /// for nothing, because its object is already durable on a replica and carries no new timestamp
+    /// from this node.
     pub(super) fn reveals(&self, turn: &Turn) -> BatchId {
         match self.intent {
             Intent::Read => NOTHING,
@@ -79,12 +83,12 @@ impl WriteOp {
         }
     }
 
-    /// Whether somebody waits for its outcome.
+    /// Whether the write has not been answered yet.
     pub(super) fn is_open(&self) -> bool {
         self.origin.is_some()
     }
 
-    /// What whoever waits for it is told, once.
+    /// Takes the answer for the origin. Returns `None` if the write has already been answered.
     fn take_answer(&mut self, outcome: fn(&Self) -> Outcome) -> Option<ClientAnswer> {
         let origin = self.origin.take()?;
         let outcome = outcome(self);
@@ -108,7 +112,7 @@ impl WriteOp {
 }
 
 impl Coordinator {
-    /// Writes a value whatever was there.
+    /// Writes a value unconditionally.
     pub(crate) fn begin_put(
         &mut self,
         job: Job,
@@ -143,7 +147,7 @@ impl Coordinator {
         }
     }
 
-    /// Writes a value that has expired already: what was there is gone.
+    /// Handles a put of a value that has already expired, by writing a deletion.
     fn begin_delete_of(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
         match job.admitted.conflict {
             Conflict::Siblings => {
@@ -153,7 +157,7 @@ impl Coordinator {
         }
     }
 
-    /// Deletes whatever was there.
+    /// Deletes a key unconditionally.
     pub(crate) fn begin_delete(&mut self, job: Job, context: Option<Context>, turn: &mut Turn) {
         match job.admitted.conflict {
             Conflict::Siblings => self.begin_sibling_delete(job, context, turn),
@@ -161,7 +165,7 @@ impl Coordinator {
         }
     }
 
-    /// Deletes what its writer had read, and what was before it.
+    /// Writes an `lww` deletion that is later than the version in `context`.
     fn begin_lww_after(&mut self, job: Job, context: Option<&Context>, turn: &mut Turn) {
         match Self::observe_context(context, turn) {
             Ok(()) => self.begin_lww(job, NewVersion::deletion(), turn),
@@ -169,7 +173,8 @@ impl Coordinator {
         }
     }
 
-    /// A write that carries an `lww` context ends above what its writer had read.
+    /// Advances the clock past an `lww` context, so that the write supersedes the version that the
+    /// client read.
     fn observe_context(context: Option<&Context>, turn: &mut Turn) -> Result<(), Failure> {
         match context {
             None => Ok(()),
@@ -194,16 +199,13 @@ impl Coordinator {
         NewVersion { content, expires_ms, base, unchanged_since }: NewVersion<V>,
         turn: &mut Turn,
     ) -> Version<V> {
-        debug_assert_eq!(admitted.conflict, Conflict::Lww, "siblings are made by a replica");
+        debug_assert_eq!(admitted.conflict, Conflict::Lww, "only a replica creates siblings");
         let written = turn.stamp();
         let is_later = base.is_none_or(|base| base.written < written);
-        debug_assert!(
-            is_later,
-            "what goes by stamps would take a revision for older than its base"
-        );
+        debug_assert!(is_later, "a revision must be stamped later than its base");
         let dot = self.next_lww_dot(turn);
         self.lww_counter += 1;
-        // Of the live value at hand, as far as memory knows.
+        // Keep the creation time of the live value, if it is cached.
         let held = turn.store.peek_header(&admitted.target.data_key);
         let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
         let created_ms = created_ms.unwrap_or_else(|| written.millis());
@@ -221,8 +223,9 @@ impl Coordinator {
         Dot { actor: Actor { node: turn.own(), epoch }, counter: self.lww_counter + 1 }
     }
 
-    /// Sends an object to all owners. One that this node's own replica has `made` is in that batch of it already, and the replica
-    /// votes when the batch is durable; the context goes back to the writer.
+    /// Sends an object to all owners. If the local replica created the version, `made` holds the
+    /// context for the client and the batch that contains the object. The replica then votes once
+    /// that batch is durable.
     pub(crate) fn begin_write(
         &mut self,
         mut job: Job,
@@ -240,7 +243,8 @@ impl Coordinator {
         self.send_round(op, local_batch, turn);
     }
 
-    /// Brings a joined object to `stale` owners, and answers a read once as many have it as their `slots` ask for.
+    /// Writes a joined object back to the `stale` owners, and answers the read once the quotas in
+    /// `slots` are met.
     pub(crate) fn begin_write_back(
         &mut self,
         mut job: Job,
@@ -255,7 +259,7 @@ impl Coordinator {
         self.send_round(Box::new(op), None, turn);
     }
 
-    /// Sends the object of `op` to every owner under a fresh id.
+    /// Sends the object of `op` to every owner under a new operation id.
     pub(super) fn send_round(
         &mut self,
         mut op: Box<WriteOp>,
@@ -263,7 +267,7 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         let is_awaited = |&owner: &NodeId| op.waits_for(owner);
-        debug_assert!(op.admitted.owners.iter().all(is_awaited), "a round begins without votes");
+        debug_assert!(op.admitted.owners.iter().all(is_awaited), "a new round already has votes");
         op.asked_mono_ms = turn.now.mono_ms;
         if local_batch.is_some() {
             let away = op.admitted.owners.iter().copied().find(|&owner| !turn.can_ask(owner));
@@ -273,14 +277,14 @@ impl Coordinator {
         let own = turn.own();
         let reveals = op.reveals(turn);
         let Target { namespace, partition, .. } = op.admitted.target;
-        // One of each for every owner, without one that is left over.
+        // `repeat_n` moves the last pair instead of cloning it.
         let parts = (op.admitted.target.shared_key(), op.stored.encoded.clone());
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
         let group = op.admitted.group;
         let watched = Self::may_seek_fallbacks(&op.admitted, turn);
-        // Nobody has to vote on that.
+        // Such a write fails without waiting for any vote.
         let asks_too_much = op.slots.ask_too_much();
         let id = self.register(op.admitted.deadline_mono_ms, Operation::Write(op), turn);
         if watched {
@@ -322,12 +326,13 @@ impl Coordinator {
         }
     }
 
-    /// This node has the object already, and answers like any other replica.
+    /// Sends the vote of the local replica, which already has the object.
     fn vote(op: OpId, result: WriteResult, reveals: BatchId, turn: &mut Turn) {
         turn.send(turn.own(), reveals, Message::WriteReply { op, result });
     }
 
-    /// An owner or a fallback has answered a write. Gives the answer back if it is of no write of this coordinator.
+    /// Handles the reply of an owner or fallback to a write. Returns the result if the write does
+    /// not belong to the coordinator.
     pub(crate) fn on_write_reply(
         &mut self,
         from: NodeId,
@@ -353,7 +358,7 @@ impl Coordinator {
         None
     }
 
-    /// An owner is not asked: it cannot be reached.
+    /// Marks an unreachable owner as failed without asking it.
     fn write_skipped(&mut self, id: OpId, owner: NodeId, turn: &mut Turn) {
         let why = turn.why_not(owner);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
@@ -363,7 +368,8 @@ impl Coordinator {
     }
 
     pub(crate) fn write_refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) {
-        // What a read was about to return is gone, and forgotten: it returns nothing.
+        // The version that a read was about to return has been deleted and forgotten, so the read
+        // returns nothing.
         if why == Why::Forgotten
             && let Some(Operation::Write(op)) = self.operations.get_mut(id)
             && op.intent == Intent::Read
@@ -382,7 +388,7 @@ impl Coordinator {
         }
     }
 
-    /// Answers if the verdict is known, and ends the operation when everybody has voted.
+    /// Answers the write if the verdict is known, and ends the operation once all nodes have voted.
     fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
         let mut standing = op.slots.standing();
@@ -396,7 +402,7 @@ impl Coordinator {
         let Standing { verdict, complete, outranked, contested, .. } = standing;
         let answer = match verdict {
             Verdict::Pending => {
-                debug_assert!(!complete, "a write on which all have voted waits for its deadline");
+                debug_assert!(!complete, "all votes are in but the verdict is pending");
                 None
             }
             Verdict::Reached => op.take_answer(WriteOp::outcome),
@@ -406,14 +412,15 @@ impl Coordinator {
                 }
                 return self.outranked(id, turn);
             }
-            // The others are still heard, so that the error can say how many hold the write.
+            // Wait for the remaining votes, so that the error can say how many replicas hold the
+            // write.
             Verdict::Impossible if !complete => None,
             Verdict::Impossible => op.take_answer(WriteOp::failure),
         };
         if verdict == Verdict::Reached && answer.is_some() {
             turn.stats.sloppy_writes += u64::from(op.slots.is_sloppy());
         }
-        // Before the answer, which may lead to other operations.
+        // Remove the operation first, because delivering the answer may start other operations.
         let ended = if complete { self.operations.remove(id) } else { None };
         if let Some(answer) = answer {
             self.give_answer(answer, turn);
@@ -432,9 +439,10 @@ impl Coordinator {
         }
     }
 
-    /// Everybody has voted, or time is over: what is still missing somewhere is retried.
+    /// Schedules write retries for the owners that lack the write, after all votes are in or the
+    /// deadline has passed.
     pub(super) fn write_complete(op: &WriteOp, turn: &mut Turn) {
-        debug_assert!(!op.is_open(), "a write ended, and its client was told nothing");
+        debug_assert!(!op.is_open(), "a write ended without an answer");
         if op.origin.is_none()
             && op.intent == Intent::Write
             && op.slots.is_contested()
@@ -442,7 +450,7 @@ impl Coordinator {
         {
             turn.stats.lww_discarded += 1;
         }
-        // What was refused for want of room is not written after all.
+        // The client was told that the write was rejected, so it must not be retried.
         if op.slots.hints_full().is_some() {
             return;
         }
@@ -473,7 +481,7 @@ impl Coordinator {
     }
 }
 
-/// Nobody has voted on a write, and its level has to be reached.
+/// Creates the empty slots of a write, with the quotas that its level requires.
 pub(super) fn slots_of(admitted: &Admitted, turn: &Turn) -> Slots {
     let needed = |copies: u8| {
         let needed = admitted.w.resolve(copies.max(1));

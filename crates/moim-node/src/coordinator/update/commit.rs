@@ -1,9 +1,10 @@
-//! The writes that follow from a step.
+//! Writes the changes that a step has made.
 //!
-//! While two nodes serve one slot, the other node's revision may come first. A step that writes one key then runs again
-//! on what is stored now. If a reader may have seen the step's write, the stored value may be built on it, and the step
-//! ends with an unknown outcome. A step that writes several keys never runs again, because it would apply its other
-//! writes twice; its outranked write gets a later stamp.
+//! While two nodes serve the same slot, the other node's revision may supersede this step's write.
+//! A step that writes one key then runs again on the current value. If a reader may have seen the
+//! step's write, the current value may be based on it, so the step ends with an unknown outcome
+//! instead. A step that writes several keys never runs again, because it would apply its other
+//! writes twice. Its superseded write gets a later timestamp.
 
 use bytes::Bytes;
 use moim_commands::Edit;
@@ -26,19 +27,19 @@ use crate::turn::{Task, Turn};
 /// How often a step runs before it gives up. Each repetition means that another node's write came first.
 const ATTEMPTS_MAX: u32 = 16;
 
-/// The one write of a step that may run again.
+/// The write of a step that changes a single key and may therefore run again.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct SingleWrite {
     pub(super) key: Bytes,
     dot: Dot,
-    /// Whether a reader may have seen it before it was outranked.
+    /// Whether a reader may have seen the write before it was superseded.
     pub(super) may_be_read: bool,
     /// The version itself, if the next attempt has found it again.
     own: Option<Version>,
 }
 
-impl Written {
-    /// The next attempt has read the key.
+impl SingleWrite {
+    /// Records the object that the next attempt has read.
     pub(super) fn note_read(&mut self, stored: Option<&Stored>) {
         self.own = match stored.map(Stored::whole) {
             Some(Object::Lww(version)) if version.dot == self.dot => Some(version),
@@ -52,12 +53,13 @@ impl Written {
 }
 
 impl Step {
-    /// The outcome for all requests of the step, if it cannot go on.
+    /// The outcome for all requests of the step, if the step cannot continue.
     pub(super) fn failure(&mut self, turn: &Turn) -> Option<Outcome> {
         let halted = turn.halted.as_ref().filter(|_| !self.is_writing);
         let stopped = || Some(Outcome::Failed(Failure::Stopped(halted?.clone())));
         match self.failed.take().or_else(stopped) {
-            // These say that nothing was done, but a replica may hold the write of an earlier attempt.
+            // These errors promise that nothing was written, but a replica may hold the write of an
+            // earlier attempt.
             Some(Outcome::Failed(Failure::Overloaded { .. } | Failure::Stopped(_)))
                 if self.attempts > 1 =>
             {
@@ -68,7 +70,7 @@ impl Step {
         }
     }
 
-    /// The outcome of a step that was outranked and does not run again.
+    /// The outcome of a step that was superseded and does not run again.
     pub(super) fn outranked(&self, turn: &Turn) -> Outcome {
         let waited_ms = self.admitted.waited_ms(turn.now.mono_ms);
         Outcome::Failed(Failure::Outranked { node: turn.own(), waited_ms })
@@ -126,7 +128,8 @@ impl Coordinator {
             let mut job = step.job(&edit.key, is_alone && !edit.independent);
             (job.admitted.group, job.admitted.counts_misses) = (group, at == 0);
             let held = step.held(&edit.key);
-            // A deletion below an implausible stamp is refused by the replicas, and this node's clock stays where it is.
+            // Do not advance the clock to an implausible timestamp. The replicas will reject a
+            // deletion below it.
             if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
                 turn.clock.observe(held.written());
             }
@@ -148,7 +151,7 @@ impl Coordinator {
                         new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
                     }
                     let dot = self.next_lww_dot(turn);
-                    step.written = (is_alone && !edit.independent).then_some(Written {
+                    step.written = (is_alone && !edit.independent).then_some(SingleWrite {
                         key: edit.key,
                         dot,
                         may_be_read: false,
@@ -163,7 +166,8 @@ impl Coordinator {
         }
     }
 
-    /// The last attempt's version is what is stored, but too few replicas took it. It is written again with a new stamp.
+    /// Writes the previous attempt's version again with a new timestamp. It is the current version,
+    /// but too few replicas stored it.
     pub(super) fn write_again(&mut self, step: &mut Step, own: Version, turn: &mut Turn) {
         let Some(written) = &mut step.written else { return };
         written.dot = self.next_lww_dot(turn);
@@ -178,9 +182,9 @@ impl Coordinator {
     }
 }
 
-/// The independent write that a revision of `held` goes back to. If the key held nothing, the base is above every
-/// forgotten deletion and below every write that is under way. Release 1 cannot read revisions, so none is written until
-/// all members are upgraded.
+/// The blind write on which a revision of `held` is based. If the key was missing, the base is
+/// above every forgotten deletion and below every write in progress. Release 1 cannot read
+/// revisions, so none is written until all members are upgraded.
 fn base_of(partition: Partition, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
     if !turn.peers.speak_since(REVISIONS_SINCE)
         || turn.options.mutation == Some(Mutation::RevisionsAsWrites)

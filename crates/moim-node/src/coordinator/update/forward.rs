@@ -1,12 +1,16 @@
-//! Requests that another node must coordinate. A forwarded write that may have arrived is never tried elsewhere: a
-//! second dot would be a false sibling, a second INCR would count twice. The client is told that nobody knows. Only one
-//! that was refused before anything was done goes on to the next owner: where the disk is full or has failed, where a lost
-//! disk is not yet filled, and where the node is stopping or has just started.
+//! Forwards requests that another node must coordinate.
 //!
-//! Stopping a node never makes two nodes update one key at once. The stopping node first finishes the updates that it has
-//! accepted (see [`super`]). It then rejects late updates, and their senders try the next owner. Only then does it tell its
-//! peers ([`crate::drain`]). Starting a node is safe too ([`super::handover`]): an owner forwards an update to an earlier
-//! owner if it can reach one.
+//! A forwarded write that may have arrived is never tried on another node, because a second dot
+//! would create a false sibling and a second `INCR` would count twice. The client is told that the
+//! outcome is unknown. A request moves on to the next owner only if it was rejected before anything
+//! was done. That happens if the owner's disk is full or has failed, or if the owner is refilling,
+//! stopping or still starting.
+//!
+//! Stopping a node never makes two nodes update one key at once. The stopping node first finishes
+//! the updates that it has accepted (see [`super`]). It then rejects late updates, and their
+//! senders try the next owner. Only then does it tell its peers ([`crate::drain`]). Starting a node
+//! is safe too ([`super::handover`]): an owner forwards an update to an earlier owner if it can
+//! reach one.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,14 +24,14 @@ use crate::message::{Message, OpId};
 use crate::turn::Turn;
 use crate::update::Update;
 
-/// A request on its way to the node that coordinates it.
+/// A request that was forwarded to another coordinator.
 #[derive(Debug)]
 pub(crate) struct ForwardOp {
     job: Job,
     pub(crate) node: NodeId,
-    /// Kept for another node, should this one refuse.
+    /// The request, kept for the next node in case this one rejects it.
     request: Request,
-    /// Nodes that refused it.
+    /// The nodes that have rejected the request.
     refused: Vec<NodeId>,
     started_mono_ms: u64,
 }
@@ -43,18 +47,20 @@ impl ForwardOp {
     }
 }
 
-/// The last forwarded requests that this node took, so that none is done twice.
+/// The ids of the forwarded requests that this node received recently, so that a duplicate is not
+/// executed.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarded {
     known: BTreeSet<(NodeId, OpId)>,
     order: VecDeque<(NodeId, OpId)>,
 }
 
-/// Forwarded requests remembered: several seconds' worth, and a repeated message follows the first within moments.
+/// The number of forwarded requests to remember. This covers several seconds, and a duplicate
+/// follows the original within moments.
 const FORWARDED_MAX: usize = 65_536;
 
 impl Forwarded {
-    /// Returns whether this is the first time.
+    /// Records a request. Returns whether it is new.
     fn insert(&mut self, from: NodeId, id: OpId) -> bool {
         let first = self.known.insert((from, id));
         if first {
@@ -65,24 +71,26 @@ impl Forwarded {
         {
             self.known.remove(&oldest);
         }
-        debug_assert_eq!(self.known.len(), self.order.len(), "what is known is forgotten in time");
+        debug_assert_eq!(self.known.len(), self.order.len(), "the set and the queue differ");
         first
     }
 }
 
-/// Milliseconds by which a forwarded request must end before its deadline here, so that its answer still arrives.
+/// How much earlier than the local deadline a forwarded request must end so that its reply arrives
+/// in time, in milliseconds.
 const RETURN_MS: u32 = 20;
 
 impl Coordinator {
-    /// Sends a request to the node that it names.
+    /// Sends a request to the node in `op`.
     pub(in crate::coordinator) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
         let Admitted { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;
-        // Asked where there are no owners, it means the same where there are some.
+        // This data centre has no owners, so local levels mean the plain ones. Keep that meaning on
+        // the receiver.
         if !op.job.admitted.centres.is_empty() && !op.job.admitted.has_near_owners() {
             (op.request.r, op.request.w) = (Some(r.anywhere()), Some(w.anywhere()));
         }
         let (node, budget_ms) = (op.node, turn.budget_ms(deadline_mono_ms));
-        debug_assert_ne!(node, turn.own(), "what this node coordinates it does not forward");
+        debug_assert_ne!(node, turn.own(), "a node forwarded a request to itself");
         op.started_mono_ms = turn.now.mono_ms;
         op.request.timeout_ms = Some(budget_ms.saturating_sub(RETURN_MS).max(1));
         if op.request.action == Action::Update(Update::Take)
@@ -95,8 +103,9 @@ impl Coordinator {
         turn.send_plain(node, Message::Forward { op: id, request, budget_ms, pair_bytes_max });
     }
 
-    /// A peer wants its client's request coordinated here. A repeated message is dropped: what it asks is not
-    /// idempotent. What the peer let in is not too large here: limits differ while they are raised node by node.
+    /// Coordinates a request that a peer has forwarded. A duplicate message is dropped, because the
+    /// request is not idempotent. The peer's size limit applies, because limits differ while they
+    /// are being raised node by node.
     pub(crate) fn on_forward(
         &mut self,
         (from, id): (NodeId, OpId),
@@ -132,7 +141,8 @@ impl Coordinator {
         self.forward_to_next(op, outcome, turn);
     }
 
-    /// The node that has a request will not answer. A request that only reads goes to the next owner.
+    /// Handles a forwarded request whose coordinator will not answer. A read-only request moves on
+    /// to the next owner.
     pub(in crate::coordinator) fn forward_lost(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Forward(mut op)) = self.operations.remove(id) else { return };
         if !op.request.action.is_read() {
@@ -160,7 +170,7 @@ impl Coordinator {
         }
     }
 
-    /// A node has begun to take updates: what it refused before may go to it after all.
+    /// Lets forwarded requests try `node` again, because it has started to accept updates.
     pub(in crate::coordinator) fn ask_again(&mut self, node: NodeId) {
         for id in self.operations.ids() {
             if let Some(Operation::Forward(op)) = self.operations.get_mut(id) {
@@ -181,13 +191,14 @@ impl Coordinator {
     }
 }
 
-/// Whether the node that says so has done nothing of what it was asked, so that another may be.
+/// Whether the outcome guarantees that nothing was done, so that another node may be asked.
 fn is_refusal(outcome: &Outcome) -> bool {
     let Outcome::Failed(failure) = outcome else { return false };
     matches!(failure, Failure::DiskFull { .. } | Failure::NotReady(_) | Failure::Stopped(_))
 }
 
-/// What a client is told whom nobody serves: which owners refused, unless it was for want of room.
+/// The error for a request that no node accepted. It lists the nodes that rejected it, unless the
+/// last one had a full disk.
 fn nobody(op: &ForwardOp, last: Outcome) -> Outcome {
     if matches!(last, Outcome::Failed(Failure::DiskFull { .. })) {
         return last;

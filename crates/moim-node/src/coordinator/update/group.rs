@@ -19,7 +19,8 @@ use crate::turn::Turn;
 /// The grouped writes of this turn that have not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// By group, receiver and the owner that the receiver stands in for; with the batch that the writes reveal.
+    /// The messages by group, receiver, and the owner that the receiver stands in for. Each has the
+    /// batch that must be durable before it is sent.
     messages: BTreeMap<(GroupId, NodeId, Option<NodeId>), (BatchId, WriteGroup)>,
     groups: u64,
 }

@@ -1,12 +1,15 @@
-//! A node that has started takes its keys back: those for which it comes first, and whose updates the next owners have
-//! serialised meanwhile.
+//! Hands the serialisation of updates back to a node that has restarted. While it was down, the
+//! next owners serialised the keys for which it is the first owner.
 //!
-//! As soon as it knows that its disk is not an old one it says so to its peers (*handover*). A peer answers (*handed
-//! over*) when the updates of these keys that it had taken are done; new ones it has passed on since
-//! ([`super::forward`]). Until all have answered, the node takes updates of its keys and begins none. So two nodes
-//! never serialise one key because one of them starts, as long as they reach each other. Left out: peers that cannot be
-//! reached, and what takes longer than half a request's time. That may overlap with what this node does. Nodes that are only
-//! about to join are not asked: they have nothing to hand over.
+//! Once the node knows that its data is current, it sends its peers a *handover* message. From then
+//! on, each peer forwards new updates of those keys to it ([`super::forward`]). The peer replies
+//! *handed over* when it has finished the updates that it had already accepted. Until all peers
+//! have replied, the node queues updates but starts none. A restart therefore never makes two
+//! connected nodes serialise the same key.
+//!
+//! The node does not wait for unreachable peers, and it waits at most half a request timeout.
+//! Updates on such peers may overlap with its own. Nodes that have not joined yet are not asked,
+//! because they have nothing to hand over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +20,24 @@ use crate::message::{Message, OpId};
 use crate::options::Mutation;
 use crate::turn::Turn;
 
-/// Who takes keys back from whom.
+/// The state of handovers to this node and from it.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     stage: Stage,
-    /// Peers that wait until this node has done what it had taken of their keys, and what to answer to.
+    /// The peers that are waiting for this node to finish the updates of their keys, each with the
+    /// id to reply with.
     claims: BTreeMap<NodeId, OpId>,
-    /// Peers that have refused the last that was forwarded to them, and not taken their keys back since.
+    /// The peers that rejected the last forwarded request and have not sent a handover since.
     refusing: BTreeSet<NodeId>,
 }
 
 impl Handover {
-    /// Whether a peer serialises no updates at present, for all that is known here.
+    /// Whether a peer is currently known to reject updates.
     pub(in crate::coordinator) fn is_refused_by(&self, peer: NodeId) -> bool {
         self.refusing.contains(&peer)
     }
 
-    /// A peer has taken what was forwarded to it, or refused.
+    /// Records whether a peer accepted or rejected a forwarded request.
     pub(in crate::coordinator) fn note_answer(&mut self, peer: NodeId, refused: bool) {
         if refused {
             self.refusing.insert(peer);
@@ -43,21 +47,21 @@ impl Handover {
     }
 }
 
-/// How far this node is with taking back its own.
+/// This node's progress in taking back its keys.
 #[derive(Debug, Default)]
 enum Stage {
-    /// It does not serve yet, or not know whether its disk is an old one.
+    /// The node is not serving yet, or does not know yet whether its data is current.
     #[default]
     Starting,
-    /// These have not handed theirs over yet.
+    /// These peers have not handed over yet.
     Awaits { op: OpId, peers: BTreeSet<NodeId>, until_mono_ms: u64 },
-    /// It serialises updates.
+    /// The node serialises updates.
     Done,
 }
 
 impl Coordinator {
-    /// Takes keys back once this node serves, and begins the updates that have come meanwhile when nobody is waited for any
-    /// more. Called when a turn begins.
+    /// Sends the handover once this node is serving, and releases the queued updates when no peer
+    /// is pending. Called at the start of each turn.
     pub(crate) fn advance_handover(&mut self, turn: &mut Turn) {
         if matches!(self.handover.stage, Stage::Starting)
             && turn.adopted
@@ -73,7 +77,8 @@ impl Coordinator {
         }
     }
 
-    /// Other owners come first for some keys from now on. Who goes by an older ring answers when it does no more.
+    /// Repeats the handover after a ring change, which changes the first owner of some keys. A peer
+    /// with an older ring replies once it has adopted the new one.
     pub(crate) fn claim_keys_again(&mut self, turn: &mut Turn) {
         if !matches!(self.handover.stage, Stage::Starting) {
             self.updates.hold();
@@ -84,7 +89,7 @@ impl Coordinator {
 
     fn claim_keys(&mut self, turn: &mut Turn) {
         let op = turn.next_op();
-        // Who has no record yet has taken nobody's keys, and would not answer before it has one.
+        // A peer without a record has accepted no updates, and would not reply until it has one.
         let mut peers = turn.peers.connected();
         peers.retain(|&peer| turn.peers.record_of(peer) > 0);
         if turn.options.mutation == Some(Mutation::SerialiseAtOnce) {
@@ -93,13 +98,13 @@ impl Coordinator {
         for &peer in &peers {
             turn.send_plain(peer, Message::Handover { op });
         }
-        // Updates that wait here have the other half for themselves.
+        // Leave the other half of the timeout for the updates that are queued here.
         let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.request_timeout_ms / 2);
         let peers = peers.into_iter().collect();
         self.handover.stage = Stage::Awaits { op, peers, until_mono_ms };
     }
 
-    /// A peer has done what it had taken of this node's keys.
+    /// Records that a peer has finished its updates of this node's keys.
     pub(crate) fn on_handed_over(&mut self, from: NodeId, id: OpId, turn: &mut Turn) {
         if let Stage::Awaits { op, peers, .. } = &mut self.handover.stage
             && *op == id
@@ -109,17 +114,19 @@ impl Coordinator {
         }
     }
 
-    /// A peer has started and serialises updates: also those that it refused until now.
+    /// Handles a peer's handover: the peer now accepts updates, including those that it rejected
+    /// before.
     pub(crate) fn on_handover(&mut self, from: NodeId, op: OpId) {
         self.handover.claims.insert(from, op);
         self.handover.refusing.remove(&from);
         self.ask_again(from);
     }
 
-    /// Tells peers that take keys back when nothing of theirs is under way here. Called when a turn ends.
+    /// Replies to the handovers of peers whose keys have no more updates on this node. Called at
+    /// the end of each turn.
     pub(crate) fn hand_over_keys(&mut self, turn: &mut Turn) {
         let own = turn.own();
-        debug_assert!(self.updates.gets_on(), "a change waits that nobody will go on with");
+        debug_assert!(self.updates.gets_on(), "a slot's queue is stuck");
         let Self { handover, updates, .. } = self;
         let is_done = |peer: NodeId| !updates.has_any(|owners| comes_before(peer, own, owners));
         let claims = handover.claims.iter().filter(|&(&peer, _)| is_done(peer));
@@ -131,7 +138,8 @@ impl Coordinator {
     }
 }
 
-/// Whether updates of a key with these owners are for `peer` to serialise rather than for `own`, if both can be reached.
+/// Whether `peer` precedes `own` among these owners, and therefore serialises the key if both are
+/// reachable.
 fn comes_before(peer: NodeId, own: NodeId, owners: &[NodeId]) -> bool {
     owners.iter().take_while(|&&owner| owner != own).any(|&owner| owner == peer)
 }

@@ -1,22 +1,26 @@
-//! Ordering of requests that read and write: each slot has one queue, at its first reachable owner.
+//! Serialises read-modify-write requests. Each hash slot has one queue, on its first reachable
+//! owner.
 //!
-//! The owner works through a queue in *steps*. A step takes the requests that wait, reads their keys once at R, runs them
-//! in order, and writes what changed at W. A replica stores all keys of a step in one batch or none of them.
+//! The owner works through a queue in *steps*. A step takes the waiting requests, reads their keys
+//! once at R, runs the requests in order, and writes the changes at W. A replica stores all keys of
+//! a step in one batch, or none of them.
 //!
-//! A write that depends on what was read is a *revision* of it. Any later independent write outranks a revision, so an
-//! acknowledged `SET` never gives way to a command that did not see it.
+//! A write that depends on the value that was read is a *revision* of that value. Any later blind
+//! write supersedes a revision, so an acknowledged `SET` is never undone by a command that did not
+//! see it.
 //!
-//! Results of reads and writes only leave an [`Event`] here. [`Coordinator::advance_updates`] handles the events when the
-//! turn has taken all of its inputs. So one step takes all requests of a turn, and no step starts inside another.
+//! A finished read or write only queues an [`Event`]. [`Coordinator::advance_updates`] handles the
+//! events after the turn has processed all its inputs. One step therefore takes all requests of a
+//! turn, and no step starts inside another.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `selection`, `forward` | which node serves a slot, and sending it a request |
-//! | `handover` | a node that has started takes its slots back |
-//! | `step` | the requests and keys of one step, and running them |
-//! | `watch` | whether a watched key has changed |
-//! | `commit` | the writes that follow from a step |
-//! | `group` | one message for each replica with all writes of a step |
+//! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
+//! | `handover` | returning slots to a node that has restarted |
+//! | `step` | reading the keys of one step and running its requests |
+//! | `watch` | checking whether a watched key has changed |
+//! | `commit` | writing the changes of a step |
+//! | `group` | sending all writes of a step to each replica in one message |
 
 mod commit;
 mod forward;
@@ -49,7 +53,7 @@ use step::{Progress, Step, Waiter};
 /// turn, so that the node keeps answering its peers and other clients.
 const TURN_WORK_NS_MAX: u64 = 5_000_000;
 
-/// Names the queue of a slot.
+/// Identifies the queue of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueId(NamespaceId, Slot);
 
@@ -67,14 +71,15 @@ pub(crate) struct StepPart {
     queue: QueueId,
     /// The key's position among those that the step reads.
     at: usize,
-    /// Whether the step runs again if this write is outranked. Otherwise the write gets a new stamp.
+    /// Whether the step runs again if this write is superseded. Otherwise the write gets a new
+    /// timestamp.
     pub(super) runs_again: bool,
 }
 
 /// An event that concerns a slot's queue or its current step.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The queue may be able to go on.
+    /// The queue may be able to continue.
     Wake,
     /// A key has been read.
     Read(Option<Stored>),
@@ -123,7 +128,7 @@ pub(crate) struct Updates {
 }
 
 impl Updates {
-    /// Requests that wait or run.
+    /// The number of requests that are waiting or running.
     pub(super) fn len(&self) -> usize {
         self.requests
     }
@@ -156,7 +161,7 @@ impl Updates {
         self.queues.contains_key(&QueueId::of(target, turn))
     }
 
-    /// Whether a request waits or runs for a slot with such owners.
+    /// Whether any slot whose owners match `is_such` has a waiting or running request.
     fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
         self.queues.values().any(|queue| {
             let running = queue.step.as_ref().map(|step| &step.admitted);
@@ -227,7 +232,7 @@ impl Coordinator {
         has_work
     }
 
-    /// Goes on with a queue until it has to wait.
+    /// Advances a queue until it has to wait.
     fn advance_queue(
         &mut self,
         id: QueueId,
@@ -265,8 +270,8 @@ impl Coordinator {
             if !self.updates.released && first.admitted.owners.contains(&turn.own()) {
                 return None;
             }
-            // A stopping node refuses late requests only now, when the earlier ones are done. Otherwise the next owner
-            // would serve the slot while this node still does.
+            // A stopping node rejects late requests only now, when the earlier ones are done.
+            // Otherwise the next owner would serve the slot while this node still does.
             let refusal = match &turn.halted {
                 _ if first.is_late => Some(Failure::NotReady(NotReady::Stopping)),
                 Some(reason) => Some(Failure::Stopped(reason.clone())),

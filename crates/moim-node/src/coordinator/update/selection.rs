@@ -1,4 +1,5 @@
-//! Which node coordinates a change: this one, if it may; an owner, if only owners can; who may stand in for one, if none is there.
+//! Chooses the coordinator of a write. That is this node if possible, an owner if the write
+//! requires one, and a fallback if no owner is reachable.
 
 use moim_core::NodeId;
 
@@ -10,7 +11,7 @@ use crate::namespace::Conflict;
 use crate::turn::Turn;
 
 impl Coordinator {
-    /// Why a forwarded change is not coordinated here, if it is not: nothing of it has been done then.
+    /// The reason to reject a forwarded write before doing any of it, if there is one.
     pub(in crate::coordinator) fn refusal(
         &self,
         admitted: &Admitted,
@@ -24,13 +25,18 @@ impl Coordinator {
         if Self::may_serve(admitted, action, turn) { None } else { turn.readiness().err() }
     }
 
-    /// Who is to coordinate a change next, of those that have not refused it: an update the key's first reachable owner, which
-    /// serialises them; in `siblings` any owner that has what was acknowledged, and this node if it is one; another one if this
-    /// node's disk is full. Where no owner can be reached, the first that may stand in.
+    /// The next node to coordinate a write, among those that have not rejected it.
     ///
-    /// What was forwarded to this node stays here, but for what an owner has to take. That goes on only to owners before this
-    /// one, so that it comes to rest; not back to who sent it, and not to who refuses at present. In `siblings` it goes on only
-    /// if this node is no owner, as when it was one by the ring of who sent it.
+    /// - An update goes to the key's first reachable owner, which serialises it.
+    /// - A `siblings` write goes to an owner that has all acknowledged writes, preferably this
+    ///   node.
+    /// - Any other write stays on this node, unless its disk is full.
+    /// - If no owner is reachable, the write goes to the first fallback.
+    ///
+    /// A request that was forwarded to this node stays here unless it needs an owner. In that case
+    /// it moves only to an owner that precedes this node, so that forwarding ends. It never returns
+    /// to its sender, and skips owners that currently reject updates. A `siblings` write moves on
+    /// only if this node is not an owner, which happens when the sender's ring is different.
     pub(in crate::coordinator) fn next_coordinator(
         &self,
         job: &Job,
@@ -57,7 +63,9 @@ impl Coordinator {
         { before }.find(|&owner| is_able(owner)).or(Some(own))
     }
 
-    /// Who is to coordinate a change, of those that have not refused it; `None` if nobody else than perhaps this node.
+    /// Chooses the coordinator for a write from a local client, among the nodes that have not
+    /// rejected it. Returns `None` if no node qualifies, in which case the caller may still try
+    /// this node.
     fn choose_coordinator(
         admitted: &Admitted,
         action: &Action,
@@ -87,13 +95,13 @@ impl Coordinator {
         if other.is_some() || !turn.is_ahead() || admitted.conflict != Conflict::Lww {
             return other;
         }
-        // Any clock will do that the owners follow.
+        // This node's clock is too far ahead, so use any peer whose timestamps the owners accept.
         turn.peers.connected().into_iter().find(|&node| !is_out(node))
     }
 
-    /// Whether a peer can be asked for this. Older versions do not know programs: while members are upgraded one after the
-    /// other, the first owner that does takes them. A level that counts the owners of this data centre would count those of its own
-    /// in another.
+    /// Whether a peer can coordinate this request. Older versions do not support programs, so
+    /// during a rolling upgrade the first upgraded owner runs them. A request with a local level
+    /// must stay in this data centre, because a remote coordinator would count its own.
     fn can_take(node: NodeId, admitted: &Admitted, action: &Action, turn: &Turn) -> bool {
         let is_known = action.programs().is_empty() || turn.peers.speaks(node, REVISIONS_SINCE);
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
@@ -101,12 +109,16 @@ impl Coordinator {
         turn.can_ask(node) && is_known && (!(is_local && admitted.has_near_owners()) || is_near())
     }
 
-    /// Whether this node may coordinate a change of a key that it owns; others may always.
+    /// Whether this node may coordinate a write of this key. A node that is not an owner always
+    /// may.
     ///
-    /// It makes no versions of a `siblings` object while it does not have what was acknowledged (INV-6). Its dots would
-    /// be as good as any, but it does not count among W, so that the client waits for others while there are owners that
-    /// count. It serialises nothing before all members have spoken after its start: its own copies do not count yet, so
-    /// what it decided on would depend on having met the others, and those that have not met it serialise elsewhere.
+    /// An owner creates no `siblings` version while it may lack acknowledged writes (INV-6). Its
+    /// dots would be valid, but it does not count towards W, so an owner that does count serves the
+    /// client sooner.
+    ///
+    /// An owner serialises no updates until its rejoin check has finished. Its own copies do not
+    /// count yet, so its decisions would depend on which peers it has reached. Peers that have not
+    /// reached it would meanwhile serialise the key elsewhere.
     pub(in crate::coordinator) fn may_serve(
         admitted: &Admitted,
         action: &Action,

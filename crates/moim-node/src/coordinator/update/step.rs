@@ -7,7 +7,7 @@ use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
 use moim_commands::{Held, Keys, Refusal, Reply, Rules};
 use moim_core::object::Header;
 
-use super::commit::Written;
+use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::Admitted;
 use crate::api::{Failure, Outcome};
@@ -23,18 +23,18 @@ use crate::update::Update;
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
 
-/// A step runs no further program once it has written, or has to return, this many bytes.
+/// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// How often one program may run again because it met keys that it did not declare.
+/// How often one program may run again because it used keys that it did not declare.
 const ROUNDS_MAX: u32 = 100;
 
-/// What a request asks the slot's owner to do.
+/// The work that a request asks the slot's owner to do.
 #[derive(Debug)]
 pub(crate) enum Task {
     Update(Update),
     Program(Box<Program>),
-    /// A step may run only the first of these. The client's node then sends the rest again.
+    /// A step may run only a prefix of these. The client's node then sends the rest again.
     Pipeline(Vec<Program>),
 }
 
@@ -53,10 +53,10 @@ impl Task {
 pub(super) struct Waiter {
     pub(super) origin: Origin,
     pub(super) admitted: Admitted,
-    /// Whether it arrived when this node was already stopping.
+    /// Whether the request arrived when this node was already stopping.
     pub(super) is_late: bool,
     task: Task,
-    /// The results of its programs that have run.
+    /// The results of the request's programs that have run.
     results: Vec<Outcome>,
 }
 
@@ -75,7 +75,7 @@ impl Waiter {
         Some(Failure::Timeout { node: turn.own(), waited_ms })
     }
 
-    /// Its outcome, once it has run.
+    /// The request's outcome, once it has run.
     pub(super) fn take_outcome(&mut self) -> Outcome {
         match self.task {
             Task::Pipeline(_) => Outcome::Pipeline(std::mem::take(&mut self.results)),
@@ -89,7 +89,7 @@ impl Waiter {
     }
 
     fn has_more(&self) -> bool {
-        // A program that needs something is sent again, and the programs behind it must not overtake it.
+        // A program that returned a `Need` is sent again, and later programs must not overtake it.
         let needs =
             |last: &Outcome| matches!(last, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
         self.next_program().is_some() && !self.results.last().is_some_and(needs)
@@ -113,7 +113,8 @@ pub(super) enum Progress {
     Ended,
 }
 
-/// See the module's documentation.
+/// A batch of requests from one slot's queue, which share one round of reads and one round of
+/// writes.
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) queue: QueueId,
@@ -128,7 +129,7 @@ pub(super) struct Step {
     pub(super) keys: Keys,
     parts: Vec<Part>,
     positions: BTreeMap<Bytes, usize>,
-    /// How many of the parts have been asked for.
+    /// The number of parts whose reads have started.
     asked: usize,
     /// Reads or writes that have not ended.
     pub(super) awaited: usize,
@@ -139,10 +140,11 @@ pub(super) struct Step {
     /// How often the current program has been undone for unread keys.
     rounds: u32,
     pub(super) is_writing: bool,
-    /// The write of the last attempt, if the step writes one key and runs again when that write is outranked.
-    pub(super) written: Option<Written>,
+    /// The write of the last attempt, if the step writes one key and runs again when that write is
+    /// superseded.
+    pub(super) written: Option<SingleWrite>,
     pub(super) attempts: u32,
-    /// How the first read or write ended that failed.
+    /// The outcome of the first read or write that failed.
     pub(super) failed: Option<Outcome>,
 }
 
@@ -214,7 +216,8 @@ impl Step {
         self.pending.push_back(waiter);
     }
 
-    /// Notes that a key is to be read. A key of another slot is left out, and the program that uses it is refused.
+    /// Adds a key to the step's reads. A key of another slot is skipped, and the program that uses
+    /// it is rejected.
     fn want(&mut self, key: &Bytes) {
         if !self.positions.contains_key(key) && self.keys.allows(key) {
             self.positions.insert(key.clone(), self.parts.len());
@@ -308,7 +311,8 @@ impl Step {
                      nothing was changed. Name them as KEYS"
                 )))))
             }
-            // In a step of its own, the program has all of the step's memory.
+            // Unless the program was first in its step, retry it in the next step, where it has all
+            // of the memory.
             Err(Unfinished::Refused(refusal))
                 if refusal != Refusal::Omitted || !self.has_results =>
             {
@@ -404,7 +408,7 @@ impl Coordinator {
             }
             if step.asked < step.parts.len() {
                 self.read_parts(step, turn);
-            } else if let Some(version) = step.written.as_mut().and_then(Written::take_own) {
+            } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
                 self.write_again(step, version, turn);
             } else if let Some(written) = step.written.take() {
@@ -451,7 +455,8 @@ impl Coordinator {
             } else if step.keys.has_edits() {
                 step.ran.push(waiter);
             } else {
-                // It has seen only what is stored, so it need not wait for the writes of the requests behind it.
+                // The request has seen only stored data, so it need not wait for the writes of
+                // later requests.
                 let outcome = waiter.take_outcome();
                 self.answer_waiter(waiter, outcome, turn);
             }

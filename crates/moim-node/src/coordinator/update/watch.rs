@@ -1,4 +1,4 @@
-//! Whether a key has changed since a client watched it.
+//! Checks whether a key has changed since a client watched it with `WATCH`.
 
 use moim_core::clock::Hlc;
 use moim_core::object::{Context, Header};
@@ -7,7 +7,7 @@ use moim_core::ring::Partition;
 use crate::program::Watched;
 use crate::turn::Turn;
 
-/// Compares what the client saw of a key with what a step has read of it.
+/// Compares the version that the client saw with the one that the step has read.
 pub(super) fn is_unchanged(
     watched: &Watched,
     held: Option<&Header>,
@@ -19,8 +19,8 @@ pub(super) fn is_unchanged(
     if live.map(|version| version.dot) != watched.live {
         return false;
     }
-    // The key may have been written and deleted since, and both forgotten, unless forgetting has not reached the time of
-    // the watch yet.
+    // The key may have been written, deleted and forgotten since the watch. That is impossible only
+    // if the time up to which deletions can be forgotten is earlier than the watch.
     let forgotten_ms = turn.copies.complete_until(partition).millis();
     let is_remembered =
         forgotten_ms.saturating_add(turn.options.max_clock_skew_ms) < watched.since_ms;
