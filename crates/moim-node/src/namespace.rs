@@ -1,5 +1,8 @@
-//! Namespaces and their policies: those of the configuration, which every node must have alike ([`Namespaces::fingerprint`] is
-//! compared when nodes meet), and in their place what the cluster record says ([`Agreed`]), which commands change while it serves.
+//! Namespaces and their policies, such as the number of replicas, the default levels and the TTLs.
+//!
+//! Policies have two sources. The configuration must be the same on every node, and nodes compare
+//! its [`Namespaces::fingerprint`] when they connect. Commands can change namespaces at run time.
+//! Those changes are stored in the cluster record ([`Agreed`]) and override the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,12 +14,12 @@ use moim_core::ring::{Copies, Slot};
 
 use crate::membership::Record;
 
-/// How versions that do not know each other become one. Fixed when the namespace is founded.
+/// How concurrent versions are resolved. This is fixed when the namespace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Conflict {
-    /// The last writer wins, by hybrid time; concurrent losers are dropped and counted.
+    /// The last writer wins, by hybrid time. Concurrent writes that lose are dropped and counted.
     Lww,
-    /// All are kept and handed to the client.
+    /// All concurrent versions are kept and returned to the client.
     Siblings,
 }
 
@@ -50,49 +53,52 @@ impl fmt::Display for Slots {
 /// The policy of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Namespace {
-    /// Its name as users write it.
+    /// The name that users see.
     pub name: String,
-    /// What becomes of concurrent versions.
+    /// How concurrent versions are resolved.
     pub conflict: Conflict,
     /// How its keys are assigned to slots. In a configuration this is a request: the cluster record decides.
     pub slots: Slots,
-    /// Copies wanted; there are never more than machines.
+    /// The desired number of replicas. There are never more replicas than machines.
     pub n: Copies,
-    /// Copies that it is to have as soon as what moves for that has moved.
+    /// The number of replicas that applies once the current ring change has finished.
     pub next_n: Option<Copies>,
     /// Default read level.
     pub r: Level,
     /// Default write level.
     pub w: Level,
-    /// Whether the next healthy nodes stand in for owners that cannot be reached, and count in R and W. Without it a
-    /// request that reaches too few owners is refused.
+    /// Whether the next healthy nodes stand in for unreachable owners and count towards R and W.
+    /// Otherwise a request that reaches too few owners fails.
     pub sloppy: bool,
-    /// Life of a value written without an expiry, in milliseconds; `None` for ever.
+    /// The TTL of a value written without an expiry, in milliseconds. With `None`, such values
+    /// never expire.
     pub ttl_ms: Option<u64>,
-    /// The longest life a value may be given, in milliseconds; longer ones are cut to it. Bounds how long headers of
-    /// expired values and tombstones must be kept; `None` keeps them until every replica is known to have them.
+    /// The maximum TTL in milliseconds. Longer TTLs are capped to it. This also limits how long
+    /// tombstones and the headers of expired values must be kept. With `None`, they are kept until
+    /// every replica is known to have them.
     pub max_ttl_ms: Option<u64>,
-    /// Key and value together, in bytes; `None` for [`PAIR_BYTES_DEFAULT`].
+    /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,
-    /// The version of the cluster record that it came with, 0 for those of the configuration: one that is made anew has nothing of
-    /// what an earlier one of its name held.
+    /// The version of the cluster record that created the namespace, or 0 if it comes from the
+    /// configuration. It is part of the id, so a recreated namespace does not see the data of an
+    /// earlier one with the same name.
     pub made: u64,
 }
 
-/// What the members have agreed on about a namespace, in place of what the configuration says.
+/// The cluster record's entry for a namespace, which overrides the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Agreed {
-    /// It is like this.
+    /// The namespace has this policy.
     Defined(Namespace),
-    /// There is none, since this version of the record.
+    /// The namespace was deleted in this version of the record.
     Deleted(u64),
 }
 
-/// Deleted namespaces that the record remembers beside those of the configuration. A node that was away for longer keeps what it
-/// held of them, which nobody can read.
+/// The number of deleted namespaces that the record remembers, in addition to configured ones. A
+/// node that misses more deletions than this keeps their data on disk, where it is unreadable.
 pub(crate) const DELETED_MAX: usize = 1_000;
 
-/// Forgets the longest deleted of those that no configuration names.
+/// Forgets the oldest deletions above the limit, except those of configured namespaces.
 pub(crate) fn forget_deleted(agreed: &mut BTreeMap<NamespaceId, Agreed>, configured: &Namespaces) {
     let mut deleted: Vec<_> = agreed
         .iter()
@@ -108,30 +114,32 @@ pub(crate) fn forget_deleted(agreed: &mut BTreeMap<NamespaceId, Agreed>, configu
     }
 }
 
-/// Key and value together, in bytes, unless a namespace says otherwise.
+/// The default size limit for key and value together, in bytes.
 pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
 
-/// The default of the first version, which compares the limit when nodes meet: it is told this where nothing is set.
+/// The default size limit of release 1. That release compares the limit when nodes connect, so the
+/// fingerprint uses this value if no limit is set.
 const PAIR_BYTES_DEFAULT_BEFORE: u64 = 10_240;
 
 /// The largest limit that can be set: 16 MiB, so that a few siblings of that size still fit into one frame.
 pub const PAIR_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-const _: () = assert!(PAIR_BYTES_DEFAULT <= PAIR_BYTES_MAX, "what nobody sets could be set");
+const _: () = assert!(PAIR_BYTES_DEFAULT <= PAIR_BYTES_MAX, "the default exceeds the maximum");
 
-/// Where the nodes keep the scripts that clients have loaded, by their SHA-1, so that each finds those of the others. It has no
-/// name that a user could say, and nothing lists it.
+/// The internal namespace for the scripts that clients have loaded, keyed by SHA-1, so that every
+/// node can find them. Users cannot name it, and it is never listed.
 pub const SCRIPTS: NamespaceId = NamespaceId(u32::MAX);
 
 /// How long a script is kept after it was loaded, in milliseconds: a week. Clients load it again when it is gone.
 const SCRIPT_TTL_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// Named namespaces beside the numbered ones.
+/// The maximum number of named namespaces, in addition to the numbered ones.
 pub const NAMESPACES_MAX: usize = 1_000;
 
 impl Namespace {
-    /// The defaults of a namespace with this name: last writer wins, three copies, quorums; sloppy if it is a numbered
-    /// one, where a session store would rather go on, strict if it is named.
+    /// A namespace with the default policy: last writer wins, three replicas, and quorum reads and
+    /// writes. A named namespace is strict. A numbered one is sloppy, because a session store
+    /// prefers availability.
     pub fn new(name: impl Into<String>) -> Self {
         let name = name.into();
         Self {
@@ -150,16 +158,16 @@ impl Namespace {
         }
     }
 
-    /// Its id in stored keys.
+    /// The id that identifies the namespace in stored keys.
     pub fn id(&self) -> NamespaceId {
         match self.made {
             0 => NamespaceId::of_name(&self.name),
-            // No name has a line break.
+            // Names cannot contain a line break, so this cannot equal another name.
             made => NamespaceId::of_name(&format!("{}\n{made}", self.name)),
         }
     }
 
-    /// How long its values live.
+    /// The default and maximum TTL.
     pub fn ttl(&self) -> TtlPolicy {
         TtlPolicy { default_ms: self.ttl_ms.unwrap_or(0), max_ms: self.max_ttl_ms.unwrap_or(0) }
     }
@@ -186,26 +194,29 @@ impl Namespace {
         (self.slots == Slots::One).then(|| only_slot(self.id()))
     }
 
-    /// What it is as soon as all copies are where they are to be.
+    /// The policy as it will be once the current ring change has finished.
     #[must_use]
     pub fn wanted(&self) -> Self {
         let n = self.next_n.as_ref().unwrap_or(&self.n).clone();
         Self { n, next_n: None, ..self.clone() }
     }
 
-    /// How many copies it has, and how many it is to have.
+    /// The current and the next number of replicas.
     pub(crate) fn factors(&self) -> Factors<'_> {
         Factors { in_force: &self.n, next: self.next_n.as_ref().unwrap_or(&self.n) }
     }
 
-    /// The limit that is in force for key and value together, in bytes.
+    /// The effective size limit for key and value together, in bytes.
     pub fn pair_bytes_max(&self) -> u64 {
         self.max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT)
     }
 
-    /// The policy in a text that all versions write alike, as nodes compare it when they meet. What is added to a policy
-    /// later is to be left out where it has its default, or nodes of two versions take each other's settings for others.
-    /// `slots` is left out, because the cluster record decides it: configurations may differ in it.
+    /// The canonical text of the policy, whose hash nodes compare when they connect. Every release
+    /// must produce the same text. A field that is added later must be omitted while it has its
+    /// default, or nodes of different releases would reject each other.
+    ///
+    /// `slots` is omitted because the cluster record decides it, so configurations may differ in
+    /// it.
     fn said(&self) -> String {
         let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
@@ -213,14 +224,15 @@ impl Namespace {
         format!("{conflict} {n} {r} {w} {sloppy} {ttl_ms} {max_ttl_ms} {max_pair_bytes} {name}\n")
     }
 
-    /// The same without limits that may differ while they are changed node by node: whoever coordinates a request knows
-    /// what it lets in, and replicas take whatever was let in.
+    /// The canonical text without the size limit, which may differ while it is changed node by
+    /// node. The coordinator enforces the limit, and replicas store whatever it admitted.
     fn said_without_limits(&self) -> String {
         Self { max_pair_bytes: None, ..self.clone() }.said()
     }
 }
 
-/// The slot of all keys of a namespace with [`Slots::One`]: that of its id in decimal digits. Stored keys depend on it.
+/// The slot of all keys in a namespace with [`Slots::One`]. It is the slot of the namespace's id
+/// written in decimal. Stored keys depend on this.
 pub(crate) fn only_slot(id: NamespaceId) -> Slot {
     let (mut digits, mut rest) = ([0_u8; 10], id.0);
     let mut start = digits.len();
@@ -234,7 +246,7 @@ pub(crate) fn only_slot(id: NamespaceId) -> Slot {
     }
 }
 
-/// Replication factors of a namespace: N, and what it is to become.
+/// The current and the next replication factor N of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Factors<'policy> {
     pub(crate) in_force: &'policy Copies,
@@ -246,21 +258,23 @@ pub(crate) struct Factors<'policy> {
 pub struct Namespaces {
     by_id: BTreeMap<NamespaceId, Namespace>,
     by_name: BTreeMap<String, NamespaceId>,
-    /// The numbered ones once more, by their numbers: most requests are for these, and each asks several times.
+    /// A copy of the numbered namespaces, indexed by number. Most requests use them, and each looks
+    /// up its policy several times.
     by_number: Vec<Namespace>,
-    /// What the numbered ones are like unless something else is said.
+    /// The default policy of the numbered namespaces.
     usual: Namespace,
     /// The policy of [`SCRIPTS`], the same in every cluster.
     scripts: Namespace,
-    /// Said in every greeting, as the next; printing all policies each time would cost more than the greeting.
+    /// This fingerprint and the next are sent in every hello. They are cached because formatting
+    /// all policies would cost more than the rest of the hello.
     fingerprint: u64,
     fingerprint_without_limits: u64,
 }
 
-/// Why a set of namespaces cannot be.
+/// Why a set of namespaces is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NamespacesError {
-    /// Two names hash to one id, or one name is there twice.
+    /// Two names hash to the same id, or one name is defined twice.
     Collision(String, String),
     /// More than [`NAMESPACES_MAX`].
     TooMany(usize),
@@ -284,8 +298,8 @@ impl fmt::Display for NamespacesError {
 impl std::error::Error for NamespacesError {}
 
 impl Namespaces {
-    /// The numbered namespaces like `numbered` (its name is ignored), and the named ones, which may redefine
-    /// numbered ones.
+    /// Creates the numbered namespaces with the policy of `numbered`, whose name is ignored, and
+    /// adds the `named` ones. Those may redefine numbered namespaces.
     pub fn new(numbered: &Namespace, named: Vec<Namespace>) -> Result<Self, NamespacesError> {
         if named.len() > NAMESPACES_MAX {
             return Err(NamespacesError::TooMany(named.len()));
@@ -317,7 +331,7 @@ impl Namespaces {
         };
         let id_by_name = |policy: &Namespace| (policy.name.clone(), policy.id());
         let by_name: BTreeMap<_, _> = by_id.values().map(id_by_name).collect();
-        assert_eq!(by_name.len(), by_id.len(), "each namespace has a name of its own");
+        assert_eq!(by_name.len(), by_id.len(), "two namespaces have the same name");
         Ok(Self {
             fingerprint: fingerprint(Namespace::said),
             fingerprint_without_limits: fingerprint(Namespace::said_without_limits),
@@ -329,15 +343,16 @@ impl Namespaces {
         })
     }
 
-    /// A namespace that is made by the record of this version, like the numbered ones of the configuration.
+    /// A new namespace, created in this version of the record, with the configured policy of the
+    /// numbered namespaces.
     pub fn made(&self, name: &str, version: u64) -> Namespace {
-        assert!(version > 0, "0 stands for the configuration, whose namespaces have other ids");
+        assert!(version > 0, "version 0 is reserved for configured namespaces");
         let Namespace { sloppy, name, .. } = Namespace::new(name);
         Namespace { name, sloppy, made: version, ..self.usual.clone() }
     }
 
-    /// With what the members have agreed on. Somebody may write a namespace into the configuration that was made by a command: it
-    /// stays the one that has the data.
+    /// Applies the changes in the cluster record. If the configuration later defines a name that a
+    /// command has created, the namespace from the command wins, because it has the data.
     pub(crate) fn with(&self, agreed: &BTreeMap<NamespaceId, Agreed>) -> Self {
         let mut all = self.clone();
         for (&id, one) in agreed {
@@ -364,12 +379,12 @@ impl Namespaces {
         all
     }
 
-    /// The ids of those with one slot.
+    /// The ids of the namespaces with one slot.
     pub(crate) fn one_slot(&self) -> BTreeSet<NamespaceId> {
         self.all().filter(|policy| policy.slots == Slots::One).map(Namespace::id).collect()
     }
 
-    /// Why there cannot be this namespace as well, if it cannot.
+    /// Checks that this namespace can be added.
     pub(crate) fn check(&self, policy: &Namespace) -> Result<(), NamespacesError> {
         let named = self.by_id.len() - usize::try_from(NamespaceId::NUMBERED).expect("a few");
         let known = self.by_id.get(&policy.id());
@@ -390,7 +405,8 @@ impl Namespaces {
         self.by_id.values().map(|policy| policy.n.total()).max().unwrap_or(1)
     }
 
-    /// Each pair of replication factors that some namespace has, once: most have the same, and with it the same owners.
+    /// The distinct pairs of replication factors. Most namespaces share a pair and therefore their
+    /// owners.
     pub(crate) fn factors(&self) -> BTreeSet<Factors<'_>> {
         self.by_id.values().chain([&self.scripts]).map(Namespace::factors).collect()
     }
@@ -408,12 +424,13 @@ impl Namespaces {
         self.by_id.get(self.by_name.get(name)?)
     }
 
-    /// All of them, in the order of their ids.
+    /// All namespaces, in the order of their ids.
     pub fn all(&self) -> impl Iterator<Item = &Namespace> {
         self.by_id.values()
     }
 
-    /// Those that a configuration has to define: the named ones, and numbered ones that are not like the others.
+    /// The namespaces that a configuration has to define: the named ones, and numbered ones with
+    /// their own policy.
     pub fn defined(&self) -> impl Iterator<Item = &Namespace> {
         self.all().filter(|policy| {
             let usual = Namespace { name: policy.name.clone(), ..self.usual.clone() };
@@ -421,17 +438,17 @@ impl Namespaces {
         })
     }
 
-    /// The ids of all of them, that of the scripts too.
+    /// The ids of all namespaces, including the internal one for scripts.
     pub(crate) fn every(&self) -> impl Iterator<Item = NamespaceId> {
         self.by_id.keys().copied().chain([SCRIPTS])
     }
 
-    /// Equal on two nodes exactly when the namespaces of their configurations are.
+    /// A hash that is equal on two nodes exactly when their configured namespaces are.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// The same, but for limits of size.
+    /// Like [`Self::fingerprint`], but ignoring the size limits.
     pub fn fingerprint_without_limits(&self) -> u64 {
         self.fingerprint_without_limits
     }
@@ -454,14 +471,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_versions_say_the_same_of_the_same_namespaces() {
+    fn fingerprints_match_those_of_earlier_releases() {
         assert_eq!(Namespace::new("carts").said(), "lww 3 QUORUM QUORUM false 0 0 10240 carts\n");
-        // Whoever changes this parts nodes of this version from older ones.
+        // If this value changes, this version can no longer connect to older ones.
         assert_eq!(Namespaces::default().fingerprint(), 1_717_153_410_624_191_702);
         let level = |r| Namespace { r, ..Namespace::new("0") };
         let set = |namespace| Namespaces::new(&namespace, Vec::new()).unwrap().fingerprint();
         assert_ne!(set(level(Level::Count(1))), set(level(Level::Quorum)));
-        // The first version has another default for the limit, and says what was set.
+        // Release 1 has a different default limit, and includes a configured limit in its
+        // fingerprint.
         let limit = |max_pair_bytes| Namespace { max_pair_bytes, ..Namespace::new("0") };
         assert_eq!(set(limit(Some(10_240))), Namespaces::default().fingerprint());
         assert_ne!(set(limit(Some(PAIR_BYTES_DEFAULT))), Namespaces::default().fingerprint());
@@ -479,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_may_differ_and_nothing_else() {
+    fn only_size_limits_may_differ_between_nodes() {
         let set = |namespace| {
             Namespaces::new(&namespace, Vec::new()).unwrap().fingerprint_without_limits()
         };

@@ -1,30 +1,32 @@
-//! Shedding before it is too late: what share of the clients' requests is refused at once because those before them
-//! keep this node busy.
+//! Load shedding: when a node is overloaded, it rejects a share of its clients' requests at once,
+//! so that it can serve the rest in time.
 //!
-//! Requests that cannot be served in time anyway cost what could be spent on others. The measure is how long inputs
-//! have waited for their turn: a queue that stands above the target for a while is overload and not a burst, as in
-//! `CoDel`; then a share of the requests is refused, raised and lowered in proportion to the excess, as in PIE. Refusing
-//! is cheap, so the delay falls back to the target and the others are served within their deadlines. Requests that have
-//! waited longer than they may take are refused in any case.
+//! The measure of load is how long inputs wait for a turn. As in `CoDel`, a delay that stays above
+//! the target for a while means overload rather than a burst. As in PIE, the rejected share then
+//! rises in proportion to the excess, and it falls again below the target. Rejecting is cheap, so
+//! the delay returns to the target. A request that has already waited longer than its timeout is
+//! always rejected.
 //!
-//! Only requests of this node's own clients are shed: peers' messages are work half done, and peers' deadlines drop
-//! what comes too late. Deterministic: the share is counted out, not drawn.
+//! Only requests from this node's own clients are shed. Messages from peers are work that is
+//! already half done, and their own deadlines drop them if they are late. Shedding is
+//! deterministic, because it uses a counter instead of random numbers.
 
 use crate::api::Request;
 use crate::options::Options;
 
-/// A share of everything, in thousandths.
+/// A share of 100 %, in thousandths.
 const WHOLE: u32 = 1_000;
 
-/// The largest share that is refused: a few get through and show when it is over.
+/// The largest share that is rejected. A few requests still pass, which shows when the overload has
+/// ended.
 const SHARE_MAX: u32 = 980;
 
-const _: () = assert!(SHARE_MAX < WHOLE, "or nobody gets through, and it is never over");
+const _: () = assert!(SHARE_MAX < WHOLE, "some requests must pass to show that overload has ended");
 
-/// How fast the share may rise, in thousandths a step.
+/// The most that the share rises in one step, in thousandths.
 const RISE_MAX: u32 = 400;
 
-/// Time between two steps, in milliseconds: the effect of one is seen before the next.
+/// The time between two adjustments, in milliseconds. It lets one take effect before the next.
 const STEP_MS: u64 = 20;
 
 /// Whether a request is exempt from shedding. Shedding protects the usual timeout, and this request's client has chosen to
@@ -34,24 +36,25 @@ pub(crate) fn prefers_waiting(request: &Request, options: &Options) -> bool {
         && request.action.is_of_key()
 }
 
-/// Answers that may wait for a disk that is more than the usual timeout behind. It is a fraction of `operations_max`, so that
-/// one stalled replica cannot use up the operations of the nodes that write to it.
+/// The maximum number of replies that may wait for a disk that is more than the default timeout
+/// behind. It is a fraction of `operations_max`, so that one stalled replica cannot use up the
+/// operations of the nodes that write to it.
 pub(crate) fn held_while_stalled_max(options: &Options) -> usize {
     (options.operations_max / 4).max(1)
 }
 
-/// The controller.
+/// The controller that adjusts the rejected share.
 #[derive(Debug, Default)]
 pub(crate) struct Shedding {
     share: u32,
-    /// Counts up by the share with each request; beyond the whole, that request is refused.
+    /// Grows by the share with each request. The request at which it reaches `WHOLE` is rejected.
     count: u32,
     above_since_ms: Option<u64>,
     stepped_ms: u64,
 }
 
 impl Shedding {
-    /// The inputs of this turn have waited for so long.
+    /// Adjusts the share, given how long the inputs of this turn have waited.
     pub(crate) fn observe(&mut self, mono_ms: u64, queued_ms: u32, options: &Options) {
         let target_ms = options.turn_delay_target_ms.max(1);
         if queued_ms < target_ms {
@@ -72,18 +75,18 @@ impl Shedding {
         }
     }
 
-    /// Whether to refuse the request at hand.
+    /// Whether to reject the current request.
     pub(crate) fn refuses(&mut self) -> bool {
         self.count += self.share;
         let refused = self.count >= WHOLE;
         if refused {
             self.count -= WHOLE;
         }
-        debug_assert!(self.count < WHOLE, "more is to be refused than comes");
+        debug_assert!(self.count < WHOLE, "the share exceeds 100 %");
         refused
     }
 
-    /// The share that is refused now, in thousandths.
+    /// The share that is currently rejected, in thousandths.
     pub(crate) fn share(&self) -> u32 {
         self.share
     }
@@ -93,8 +96,9 @@ impl Shedding {
 mod tests {
     use super::*;
 
-    /// A node that serves a request in 10 µs and refuses one in 1 µs, takes what has come in whole turns, and gets so
-    /// many requests a millisecond. Returns served requests a millisecond and the longest wait, from `settled_ms` on.
+    /// Simulates a node that serves a request in 10 µs, rejects one in 1 µs, and receives
+    /// `arrivals` requests per millisecond. Returns the requests served per millisecond and the
+    /// longest wait, measured from `settled_ms` on.
     fn run(shedding: &mut Shedding, from_ms: u64, arrivals: u64, settled_ms: u64) -> (u64, u32) {
         let options = Options::default();
         let (end_ms, mut now_us) = ((from_ms + 10_000), from_ms * 1_000);
@@ -124,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn at_thrice_the_capacity_the_delay_stays_near_the_target_and_most_capacity_serves() {
+    fn triple_overload_keeps_the_delay_near_the_target_and_most_throughput() {
         let mut shedding = Shedding::default();
         let (served, longest_ms) = run(&mut shedding, 0, 300, 5_000);
         let target_ms = Options::default().turn_delay_target_ms;

@@ -1,9 +1,15 @@
-//! Objects in memory, writes on their way to the disk, and reads on their way from it.
+//! The node's view of its stored objects. It combines the object cache, the batch of writes for the
+//! current turn, and the Merkle trees.
 //!
-//! Invariants: an object written here is found here until its batch is durable; what arrives from disk never replaces
-//! something newer; memory
-//! is bounded by `cache_bytes` and what is not yet durable; every batch carries the Merkle trees' cells that its objects
-//! changed, so that trees and objects on disk are always of one moment. Left out: which writes are right (the replica's business).
+//! Invariants:
+//!
+//! - A written object stays in memory until its batch is durable.
+//! - An object read from disk never replaces a newer one.
+//! - Memory is limited to `cache_bytes` plus the writes that are not durable yet.
+//! - Each batch includes the Merkle tree cells that its objects changed, so the trees and objects
+//!   on disk always match.
+//!
+//! The store does not judge whether a write is valid. The replica does that.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,25 +27,26 @@ use crate::status::NodeStats;
 use crate::stored::Stored;
 use crate::target::Prefetched;
 
-/// Entries looked at for eviction in one insertion, so that a turn stays short.
+/// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
 
-/// The unit of the time at which a key was last read, in milliseconds. 32 bits of it last for 13 years.
+/// The resolution of a key's last-read time, in milliseconds. At this resolution, 32 bits last for
+/// 13 years.
 const READ_TICK_MS: u64 = 100;
 
-/// What is known of a key.
+/// The result of looking up a key in memory.
 #[derive(Debug)]
 pub(crate) enum Looked {
-    /// The object, and the batch that an answer reveals.
+    /// The object, and the batch that must be durable before a reply reveals it.
     Ready(Option<Stored>, BatchId),
-    /// It must be read from disk first, or its value.
+    /// The object, or its value, must be read from disk first.
     Absent,
 }
 
-/// Trees whose keys this node holds no more, though memory still has some of them.
+/// Trees that this node no longer holds, but whose keys may still be cached.
 #[derive(Debug)]
 struct Dropped {
-    /// What was touched last by this batch or an earlier one is of no use.
+    /// For each tree, cache entries from this batch or an earlier one are invalid.
     places: BTreeMap<Place, BatchId>,
     /// The chunk of the cache to purge next.
     chunk: usize,
@@ -53,10 +60,10 @@ impl Dropped {
     }
 }
 
-/// Chunks of the cache that are purged in one turn.
+/// The number of cache chunks that are purged in one turn.
 const PURGED_PER_TURN: usize = 16;
 
-/// Memory of one node's replica.
+/// The in-memory state of one node's replica.
 #[derive(Debug)]
 pub(crate) struct Store {
     cache: Cache,
@@ -76,7 +83,7 @@ pub(crate) struct Store {
     pinned: BTreeMap<Bytes, u32>,
 }
 
-/// A batch on its way to the disk.
+/// A batch that is not durable yet.
 #[derive(Debug)]
 struct Unsynced {
     id: BatchId,
@@ -85,7 +92,7 @@ struct Unsynced {
 }
 
 impl Store {
-    /// Batches are counted on from `stored`, the last that the disk kept.
+    /// Creates an empty store. Batch numbers continue after `stored`, the last batch on disk.
     pub(crate) fn new(seed: u64, options: &Options, stored: BatchId) -> Self {
         Self {
             cache: Cache::new(seed, options.cached_value_large_bytes),
@@ -104,7 +111,7 @@ impl Store {
         }
     }
 
-    /// Removes all that is held of these trees, from memory, trees and disk.
+    /// Removes all data of these trees from the cache, the Merkle trees and the disk.
     pub(crate) fn drop_places(&mut self, places: BTreeSet<Place>) {
         for &place in &places {
             self.trees.drop_place(place);
@@ -117,7 +124,7 @@ impl Store {
         self.dropped = Some(Dropped { places: all, chunk: 0 });
     }
 
-    /// Goes on purging memory of what was dropped. Called when a turn ends.
+    /// Continues purging dropped trees from the cache. Called at the end of each turn.
     fn purge(&mut self) {
         for _ in 0..PURGED_PER_TURN {
             let Some(dropped) = &mut self.dropped else { return };
@@ -129,7 +136,7 @@ impl Store {
         }
     }
 
-    /// Where a key is in memory, if it is of use.
+    /// The position of a key in the cache, unless it is missing or belongs to a dropped tree.
     fn find(&mut self, key: &Bytes) -> Option<At> {
         let at = self.cache.find(key)?;
         let is_stale = |dropped: &Dropped| dropped.is_stale(key, self.cache.get(at).batch);
@@ -140,19 +147,20 @@ impl Store {
         Some(at)
     }
 
-    /// The same of a key that is likely to be the one used last.
+    /// Like [`Self::find`], but faster if the key is the one that was used last.
     fn find_again(&mut self, key: &Bytes) -> Option<At> {
         if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) }
     }
 
-    /// The same where nothing is to be changed.
+    /// The cache entry of a key, without changing anything.
     fn peek_at(&self, key: &Bytes) -> Option<&CacheEntry> {
         let entry = self.cache.get(self.cache.find(key)?);
         let is_stale = |dropped: &Dropped| dropped.is_stale(key, entry.batch);
         if self.dropped.as_ref().is_some_and(is_stale) { None } else { Some(entry) }
     }
 
-    /// What is known of `key` without the disk. `Absent` also while it is being read.
+    /// Looks up the object of `key` in memory. The result is also `Absent` while the key is being
+    /// read.
     pub(crate) fn look(&mut self, key: &Bytes, stats: &mut NodeStats) -> Looked {
         let Some(at) = self.find(key) else { return Looked::Absent };
         if self.cache.get(at).object.is_header() {
@@ -164,8 +172,8 @@ impl Store {
         Looked::Ready(entry.object.stored(), entry.batch)
     }
 
-    /// The header of what is known of `key` without the disk, and the batch that an answer reveals. `None` also while it is being
-    /// read.
+    /// Looks up the header of `key` in memory, with the batch that a reply would reveal. Returns
+    /// `None` if the key is not cached, including while it is being read.
     pub(crate) fn header(
         &mut self,
         key: &Bytes,
@@ -178,17 +186,17 @@ impl Store {
         Some((entry.object.header(), entry.batch))
     }
 
-    /// What was just looked up or written of `key`, without counting as use.
+    /// The cached object of a key that was just looked up or written. This does not count as a use.
     pub(crate) fn peek(&self, key: &Bytes) -> Option<Stored> {
         self.peek_at(key).and_then(|entry| entry.object.stored())
     }
 
-    /// What is in memory of its header.
+    /// The cached header of `key`. This does not count as a use.
     pub(crate) fn peek_header(&self, key: &Bytes) -> Option<Header> {
         self.peek_at(key).and_then(|entry| entry.object.header())
     }
 
-    /// A client has read `key`, which was just looked up.
+    /// Records that a client has read `key`, which was just looked up.
     pub(crate) fn note_read(&mut self, key: &Bytes, uptime_ms: u64) {
         if let Some(at) = self.find_again(key) {
             self.cache.get_mut(at).read_tick =
@@ -196,7 +204,7 @@ impl Store {
         }
     }
 
-    /// Seconds for which no client has read `key` here, at least.
+    /// A lower bound on the seconds since a client last read `key` on this node.
     pub(crate) fn unread_s(&self, key: &Bytes, uptime_ms: u64) -> u32 {
         let tick = self
             .peek_at(key)
@@ -205,7 +213,7 @@ impl Store {
         u32::try_from(unread_ms / 1_000).unwrap_or(u32::MAX)
     }
 
-    /// Whether [`Self::header`] would answer.
+    /// Whether [`Self::header`] would find the key.
     pub(crate) fn knows(&self, key: &Bytes) -> bool {
         self.peek_at(key).is_some()
     }
@@ -222,40 +230,41 @@ impl Store {
         }
     }
 
-    /// Names a read.
+    /// Issues a read id.
     pub(crate) fn next_read(&mut self) -> ReadId {
         let id = ReadId(self.next_read);
         self.next_read += 1;
         id
     }
 
-    /// A key has been read from disk, and nobody has written it meanwhile. Of a large value the header is kept, unless the
-    /// value itself was `wanted`.
+    /// Caches an object that was read from disk and has not been written since. For a large value
+    /// only the header is kept, unless the value is `wanted`.
     pub(crate) fn note_loaded(&mut self, key: &Bytes, stored: Option<Stored>, wanted: bool) {
         if let Some(stored) = &stored {
             self.note_size(stored);
         }
-        // Before, so that what was waited for is still there when it is asked for.
+        // Evict first, so that the loaded object is still cached when the waiting work looks it up.
         self.evict();
         let object = CachedObject::of(stored);
         let object = if wanted { object } else { self.cache.header_of(object) };
         if let Some(at) = self.find(key) {
             return self.cache.fill(at, object);
         }
-        // While memory is being purged, nothing that is new may look as old as what goes.
+        // During a purge, a new entry must not look as old as the entries being removed.
         let batch = self.dropped.as_ref().map_or(BatchId(0), |_| self.next_batch);
         self.cache.insert(key, object, batch);
     }
 
-    /// All that waited for `key` to be read has been done: the cache says whether its value stays.
+    /// Lets the cache decide whether to keep the value of `key`, after all work that waited for it
+    /// has run.
     pub(crate) fn end_load(&mut self, key: &Bytes) {
         if let Some(at) = self.find_again(key) {
             self.cache.admit(at, self.oldest_unsynced(), self.cache.bytes() > self.bytes_max);
         }
     }
 
-    /// Writes an object, whose key must have been looked up in this turn: it is in memory at once and in this turn's
-    /// batch. Returns the batch.
+    /// Writes an object to the cache and to this turn's batch, and returns the batch. The key must
+    /// have been looked up in this turn.
     pub(crate) fn put(&mut self, key: Bytes, stored: Stored) -> BatchId {
         self.note_size(&stored);
         let value = stored.encoded.clone();
@@ -266,23 +275,23 @@ impl Store {
         self.next_batch
     }
 
-    /// Objects that have been written since the start.
+    /// The number of objects written since the node started.
     pub(crate) fn written(&self) -> u64 {
         self.written
     }
 
-    /// Removes a key, which must have been looked up in this turn, from memory and with this turn's batch. Returns the
-    /// batch.
+    /// Removes a key from the cache, adds the deletion to this turn's batch, and returns the batch.
+    /// The key must have been looked up in this turn.
     pub(crate) fn remove(&mut self, key: &Bytes) -> BatchId {
         self.write(Write::Delete { family: Family::Data, key: key.clone() });
         self.replace(key, None);
         self.next_batch
     }
 
-    /// Puts what is known of a key from this turn on in the place of what was, and keeps the trees in step.
+    /// Replaces the cached object of a key, and updates the Merkle trees to match.
     fn replace(&mut self, key: &Bytes, stored: Option<Stored>) {
         let at = self.find_again(key);
-        debug_assert!(at.is_some(), "what is replaced is known, or trees would count both");
+        debug_assert!(at.is_some(), "the key was not looked up before the write");
         let held = at.and_then(|at| self.cache.get(at).object.header());
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
             let new = stored.as_ref().map(|stored| &stored.header);
@@ -308,14 +317,14 @@ impl Store {
         self.largest_object_bytes.take()
     }
 
-    /// Adds to this turn's batch. Returns the batch.
+    /// Adds a write to this turn's batch, and returns the batch.
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.batch_bytes += write.bytes() as u64;
         self.batch.push(write);
         self.next_batch
     }
 
-    /// Ends the turn: hands over its batch, if there is one.
+    /// Sends this turn's batch to the disk, unless it is empty.
     pub(crate) fn commit(
         &mut self,
         mono_ms: u64,
@@ -334,17 +343,18 @@ impl Store {
         if self.batch.is_empty() {
             return;
         }
-        // Each batch carries its own number, so that after a crash the disk says how far it came.
+        // Each batch stores its own number, so that after a crash the disk shows which batch was
+        // the last.
         let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
         let value = Bytes::copy_from_slice(&number);
         self.batch.push(Write::Put { family: Family::Meta, key, value });
-        // The next is likely to be as long.
+        // The next batch is likely to be about as long.
         let next = Batch::with_capacity(self.batch.len());
         let batch = std::mem::replace(&mut self.batch, next);
         let bytes = std::mem::take(&mut self.batch_bytes);
         let (id, since_mono_ms) = (self.next_batch, mono_ms);
         let is_later = self.unsynced.back().is_none_or(|last| last.id < id);
-        assert!(is_later, "whoever waits for a batch waits for all before it");
+        assert!(is_later, "batches must be committed in order");
         self.unsynced.push_back(Unsynced { id, bytes, since_mono_ms });
         self.unsynced_bytes += bytes;
         effects.push(Effect::Commit(self.next_batch, batch));
@@ -352,32 +362,34 @@ impl Store {
         self.next_batch = BatchId(self.next_batch.0 + 1);
     }
 
-    /// With the trees over what the disk kept.
+    /// Sets the Merkle trees that were loaded from disk.
     pub(crate) fn with_trees(self, trees: Trees) -> Self {
         Self { trees, ..self }
     }
 
-    /// The Merkle trees over all objects, those of this turn included.
+    /// The Merkle trees over all objects, including this turn's writes.
     pub(crate) fn trees(&self) -> &Trees {
         &self.trees
     }
 
-    /// Expiry slices that end at `wall_ms` or before fall out of the trees. Answers how many values of which trees.
+    /// Drops the expiry slices that end at or before `wall_ms` from the trees. Returns the number
+    /// of values dropped from each tree.
     pub(crate) fn pass_slices(&mut self, wall_ms: u64) -> Vec<(Place, u64)> {
         self.trees.pass(wall_ms)
     }
 
-    /// What a message about everything held here reveals: the last batch that there is.
+    /// The latest batch, which a message about all of this node's data reveals.
     pub(crate) fn last_batch(&self) -> BatchId {
         if self.batch.is_empty() { BatchId(self.next_batch.0 - 1) } else { self.next_batch }
     }
 
-    /// Counts batches on from above `batch`: others heard that one called durable by an earlier run.
+    /// Continues the batch numbers above `batch`, which an earlier run reported to peers as
+    /// durable.
     pub(crate) fn continue_above(&mut self, batch: BatchId) {
-        assert!(self.batch.is_empty(), "the batch of a turn has one number");
+        assert!(self.batch.is_empty(), "a batch with writes cannot be renumbered");
         self.next_batch = self.next_batch.max(BatchId(batch.0.saturating_add(1)));
-        // A batch of this number has to follow: a question reveals the last one there is, and would wait for ever for
-        // one that was counted and never committed.
+        // Make sure that a batch with this number is committed. A question reveals the latest
+        // batch, and would wait forever for one that was skipped.
         let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
         self.write(Write::Put {
             family: Family::Meta,
@@ -386,20 +398,20 @@ impl Store {
         });
     }
 
-    /// Everything up to `batch` is durable: it may be evicted.
+    /// Records that every batch up to `batch` is durable, so its objects may be evicted.
     pub(crate) fn durable_up_to(&mut self, batch: BatchId) {
-        assert!(batch < self.next_batch, "a batch is durable that was never handed over");
+        assert!(batch < self.next_batch, "an uncommitted batch was reported as durable");
         while self.unsynced.front().is_some_and(|oldest| oldest.id <= batch)
             && let Some(oldest) = self.unsynced.pop_front()
         {
             self.unsynced_bytes -= oldest.bytes;
         }
         let is_counted = !self.unsynced.is_empty() || self.unsynced_bytes == 0;
-        debug_assert!(is_counted, "writes would be refused for bytes that nobody waits for");
+        debug_assert!(is_counted, "unsynced bytes remain without an unsynced batch");
         self.evict();
     }
 
-    /// Bytes of writes that wait for their sync.
+    /// The size of the writes that are waiting for a sync, in bytes.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.unsynced_bytes + self.batch_bytes
     }
@@ -432,12 +444,13 @@ impl Store {
         }
     }
 
-    /// What follows will look these keys up.
+    /// Prefetches the cache entries of keys that are about to be looked up.
     pub(crate) fn prefetch_keys<'key>(&self, keys: impl Iterator<Item = &'key Bytes>) {
         self.cache.prefetch(keys, |_, _| {});
     }
 
-    /// What follows will read or write these keys: brings what memory knows of them into the processor's cache.
+    /// Prefetches the cache entries of keys that are about to be read or written, and the tree
+    /// cells of those to be written.
     pub(crate) fn prefetch<'turn>(&self, keys: impl Iterator<Item = &'turn Prefetched>) {
         let prefetched: Vec<_> = keys.collect();
         if prefetched.is_empty() {
@@ -468,7 +481,8 @@ mod tests {
     use crate::target::Target;
 
     const BYTES_MAX: u64 = 4 << 20;
-    /// Beyond it, because the hand looks at a few entries each time, and has to go round once when all were used.
+    /// How far the cache may exceed its limit. The clock hand examines only a few entries per
+    /// insertion, and needs a full round when all entries were used.
     const BEYOND_BYTES_MAX: u64 = BYTES_MAX / 16;
 
     fn target(number: u32) -> Target {
@@ -478,48 +492,58 @@ mod tests {
     }
 
     #[test]
-    fn what_reads_bring_takes_no_more_than_it_may() {
+    fn loaded_objects_stay_within_the_cache_limit() {
         let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
         let mut store = Store::new(1, &options, BatchId(0));
         for number in 0..5_000 {
             let key = target(number).data_key;
             store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
-            assert!(store.peek(&key).is_some(), "what was waited for is not there");
+            assert!(store.peek(&key).is_some(), "the loaded key was evicted at once");
             assert!(store.bytes() <= BYTES_MAX + BEYOND_BYTES_MAX, "{}", store.bytes());
         }
-        assert!(store.bytes() > BYTES_MAX / 2, "what fits stays");
+        assert!(store.bytes() > BYTES_MAX / 2, "the cache is mostly empty");
     }
 
-    /// Reads a value as a replica does. Returns whether memory had it.
+    /// Reads a value as a replica does. Returns whether it was cached.
     fn read(store: &mut Store, number: u32) -> bool {
         let (key, stats) = (target(number).data_key, &mut NodeStats::default());
         if matches!(store.look(&key, stats), Looked::Ready(Some(_), _)) {
             return true;
         }
         store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
-        assert!(matches!(store.look(&key, stats), Looked::Ready(Some(_), _)), "it was waited for");
+        assert!(
+            matches!(store.look(&key, stats), Looked::Ready(Some(_), _)),
+            "the key was just loaded"
+        );
         store.end_load(&key);
         false
     }
 
     #[test]
-    fn what_is_read_once_leaves_room_for_what_is_read_often() {
+    fn a_scan_does_not_evict_hot_keys() {
         let options = Options { cache_bytes: BYTES_MAX, ..Options::DEFAULT };
         let mut store = Store::new(1, &options, BatchId(0));
         let mut hits =
             |keys: std::ops::Range<u32>| keys.filter(|&key| read(&mut store, key)).count();
-        assert_eq!([hits(0..500), hits(0..500)], [0, 500], "where there is room, once is enough");
-        // Twice as many as fit, between two reads of the others.
+        assert_eq!(
+            [hits(0..500), hits(0..500)],
+            [0, 500],
+            "one read caches a key if there is room"
+        );
+        // Scan twice as many keys as fit, between two reads of the hot keys.
         for first in (1..5).map(|round| round * 10_000) {
             assert_eq!([hits(first..first + 3_200), hits(0..500)], [0, 500], "after {first}");
         }
-        // Those that the hand meets between two reads take another.
+        // Keys that the clock hand passes between two reads need one more read.
         let new = [(); 6].map(|()| hits(500..1_000));
-        assert!(matches!(new, [0, 0, 251..=500, .., 500]), "what is read again stays: {new:?}");
+        assert!(
+            matches!(new, [0, 0, 251..=500, .., 500]),
+            "keys that are read again stay cached: {new:?}"
+        );
     }
 
     #[test]
-    fn what_is_written_while_it_is_loaded_stays_until_it_is_durable() {
+    fn a_key_written_right_after_its_load_stays_until_it_is_durable() {
         let options = Options { cache_bytes: 1, ..Options::DEFAULT };
         let (mut store, key) = (Store::new(1, &options, BatchId(0)), target(1).data_key);
         store.note_loaded(&key, Some(cost::stored(1, false)), true);
@@ -540,7 +564,8 @@ mod tests {
                 number % 2 == 0,
             );
         }
-        // Twice as many as fit with their values, and newer ones that nobody wanted more of than that.
+        // Load twice as many as fit with their values, and newer ones of which only the header is
+        // wanted.
         let known = |store: &mut Store, from: u32, stats: &mut NodeStats| {
             let mut found = (0, 0);
             for key in (from..from + 100).map(|number| target(number).data_key) {
@@ -558,7 +583,8 @@ mod tests {
 
 #[cfg(test)]
 mod cost {
-    //! What the trees cost: `cargo test --release -p moim-node --lib cost -- --ignored --nocapture`.
+    //! Measures the cost of the Merkle trees:
+    //! `cargo test --release -p moim-node --lib cost -- --ignored --nocapture`.
 
     use std::hint::black_box;
 
@@ -588,7 +614,8 @@ mod cost {
         }))
     }
 
-    /// Keys spread over 4096 partitions, or over a number that no partition has, so that no tree counts them.
+    /// Keys spread over 4096 partitions or, unless `count` is set, keys with an invalid partition
+    /// that no tree counts.
     fn keys(count: bool) -> Vec<Bytes> {
         let key = |number: u64| {
             let key = format!("session:{number}");
@@ -601,7 +628,7 @@ mod cost {
         (0..KEYS).map(key).collect()
     }
 
-    /// Time that this thread was on a processor, in nanoseconds: what else the machine does is left out.
+    /// The CPU time of this thread in nanoseconds, which excludes other load on the machine.
     fn processor_ns() -> u64 {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
         text.split(' ').next().and_then(|field| field.parse().ok()).expect("a number")
@@ -621,7 +648,7 @@ mod cost {
         let objects: Vec<_> = (0..KEYS).map(|at| stored(KEYS + at, expires)).collect();
         let began = processor_ns();
         for at in 0..KEYS * ROUNDS {
-            // A stride, so that neighbours in time are none in the map.
+            // Use a stride, so that consecutive writes are not adjacent in the map.
             let key = &keys[usize::try_from(at * 7_919 % KEYS).expect("small")];
             black_box(
                 store.put(key.clone(), objects[usize::try_from(at % KEYS).expect("small")].clone()),

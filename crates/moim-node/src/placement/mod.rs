@@ -1,10 +1,13 @@
-//! Who holds what: the one place that answers it, for keys, partitions and trees.
+//! Answers which nodes own a key, a partition or a Merkle tree, given the cluster record and the
+//! namespace policies.
 //!
-//! A partition *moves* while the cluster record names other owners for it than those in force. Then both are its owners: all of
-//! them get what is written, and levels are reached among the one and among the other ([`crate::owners`]). Before a cluster is founded
-//! there is no ring, and nobody owns anything. A namespace with one slot has owners only in the partition of that slot.
-//! Left out: who of the owners can be reached (`peers`), and how the record comes about
-//! (`membership`, `ring_change`).
+//! A partition *moves* while the cluster record names next owners for it that differ from the
+//! current ones. During a move, both sets count as owners. All of them get every write, and a level
+//! must be reached in each set ([`crate::owners`]). Before a cluster is founded, there is no ring
+//! and nothing has an owner. A namespace with one slot has owners only in the partition of that
+//! slot.
+//!
+//! `peers` tracks which owners are reachable. `membership` and `ring_change` produce the record.
 
 mod moved;
 mod owner_table;
@@ -34,12 +37,13 @@ pub(crate) struct Placement {
     own: NodeId,
     record: Option<Record>,
     configured: Namespaces,
-    /// Those of the configuration, but for what the members have agreed on.
+    /// The configured namespaces, with the changes in the cluster record applied.
     namespaces: Namespaces,
-    /// One for each pair of N and next N that a namespace has: most have the same, and with it the same owners. None before there is
-    /// a record.
+    /// One table for each distinct pair of N and next N. Most namespaces share a pair and therefore
+    /// a table. Empty until there is a record.
     tables: Vec<OwnerTable>,
-    /// The version of the record since which each partition has the owners that it has, as far as this run knows.
+    /// For each partition, the record version in which its owners last changed, as far as this run
+    /// knows.
     since: Vec<u64>,
     /// The only partition of each namespace with one slot.
     homes: BTreeMap<NamespaceId, Partition>,
@@ -57,7 +61,7 @@ impl Placement {
         placement
     }
 
-    /// The cluster record, durable or not.
+    /// The cluster record, which may not be durable yet.
     pub(crate) fn record(&self) -> Option<&Record> {
         self.record.as_ref()
     }
@@ -67,18 +71,19 @@ impl Placement {
         self.record.as_ref().map_or(0, |record| record.version)
     }
 
-    /// The cluster has this record from now on. Says what that brings to this node, and takes from it.
+    /// Switches to a newer record. Returns the partitions that this node gains and the trees that
+    /// it loses.
     pub(crate) fn set_record(&mut self, record: Record) -> Moved {
-        assert!(record.version > self.version(), "records are never taken back");
+        assert!(record.version > self.version(), "the record version must increase");
         let version = record.version;
         let namespaces = self.configured.in_record(&record);
         let namespaces_before = std::mem::replace(&mut self.namespaces, namespaces);
         let before = self.record.replace(record);
-        let partitions = self.ring().expect("it was put there").partitions();
+        let partitions = self.ring().expect("the record was just set").partitions();
         let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));
         let homes = self.namespaces.all().filter_map(home).collect();
         let homes_before = std::mem::replace(&mut self.homes, homes);
-        let record = self.record.as_ref().expect("it was put there");
+        let record = self.record.as_ref().expect("the record was just set");
         let factors = self.namespaces.factors().into_iter();
         let tables = factors.map(|factors| OwnerTable::new(self.own, record, factors)).collect();
         let tables_before = std::mem::replace(&mut self.tables, tables);
@@ -107,12 +112,13 @@ impl Placement {
         moved
     }
 
-    /// Whether somebody who knows only this version of the record is right about who owns a partition.
+    /// Whether a node with this version of the record knows the partition's current owners.
     pub(crate) fn is_known_at(&self, version: u64, partition: Partition) -> bool {
         self.since.get(usize::from(partition.get())).is_none_or(|&since| since <= version)
     }
 
-    /// Names what this node owns, for what its disk keeps about it: equal only while neither the namespaces nor the record change.
+    /// A hash of everything that determines this node's partitions, used to validate persisted
+    /// state. It changes whenever the namespaces or the record change.
     pub(crate) fn fingerprint(&self) -> u64 {
         let namespaces = self.namespaces.fingerprint();
         match self.version() {
@@ -121,7 +127,7 @@ impl Placement {
         }
     }
 
-    /// Members are at other addresses than the record says. Returns it if that changed it.
+    /// Updates the addresses of members in the record. Returns the record if it changed.
     pub(crate) fn move_members(&mut self, moved: &[MemberInfo]) -> Option<&Record> {
         let record = self.record.as_mut()?;
         let mut changed = false;
@@ -134,7 +140,7 @@ impl Placement {
         changed.then_some(record)
     }
 
-    /// The ring in force.
+    /// The current ring.
     pub(crate) fn ring(&self) -> Option<&Ring> {
         self.record.as_ref().map(|record| &record.ring)
     }
@@ -143,7 +149,7 @@ impl Placement {
         &self.namespaces
     }
 
-    /// Those of this node's configuration.
+    /// The namespaces in this node's configuration.
     pub(crate) fn configured(&self) -> &Namespaces {
         &self.configured
     }
@@ -153,7 +159,7 @@ impl Placement {
         self.namespaces.get(namespace)
     }
 
-    /// Namespaces that members have deleted, and since which version of the record.
+    /// The deleted namespaces, each with the record version that deleted it.
     pub(crate) fn deleted(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         let agreed = self.record.iter().flat_map(|record| &record.namespaces);
         agreed.filter_map(|(&id, one)| match one {
@@ -167,12 +173,12 @@ impl Placement {
         self.namespaces.copies_max()
     }
 
-    /// How many partitions there are; none before the cluster is founded.
+    /// The number of partitions, or 0 before the cluster is founded.
     pub(crate) fn partition_count(&self) -> u16 {
         self.ring().map_or(0, |ring| ring.partitions().get())
     }
 
-    /// Where a key lies.
+    /// Locates a key, if there is a ring.
     pub(crate) fn locate(&self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
         Some(Target::new(namespace, key, self.partition_of(namespace, key)?))
     }
@@ -184,7 +190,8 @@ impl Placement {
         Some(self.homes.get(&namespace).copied().unwrap_or_else(|| ring.partition_of(key)))
     }
 
-    /// Where a persisted key lies. That place may have been [abandoned](Self::is_abandoned) since.
+    /// Locates a persisted key. Its place may have been [abandoned](Self::is_abandoned) since it
+    /// was written.
     pub(crate) fn target_of(&self, persisted: &Bytes) -> Option<Target> {
         let (Place { partition, namespace }, _, key) = keyspace::place_of(persisted)?;
         self.ring()?.partitions().partition(partition.get())?;
@@ -203,7 +210,7 @@ impl Placement {
         self.homes.get(&place.namespace).is_none_or(|&home| home == place.partition)
     }
 
-    /// Whether a namespace takes no writes because it is being switched to one slot.
+    /// Whether a namespace rejects writes because it is being switched to one slot.
     #[inline]
     pub(crate) fn is_switching(&self, namespace: NamespaceId) -> bool {
         self.record.as_ref().is_some_and(|record| record.switching.contains(&namespace))
@@ -215,7 +222,7 @@ impl Placement {
         self.table(self.policy(place.namespace).filter(|_| self.may_hold_keys(place))?)
     }
 
-    /// Who owns what in a namespace; nothing before there is a record.
+    /// The owner table of a namespace, or `None` before there is a record.
     #[inline]
     fn table(&self, policy: &Namespace) -> Option<&OwnerTable> {
         match &self.tables[..] {
@@ -229,8 +236,9 @@ impl Placement {
         self.tables.iter().find(|table| table.factors() == policy.factors())
     }
 
-    /// The owners of a partition in a namespace: those in force in the order of preference, and then those that come. The first that
-    /// can be reached serialises updates of a key: where a write is done when this data centre has it, one of this data centre.
+    /// The owners of a partition in a namespace: the current ones in preference order, then the
+    /// next ones. The first reachable owner serialises updates. If the namespace's write level is
+    /// local, the owners in this data centre therefore come first.
     pub(crate) fn owners_for(
         &self,
         partition: Partition,
@@ -248,7 +256,7 @@ impl Placement {
         }
     }
 
-    /// Which of the owners are in which data centre, if the namespace counts its copies by data centre.
+    /// Groups the owners by data centre, if the namespace places its replicas by data centre.
     pub(crate) fn centres(&self, owners: &[NodeId], policy: &Namespace) -> Centres {
         let Some(record) = self.record.as_ref().filter(|_| is_by_centre(policy)) else {
             return Centres::new();
@@ -266,11 +274,12 @@ impl Placement {
             centres[known] |= 1 << at;
         }
         let placed = || centres.iter().map(|centre| centre.count_ones() as usize).sum::<usize>();
-        debug_assert_eq!(placed(), owners.len(), "each owner counts in one data centre");
+        debug_assert_eq!(placed(), owners.len(), "an owner is not in exactly one data centre");
         centres
     }
 
-    /// The ring whose members are asked by a request about many keys: that of this data centre, if its level counts no others.
+    /// The ring whose members a request about many keys asks. For a local level, this is the ring
+    /// of this data centre.
     pub(crate) fn ring_for(&self, r: Level, centres: &Centres) -> Option<&Ring> {
         let is_local = r.is_local();
         let has_own = centres.first().is_some_and(|&own| own != 0);
@@ -278,7 +287,8 @@ impl Placement {
         own.and_then(|info| self.ring()?.within(&info.member.dc)).or_else(|| self.ring())
     }
 
-    /// Whether a node may stand in for an owner: where copies are counted by data centre, only within it.
+    /// Whether `node` may be a fallback for `owner`. If replicas are placed by data centre, both
+    /// must be in the same one.
     pub(crate) fn may_be_fallback(&self, node: NodeId, owner: NodeId, target: &Target) -> bool {
         let by_centre = self.policy(target.namespace).is_some_and(is_by_centre);
         let Some(record) = self.record.as_ref().filter(|_| by_centre) else { return true };
@@ -286,20 +296,21 @@ impl Placement {
         centre(node) == centre(owner)
     }
 
-    /// The owners of a key, all of them; none if its namespace is not defined any more, or its place is abandoned.
+    /// The current and next owners of a key. There are none if its namespace is no longer defined
+    /// or its place is abandoned.
     pub(crate) fn owners_of(&self, target: &Target) -> Owners {
         let found = self.table_of(target.place()).and_then(|table| table.of(target.partition));
         found.map_or_else(Owners::new, |(owners, _)| Owners::from_slice(owners))
     }
 
-    /// Owners of a key that are to have it: all but those that are gone for good.
+    /// The owners that must receive a key: all except those that are permanently gone.
     pub(crate) fn owners_to_have(&self, target: &Target) -> Owners {
         let mut owners = self.owners_of(target);
         owners.retain(|owner| !self.is_gone(*owner));
         owners
     }
 
-    /// Whom this node has to hand a key over to.
+    /// The owners to which this node must hand off a key.
     pub(crate) fn handoff_targets(&self, target: &Target) -> Owners {
         let mut owners = self.owners_to_have(target);
         owners.retain(|owner| *owner != self.own);
@@ -317,7 +328,7 @@ impl Placement {
         })
     }
 
-    /// Whether there are members that do not own a key with so many owners: without them nobody can stand in.
+    /// Whether the cluster has members besides these owners. Without any, there can be no fallback.
     pub(crate) fn has_others(&self, owners: &[NodeId]) -> bool {
         self.record.as_ref().is_some_and(|record| record.members.len() > owners.len())
     }
@@ -327,14 +338,14 @@ impl Placement {
         self.owns_place(target.place())
     }
 
-    /// Whether this node is an owner of what a namespace has in a partition.
+    /// Whether this node owns a namespace's keys in a partition.
     pub(crate) fn owns_place(&self, place: Place) -> bool {
         let owns = self.table_of(place).is_some_and(|table| table.is_own(place.partition));
-        debug_assert_eq!(owns, self.is_owner(self.own, place), "peers take it for another owner");
+        debug_assert_eq!(owns, self.is_owner(self.own, place), "the ownership bit is wrong");
         owns
     }
 
-    /// Whether a peer is one as well.
+    /// Whether this node and `peer` both own a tree.
     pub(crate) fn both_own(&self, peer: NodeId, place: Place) -> bool {
         self.owns_place(place) && self.is_owner(peer, place)
     }
@@ -343,17 +354,17 @@ impl Placement {
         self.table_of(place).is_some_and(|table| table.has(node, place.partition))
     }
 
-    /// The same in any namespace.
+    /// Whether `node` owns the partition in any namespace.
     fn is_owner_in_any(&self, node: NodeId, partition: Partition) -> bool {
         self.tables.iter().any(|table| table.has(node, partition))
     }
 
-    /// Whether this node comes first among the owners of a partition.
+    /// Whether this node is the first owner of a partition.
     pub(crate) fn is_first_of(&self, partition: Partition) -> bool {
         self.ring().is_some_and(|ring| ring.owns(self.own, partition, 1))
     }
 
-    /// Owners of a partition in any namespace, all of them.
+    /// The current and next owners of a partition in all namespaces.
     pub(crate) fn owners_in_any(&self, partition: Partition) -> Owners {
         let mut all = Owners::new();
         for &owner in self
@@ -369,12 +380,12 @@ impl Placement {
         all
     }
 
-    /// Whether a partition has other owners soon, in any namespace.
+    /// Whether the owners of a partition are changing in any namespace.
     pub(crate) fn is_moving(&self, partition: Partition) -> bool {
         self.tables.iter().any(|table| table.is_moving(partition))
     }
 
-    /// The owners in force of a partition in a namespace, but for this node.
+    /// The current owners of a partition in a namespace, except this node.
     pub(crate) fn other_owners(&self, partition: Partition, policy: &Namespace) -> Owners {
         let found = self.table(policy).and_then(|table| table.of(partition));
         let in_force =
@@ -382,28 +393,28 @@ impl Placement {
         in_force.iter().copied().filter(|&owner| owner != self.own).collect()
     }
 
-    /// Whether this node is an owner in force of a partition in a namespace.
+    /// Whether this node is a current owner of a partition in a namespace.
     pub(crate) fn is_in_force(&self, partition: Partition, policy: &Namespace) -> bool {
         self.table(policy).is_some_and(|table| table.is_in_force(self.own, partition))
     }
 
-    /// The same in any namespace.
+    /// Whether this node is a current owner of a partition in any namespace.
     pub(crate) fn is_in_force_in_any(&self, partition: Partition) -> bool {
         self.tables.iter().any(|table| table.is_in_force(self.own, partition))
     }
 
-    /// Whether it is one of those that come, or stay where others come.
+    /// Whether the partition is moving and this node is one of its next owners.
     pub(crate) fn is_due(&self, partition: Partition) -> bool {
         self.is_moving(partition)
             && self.tables.iter().any(|table| table.is_next(self.own, partition))
     }
 
-    /// Whether a member is away for good: nobody waits for it.
+    /// Whether a member is permanently gone, so that no node waits for it.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
         self.record.as_ref().is_some_and(|record| record.gone.contains(&node))
     }
 
-    /// Whether something of a partition comes to this node that it does not own yet, in any namespace.
+    /// Whether this node is about to become an owner of the partition in some namespace.
     pub(crate) fn gains(&self, partition: Partition) -> bool {
         let gains = |table: &OwnerTable| {
             table.is_next(self.own, partition) && !table.is_in_force(self.own, partition)
@@ -411,13 +422,13 @@ impl Placement {
         self.tables.iter().any(gains)
     }
 
-    /// Partitions of which this node holds something.
+    /// The partitions that this node owns in any namespace.
     pub(crate) fn owned(&self) -> impl Iterator<Item = Partition> {
         let all = self.ring().into_iter().flat_map(|ring| ring.partitions().all());
         all.filter(|&partition| self.is_owner_in_any(self.own, partition))
     }
 
-    /// Whether this node and a peer both hold something of a partition.
+    /// Whether this node and `peer` both own the partition, each in some namespace.
     pub(crate) fn shares(&self, peer: NodeId, partition: u16) -> bool {
         let Some(ring) = self.ring() else { return false };
         ring.partitions().partition(partition).is_some_and(|partition| {
@@ -425,7 +436,7 @@ impl Placement {
         })
     }
 
-    /// All other members: any of them may own something that this node owns as well.
+    /// All other members, since any of them may share a partition with this node.
     pub(crate) fn co_owners(&self) -> Vec<NodeId> {
         let members = self.record.iter().flat_map(|record| &record.members);
         let members = members.map(|info| info.member.node);

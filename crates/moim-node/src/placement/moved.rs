@@ -1,5 +1,7 @@
-//! What a node holds by one version of the record and not by the other: found out partition by partition, because clients wait
-//! meanwhile, on all nodes at once.
+//! Computes which partitions a node gains and loses between two versions of the cluster record.
+//!
+//! The comparison works per partition and treats namespaces with the same owners together. It has
+//! to be fast, because all nodes run it at the same time while clients wait.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +14,17 @@ use super::owner_table::OwnerTable;
 use crate::membership::Record;
 use crate::namespace::{Namespace, Namespaces};
 
-/// What a later record brings to this node, and takes from it.
+/// The data that this node gains and loses with a newer record.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Moved {
-    /// Partitions of which it holds something that others held before. Of a namespace that has just been made, nobody did.
+    /// The partitions in which this node now owns data that other nodes held before. A new
+    /// namespace does not count, because no node held it.
     pub(crate) gained: BTreeSet<Partition>,
-    /// Trees that are with others from now on, or with nobody.
+    /// The trees that this node no longer owns.
     pub(crate) dropped: BTreeSet<Place>,
 }
 
-/// Who owns what in each namespace, by one version of the record.
+/// The owners in each namespace, according to one version of the record.
 pub(super) struct Held<'placement> {
     pub(super) namespaces: &'placement Namespaces,
     pub(super) tables: &'placement [OwnerTable],
@@ -39,7 +42,8 @@ impl<'placement> Held<'placement> {
     }
 }
 
-/// Tells of a partition whether it has other owners than by the record before, in any namespace that there is now.
+/// Returns a predicate for whether a partition's owners differ from those in `before`, in any
+/// current namespace.
 pub(super) fn have_moved<'held>(
     own: NodeId,
     before: &Record,
@@ -51,7 +55,8 @@ pub(super) fn have_moved<'held>(
         now.is_some_and(|now| now.factors() != policy.factors() || now.slots != policy.slots)
     };
     let all_have = held.namespaces.all().any(is_placed_otherwise);
-    // Those of namespaces that have just been made may be the first with these factors.
+    // A new namespace may be the first with these replication factors, so there may be no earlier
+    // table.
     let pair = |now: &'held OwnerTable| {
         let known = held.tables.iter().find(|known| known.factors() == now.factors());
         let known = known
@@ -64,13 +69,13 @@ pub(super) fn have_moved<'held>(
     }
 }
 
-/// Compares what a node holds in these partitions.
+/// Compares a node's ownership of these partitions before and after a change.
 pub(super) fn moved(
     own: NodeId,
     (before, now): (&Held<'_>, &Held<'_>),
     partitions: impl Iterator<Item = Partition>,
 ) -> Moved {
-    // Most namespaces have the same owners, and are looked at together.
+    // Most namespaces have the same owners, so handle them together.
     let mut alike: BTreeMap<_, (_, Vec<NamespaceId>)> = BTreeMap::new();
     let made = now.namespaces.every().filter(|&id| before.namespaces.get(id).is_none());
     for namespace in before.namespaces.every().chain(made) {
@@ -128,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_moved_is_the_difference_of_what_is_held() {
+    fn moved_data_is_the_difference_in_ownership() {
         let infos: Vec<_> = (1..=5).map(info).collect();
         let members = |count: usize| infos[..count].iter().map(|it| it.member.clone()).collect();
         let ring = Ring::found(PartitionCount::new(256).unwrap(), members(4), 3).unwrap();
@@ -143,7 +148,7 @@ mod tests {
         let made = Record { version: 4, namespaces: [(id, made)].into(), ..moved.clone() };
         let gone = [(id, Agreed::Deleted(5))].into();
         let gone = Record { version: 5, namespaces: gone, ..made.clone() };
-        // One that is there, and one that comes.
+        // Check an existing node and a joining node.
         for (own, takes, brings) in [(1, 2, 0), (5, 0, 1)] {
             let mut placement =
                 Placement::new(NodeId(own), Some(first.clone()), Namespaces::default());

@@ -1,4 +1,5 @@
-//! The owners of every partition, found out once for a cluster record: each request asks for them, several times.
+//! A lookup table with the owners of every partition. It is computed once per cluster record,
+//! because each request needs its owners several times.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +12,16 @@ use crate::owners::{OwnerSets, Owners};
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// The owners in namespaces with the same replication factors.
+/// The owners of each partition, for all namespaces with the same replication factors.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerTable {
     in_force: Copies,
     next: Copies,
-    /// Which of `lists` each partition has. Few nodes make few lists, and what every request asks for stays near the processor.
+    /// Each partition's index into `lists`. A small cluster has few distinct lists, so they stay in
+    /// the CPU cache.
     by_partition: Vec<u16>,
     lists: Vec<(Owners, OwnerSets)>,
-    /// A bit for each partition of which this node is an owner: all that a replica asks.
+    /// One bit per partition, set if this node is an owner. A replica needs nothing more.
     own: Vec<u64>,
 }
 
@@ -46,18 +48,19 @@ impl OwnerTable {
         Factors { in_force: &self.in_force, next: &self.next }
     }
 
-    /// Those in force in the order of preference, and then those that come. None of a partition that the ring does not have.
+    /// The current owners in preference order, then the next owners. `None` if the ring has no such
+    /// partition.
     pub(super) fn of(&self, partition: Partition) -> Option<&(Owners, OwnerSets)> {
         let list = self.by_partition.get(usize::from(partition.get()))?;
         self.lists.get(usize::from(*list))
     }
 
-    /// Whether a node is an owner, now or soon.
+    /// Whether a node is a current or next owner.
     pub(super) fn has(&self, node: NodeId, partition: Partition) -> bool {
         self.of(partition).is_some_and(|(owners, _)| owners.contains(&node))
     }
 
-    /// The same of this node.
+    /// Whether this node is a current or next owner.
     pub(super) fn is_own(&self, partition: Partition) -> bool {
         let at = usize::from(partition.get());
         self.own.get(at / WORD_BITS).is_some_and(|word| word >> (at % WORD_BITS) & 1 == 1)
@@ -67,7 +70,7 @@ impl OwnerTable {
         self.is_among(node, partition, OwnerSets::has_in_force)
     }
 
-    /// Whether a node will be an owner, if other owners come.
+    /// Whether the partition is moving and `node` is one of its next owners.
     pub(super) fn is_next(&self, node: NodeId, partition: Partition) -> bool {
         self.is_among(node, partition, OwnerSets::has_next)
     }
@@ -84,7 +87,7 @@ impl OwnerTable {
         })
     }
 
-    /// Whether other owners come.
+    /// Whether the partition's owners are changing.
     pub(super) fn is_moving(&self, partition: Partition) -> bool {
         self.of(partition).is_some_and(|(_, sets)| sets.is_moving())
     }
@@ -92,7 +95,7 @@ impl OwnerTable {
 
 fn owners_by(record: &Record, partition: Partition, factors: Factors<'_>) -> (Owners, OwnerSets) {
     let mut owners: Owners = record.ring.holders_of(partition, factors.in_force).collect();
-    assert!(!owners.is_empty(), "nobody would have to take a write");
+    assert!(!owners.is_empty(), "a partition has no owner");
     let mut sets = OwnerSets::at_rest(owners.len());
     if let Some(ring) = &record.next {
         let next: Owners = ring.holders_of(partition, factors.next).collect();
@@ -104,7 +107,7 @@ fn owners_by(record: &Record, partition: Partition, factors: Factors<'_>) -> (Ow
                     owners.push(owner);
                 }
             }
-            debug_assert!(sets.is_moving(), "what differs moves");
+            debug_assert!(sets.is_moving(), "the owners differ but the partition is not moving");
         }
     }
     (owners, sets)

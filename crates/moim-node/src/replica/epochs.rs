@@ -1,4 +1,6 @@
-//! The epochs that this run counts dots under (INV-3).
+//! Tracks the epochs under which this run of the node issues dots, so that no dot is issued twice
+//! (INV-3). Once the node has forgotten a write to a key, it no longer knows the key's last
+//! counter, and must start a new epoch for that key.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +10,19 @@ use moim_core::ring::Partition;
 
 use crate::keyspace;
 
-/// Keys share these marks by their hashes. With more of them a key's epochs last longer where much is forgotten.
+/// The number of marks that record forgotten writes. Keys share marks by hash. With more marks,
+/// fewer keys have to start a new epoch when another key is forgotten.
 const MARKS: usize = 1 << 16;
 
-/// Which epochs have begun, and which may be continued.
+/// The epochs that have begun, and the ones that must not be continued.
 #[derive(Debug)]
 pub(crate) struct Epochs {
     last: Epoch,
-    /// The serial of the last epoch when a write to one of these keys was last forgotten; empty if none ever was.
+    /// For each mark, the serial of the latest epoch at the time when a write to one of its keys
+    /// was last forgotten. Empty if no write was ever forgotten.
     forgotten: Vec<u32>,
-    /// The same when a whole tree of a partition was last removed.
+    /// For each partition, the serial of the latest epoch at the time when one of its trees was
+    /// last removed.
     removed: BTreeMap<Partition, u32>,
 }
 
@@ -32,7 +37,7 @@ impl Epochs {
         self.last
     }
 
-    /// The last epoch of which this node may have forgotten a write to the key.
+    /// The latest epoch in which this node may have forgotten a write to the key.
     pub(crate) fn last_forgotten(&self, key: &Bytes) -> Epoch {
         let serial = self.forgotten.get(mark_of(key)).copied().unwrap_or_default();
         let removed =
@@ -40,14 +45,14 @@ impl Epochs {
         Epoch { serial: serial.max(removed.copied().unwrap_or_default()), ..self.last }
     }
 
-    /// Writes to a key leave no trace here any more, or not all of them.
+    /// Records that some or all writes to a key have been forgotten.
     pub(crate) fn forget(&mut self, key: &Bytes) {
         self.forgotten.resize(MARKS, 0);
         self.forgotten[mark_of(key)] = self.last.serial;
     }
 
-    /// The same of any keys of a partition. Should it come back, an old context may bring an epoch of theirs along, with a counter
-    /// that is behind.
+    /// Records that writes to any key of a partition may have been forgotten. If the partition
+    /// returns to this node, an old context may contain one of its epochs with an outdated counter.
     pub(crate) fn forget_partition(&mut self, partition: Partition) {
         self.removed.insert(partition, self.last.serial);
     }

@@ -1,4 +1,6 @@
-//! When an object holds nothing but the memory of what is gone, and when that may go too.
+//! Decides when a replica may remove a tombstone or the header of an expired value, and when it may
+//! prune a vector clock. These exist only to keep older versions from coming back, so they can go
+//! once no older version can appear (INV-7).
 
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
@@ -12,33 +14,35 @@ use crate::stored::Stored;
 use crate::target::Target;
 use crate::turn::Turn;
 
-/// What may be done with a stored object.
+/// What may be removed from a stored object.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Forget {
     /// Nothing.
     Keep,
-    /// It may be removed, key and all.
+    /// The whole object, including its key.
     Whole,
-    /// Its clock has pairs to lose.
+    /// Some pairs of its vector clock.
     Pairs,
 }
 
-/// What is known when an object is judged.
+/// The times and limits by which an object is judged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(super) struct ForgetRules {
     pub(super) stable: Hlc,
     pub(super) wall_ms: u64,
-    /// How much later than ours another replica's clock may see a deadline pass.
+    /// How much later than this node another replica may see a deadline pass.
     pub(super) clock_error_ms: u64,
     pub(super) clock_pairs_max: usize,
 }
 
-impl Moment {
-    /// Judges an object.
+impl ForgetRules {
+    /// Decides what may be removed from an object.
     ///
-    /// An object without a value that anybody may still serve goes when it is stable, or, where lives are bounded,
-    /// when nothing older can be alive: a version stamped before it expires at the latest `max_ttl_ms` after that stamp,
-    /// because deadlines are cut to that and stamps are never behind the clock that cut them.
+    /// An object in which no replica can still serve a value is removed once it is stable. If the
+    /// namespace has a maximum TTL, the object is also removed once no older version can be alive.
+    /// An older version expires at most `max_ttl_ms` after this object's timestamp, because
+    /// deadlines are capped to that and a timestamp is never behind the clock that capped the
+    /// deadline.
     pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> Forget {
         let gone = object.version_headers().all(|version| match version.content {
             Content::Deleted | Content::Dropped => true,
@@ -58,7 +62,7 @@ impl Moment {
         }
     }
 
-    /// Whether a version has fallen out of every replica's trees.
+    /// Whether an expiry slice has been dropped from every replica's trees.
     fn has_passed(&self, slice: Slice) -> bool {
         slice.has_passed(self.wall_ms.saturating_sub(2 * self.clock_error_ms))
     }
@@ -70,15 +74,16 @@ impl Moment {
 }
 
 impl Replica {
-    pub(super) fn moment(target: &Target, turn: &Turn) -> Moment {
+    pub(super) fn moment(target: &Target, turn: &Turn) -> ForgetRules {
         let stable = match turn.options.mutation {
-            // The planted fault forgets what is a few seconds old, whoever may not have heard of it.
+            // The deliberate bug forgets anything a few seconds old, even if some owners have not
+            // received it.
             Some(Mutation::RetireTombstonesByAge) => {
                 Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
             }
             _ => turn.stable_until(target.partition),
         };
-        Moment {
+        ForgetRules {
             stable,
             wall_ms: turn.now.wall_ms,
             clock_error_ms: turn.options.max_clock_skew_ms,
@@ -86,8 +91,8 @@ impl Replica {
         }
     }
 
-    /// Whether nothing that was stamped so early, nor anything older, can be alive on any clock: lives are bounded in this
-    /// namespace (see [`Moment::judge`]).
+    /// Whether the namespace's maximum TTL guarantees that no version stamped at or before
+    /// `written` is alive on any clock (see [`ForgetRules::judge`]).
     pub(crate) fn is_outlived(namespace: NamespaceId, written: Hlc, turn: &Turn) -> bool {
         let policy = turn.placement.policy(namespace);
         let Some(max_ttl_ms) = policy.and_then(|policy| policy.max_ttl_ms) else { return false };
@@ -95,7 +100,7 @@ impl Replica {
         written.millis().saturating_add(max_ttl_ms).saturating_add(margin_ms) <= turn.now.wall_ms
     }
 
-    /// Forgets what may be forgotten of a key whose object is at hand.
+    /// Removes or prunes a key's object if that is safe.
     pub(crate) fn forget(&mut self, target: &Target, stored: Option<Stored>, turn: &mut Turn) {
         let Some(stored) = stored else { return };
         let policy = turn.placement.policy(target.namespace);
@@ -104,7 +109,7 @@ impl Replica {
             Forget::Keep => {}
             Forget::Whole => {
                 let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
-                assert!(is_dead, "a value was to be forgotten that readers may see");
+                assert!(is_dead, "a live value was about to be forgotten");
                 turn.stats.forgotten += 1;
                 if matches!(stored.header, Header::Siblings(_)) {
                     self.epochs.forget(&target.data_key);
@@ -121,8 +126,9 @@ impl Replica {
         }
     }
 
-    /// Makes the clock of an object as small as may be. What must stay beyond the bound is counted. Values that
-    /// compaction may give back are given back here, or they would hold on to their pairs while they are in memory.
+    /// Prunes an object's vector clock as far as is safe, and counts clocks that stay above the
+    /// limit. Expired values that compaction could reclaim are reclaimed here too, because a cached
+    /// value would otherwise keep its pair alive.
     pub(crate) fn prune(&mut self, target: &Target, stored: &mut Stored, turn: &mut Turn) {
         let pairs_max = turn.options.clock_pairs_max;
         let Header::Siblings(siblings) = &stored.header else { return };
@@ -146,7 +152,7 @@ impl Replica {
     }
 }
 
-/// How long the planted fault keeps a tombstone, in milliseconds.
+/// How long the deliberate bug keeps a tombstone, in milliseconds.
 const MUTANT_GRACE_MS: u64 = 2_000;
 
 #[cfg(test)]
@@ -160,9 +166,9 @@ mod tests {
 
     const ERROR_MS: u64 = 5;
 
-    fn moment(stable_ms: u64, wall_ms: u64) -> Moment {
+    fn moment(stable_ms: u64, wall_ms: u64) -> ForgetRules {
         let stable = Hlc::from_millis(stable_ms);
-        Moment { stable, wall_ms, clock_error_ms: ERROR_MS, clock_pairs_max: 32 }
+        ForgetRules { stable, wall_ms, clock_error_ms: ERROR_MS, clock_pairs_max: 32 }
     }
 
     fn version(written_ms: u64, expires_ms: u64) -> Version<()> {
@@ -178,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_goes_when_it_is_stable_however_old_it_is() {
+    fn a_tombstone_is_removed_only_once_it_is_stable() {
         assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), None), Forget::Keep);
         assert_eq!(moment(100, 101).judge(&tombstone(100), None), Forget::Whole);
     }
 
     #[test]
-    fn a_live_value_never_goes() {
+    fn a_live_value_is_never_removed() {
         let forever = Header::Lww(version(100, 0));
         assert_eq!(moment(1_000, 1_000).judge(&forever, Some(10)), Forget::Keep);
         let later = Header::Lww(version(100, 2_000));
@@ -192,13 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn where_lives_are_bounded_nothing_is_needed_longer_than_the_longest_life() {
+    fn a_maximum_ttl_bounds_how_long_tombstones_are_kept() {
         let bounded = |wall_ms| moment(0, wall_ms).judge(&tombstone(100), Some(1_000));
         assert_eq!(bounded(1_100 + 2 * ERROR_MS - 1), Forget::Keep);
         assert_eq!(bounded(1_100 + 2 * ERROR_MS), Forget::Whole);
     }
 
-    /// An older, longer-lived version may be on a replica that was away: the header of the shorter one stays.
+    /// A replica that was away may hold an older version with a longer TTL, so the header of the
+    /// newer one must stay.
     #[test]
     fn a_header_outlives_its_value_unless_it_is_stable() {
         let brief = Header::Lww(version(100, 200));

@@ -1,8 +1,10 @@
-//! Stores the writes of one step in one batch, or refuses them all.
+//! Stores the writes of one step in one batch, or rejects them all. A step is a batch of
+//! read-modify-write requests (see `coordinator/update`).
 //!
-//! Joining a write needs the header of the replica's copy. A group therefore waits until the headers of all its keys are
-//! in memory, and pins them there meanwhile. In a `siblings` namespace the coordinator's own replica makes the versions
-//! first, and that waits in the same way.
+//! Joining a write needs the header of the replica's copy. A group therefore waits until the
+//! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,
+//! the coordinator's own replica first creates the new versions, and it waits for the headers in
+//! the same way.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +37,10 @@ impl Groups {
 #[derive(Debug)]
 struct Group {
     writes: Writes,
-    /// When nobody waits for it any more.
+    /// The group's deadline, on the monotonic clock.
     until_mono_ms: u64,
     arrived: Hlc,
-    /// Keys that are being read.
+    /// The number of keys that are being read.
     awaited: usize,
 }
 
@@ -46,7 +48,7 @@ struct Group {
 enum Writes {
     /// Objects that a coordinator has sent.
     Sent { from: NodeId, fallback_for: Option<NodeId>, objects: Vec<(OpId, Target, Stored)> },
-    /// Versions of siblings that this node's coordinator wants made.
+    /// Sibling versions that this node's coordinator has asked to create.
     Wanted(Vec<NewSibling>),
 }
 
@@ -62,7 +64,7 @@ impl Writes {
 }
 
 impl Replica {
-    /// A coordinator sends the writes of one step.
+    /// Handles the writes of one step from a coordinator.
     pub(crate) fn on_write_group(&mut self, from: NodeId, group: &WriteGroup, turn: &mut Turn) {
         turn.stats.replica_requests += group.writes.len() as u64;
         let Some(first) = group.writes.first() else { return };
@@ -84,7 +86,7 @@ impl Replica {
         self.begin_group(writes, asker.until_mono_ms, turn);
     }
 
-    /// This node's coordinator wants the versions of one step made.
+    /// Creates the sibling versions of one step for this node's coordinator.
     pub(crate) fn on_sibling_group(&mut self, wanted: Vec<NewSibling>, turn: &mut Turn) {
         let Some(first) = wanted.first() else { return };
         let until_mono_ms = first.admitted.deadline_mono_ms;
@@ -116,7 +118,8 @@ impl Replica {
                 let request = HintRequest { namespace, key, owner, object };
                 self.admit_fallback(asker.until_mono_ms, request, bytes, turn)?
             }
-            // This node admitted the step when its disk kept up, and its next step goes on from its own copy.
+            // This node admitted the step while its disk kept up, and its next step builds on its
+            // own copy.
             None if asker.node == turn.own() => Self::admit(
                 Asker { until_mono_ms: u64::MAX, ..asker },
                 (namespace, &key),
@@ -145,7 +148,7 @@ impl Replica {
         let Some(group) = self.groups.waiting.get_mut(&number) else { return };
         if group.until_mono_ms <= turn.now.mono_ms {
             turn.stats.expired += 1;
-            // A coordinator that has sent objects gives up by its own clock.
+            // A coordinator that sent objects has its own deadline and needs no reply.
             if let Some(Writes::Wanted(wanted)) = self.remove_group(number, turn) {
                 for write in wanted {
                     let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
@@ -201,7 +204,7 @@ impl Replica {
         (self.unless_left_over(held, key, turn), batch)
     }
 
-    /// A key of a group could not be read.
+    /// Rejects a group because one of its keys could not be read.
     pub(super) fn refuse_group(&mut self, number: u64, why: &Why, turn: &mut Turn) {
         match self.remove_group(number, turn) {
             Some(Writes::Sent { from, objects, .. }) => {

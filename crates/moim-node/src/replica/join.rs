@@ -1,4 +1,5 @@
-//! What becomes of a copy and an object that comes to it.
+//! Joins an incoming object into the replica's copy, stores the result, and chooses the reply:
+//! stored, superseded or rejected.
 
 use moim_core::NodeId;
 use moim_core::object::{Header, Joined, Version};
@@ -14,7 +15,8 @@ use crate::turn::NOTHING;
 use crate::turn::Turn;
 
 impl Replica {
-    /// Joins an object into the copy that is held, and stores what comes of it. Returns what to say, and the batch that it reveals.
+    /// Joins an object into the local copy and stores the result. Returns the reply, and the batch
+    /// that must be durable before it is sent.
     pub(super) fn join(
         &mut self,
         (target, fallback_for): (Target, Option<NodeId>),
@@ -44,8 +46,7 @@ impl Replica {
         (WriteResult::Stored, self.keep(target, stored, fallback_for, turn))
     }
 
-    /// Writes an object that this node holds: as an owner, or as a fallback together with the hint to hand it
-    /// over. Returns the batch.
+    /// Writes an object as an owner or, together with a hint, as a fallback. Returns the batch.
     pub(crate) fn keep(
         &mut self,
         target: Target,
@@ -56,7 +57,7 @@ impl Replica {
         if !turn.placement.owns(&target) {
             self.add_hint(&target, &stored, fallback_for, turn);
             let has_hint = self.hints.record(&target.data_key).is_some();
-            assert!(has_hint, "what is kept for others would never come to them");
+            assert!(has_hint, "a fallback stored an object without a hint");
         }
         self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
         turn.store.put(target.data_key, stored)
@@ -69,15 +70,16 @@ impl Replica {
             Joined::Merged(both)
                 if turn.options.mutation == Some(Mutation::DropConcurrentSibling) =>
             {
-                // The planted fault keeps one side of two concurrent histories.
+                // The deliberate bug keeps only one of two concurrent histories.
                 if held.written() >= both.written() { Joined::Unchanged } else { Joined::Incoming }
             }
             joined => joined,
         })
     }
 
-    /// What to say when our copy already holds what came in: in `lww`, that it is outranked, because a write that begins
-    /// after another's acknowledgement must end above it. Not if it has its place already.
+    /// The reply when the join changed nothing. In an `lww` namespace this is *superseded*, because
+    /// a write that begins after another was acknowledged must end up above it. The exception is a
+    /// write that this replica has already had.
     fn unchanged(&self, held: Option<&Header>, incoming: &Header, turn: &Turn) -> WriteResult {
         match (held, incoming) {
             (Some(Header::Lww(held)), Header::Lww(new))
@@ -93,8 +95,10 @@ impl Replica {
         }
     }
 
-    /// Whether this replica holds a version, or something that follows it: a revision of it, or of what came before a newer
-    /// independent write, which is done just before that one; or it held it a moment ago.
+    /// Whether a write counts as stored although the replica's copy did not change. That is so if
+    /// the replica holds this version or a revision of it, or held it a moment ago. It is also so
+    /// if the write is a revision and the replica holds a newer blind write, because the revision
+    /// is then ordered just before that write.
     fn has_had(&self, held: &Version<()>, new: &Version<()>, turn: &Turn) -> bool {
         let is_told = turn.options.mutation == Some(Mutation::RevisionsTold);
         held.stamp() == new.stamp()
@@ -103,7 +107,8 @@ impl Replica {
             || (self.recent.has(new) && turn.options.mutation != Some(Mutation::DisplacedForgotten))
     }
 
-    /// Who wrote what is taken may count its copies until long after it has been replaced.
+    /// Remembers an accepted version, because its coordinator may still be counting votes after it
+    /// has been replaced.
     fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, turn: &Turn) {
         let Header::Lww(version) = incoming else { return };
         let (patience_ms, now) = (u64::from(turn.options.request_timeout_ms), turn.now);
@@ -115,7 +120,8 @@ impl Replica {
             Some(Header::Lww(held)) => Some(held.stamp()),
             _ => None,
         };
-        // While copies come back that were here before, nothing says since when.
+        // During a refill the replica cannot know how long it has had a version, since it may have
+        // had it before.
         let is_filled = turn.copies.is_filled(target.partition);
         self.recent.note(version, replaced, if is_filled { now.mono_ms } else { 0 });
     }

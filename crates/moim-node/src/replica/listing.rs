@@ -1,6 +1,7 @@
-//! What this replica says of all that it holds: pages of keys, and how many values there are.
+//! Answers a coordinator's requests to list this replica's keys and to count its values, one page
+//! at a time.
 //!
-//! Keys are ordered by hash: see [`crate::keyspace`].
+//! Keys are ordered by hash; see [`crate::keyspace`].
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
@@ -16,11 +17,12 @@ use crate::message::{KeyEntries, Message, ValueSums, clamp_limit};
 use crate::target::Asker;
 use crate::turn::Turn;
 
-/// Sums in one answer, unless one partition has more: bounds a turn and a frame.
+/// The maximum number of sums in one reply, unless a single partition has more. It bounds the
+/// length of a turn and the size of a frame.
 const SUMS_PER_PAGE: usize = 4_096;
 
 impl Replica {
-    /// A coordinator wants a page of what we hold.
+    /// Handles a coordinator's request for a page of keys.
     pub(crate) fn on_keys(
         &mut self,
         asker: Asker,
@@ -50,7 +52,7 @@ impl Replica {
         self.listings.insert(id, asker);
     }
 
-    /// A page has been read from disk. Returns whether it was read for a coordinator.
+    /// Handles a page that was read from disk. Returns whether it was read for a coordinator.
     pub(crate) fn on_listed(
         &mut self,
         id: ReadId,
@@ -87,7 +89,7 @@ impl Replica {
         KeyEntries { keys: kept.map(|(_, entry)| entry).collect(), complete_below }
     }
 
-    /// A coordinator wants to know how many values we hold.
+    /// Handles a coordinator's request for the number of values.
     pub(crate) fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, turn: &mut Turn) {
         let result = match () {
             () if turn.halted.is_some() => Err(Why::Disk),
@@ -112,7 +114,7 @@ impl Replica {
             page.sums.extend(slices.map(|(slice, sum)| (place.partition, slice, sum)));
         }
         let gets_on = page.next.is_none_or(|next| next > from);
-        debug_assert!(gets_on, "whoever asks would ask for the same page again");
+        debug_assert!(gets_on, "the page makes no progress");
         page
     }
 }

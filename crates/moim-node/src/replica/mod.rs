@@ -1,20 +1,22 @@
-//! The replica: this node's copies. It joins what coordinators send into them, says what they hold, and brings to others what
-//! it keeps for them.
+//! The replica holds this node's copies of keys. It joins the writes that coordinators send,
+//! answers their reads, and delivers missed writes to other owners.
 //!
-//! Every coordinator's own node is a replica like any other: its messages take this same path and pass the same gate.
+//! A coordinator's own node is a replica like any other. Its messages take the same path and pass
+//! the same gate.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `join` | what becomes of a copy and an object that comes |
-//! | `group` | the writes of one step, stored together |
-//! | `refusal`, `forget` | what is not taken, and what may go, because nothing older can appear |
-//! | `sibling` | a new version of a `siblings` object |
-//! | `epochs` | what it may be counted under |
-//! | `recent` | what came a moment ago, and what it replaced |
-//! | `loads` | work that waits for the disk |
-//! | `listing` | pages of keys, and how many there are |
-//! | `leftovers` | what is here of trees that are with others now |
-//! | `handoff` | what owners lack that were away |
+//! | `join` | joining an incoming object into the local copy |
+//! | `group` | storing the writes of one step together |
+//! | `refusal` | rejecting versions that were deleted and forgotten |
+//! | `forget` | removing tombstones and pruning vector clocks |
+//! | `sibling` | creating a new version of a `siblings` object |
+//! | `epochs` | the epochs under which dots are issued |
+//! | `recent` | recently accepted versions, and the ones that they replaced |
+//! | `loads` | work that is waiting for a disk read |
+//! | `listing` | listing keys and counting values |
+//! | `leftovers` | removing the data of partitions that have moved away |
+//! | `handoff` | hints and write retries for owners that missed writes |
 
 mod epochs;
 mod forget;
@@ -55,7 +57,7 @@ use loads::{Loads, Waiting};
 use moim_storage::Family;
 use recent::RecentVersions;
 
-/// This node's copies, and what it owes to others.
+/// The state of this node's replica, including its hints and write retries.
 #[derive(Debug)]
 pub(crate) struct Replica {
     loads: Loads,
@@ -65,39 +67,39 @@ pub(crate) struct Replica {
     hints: Ledger,
     write_retries: WriteRetries,
     leftovers: Leftovers,
-    /// What is on its way to owners.
+    /// The hints and write retries that are in flight.
     sent: BTreeMap<OpId, Sent>,
-    /// Pages of keys that are being read, and for whom.
+    /// The key listings that are being read, each with its requester.
     listings: BTreeMap<ReadId, Asker>,
 }
 
-/// What a read from disk brought.
+/// The result of a disk read.
 #[derive(Debug)]
 pub(crate) enum LoadResult {
-    /// The object, or that there is none.
+    /// The object, or `None` if the key does not exist.
     Read(Option<Stored>),
-    /// Nothing that can be trusted.
+    /// The read failed, or the object could not be decoded.
     Unreadable,
 }
 
-/// Something to do with the local copy of one key, which may have to be read from disk first.
+/// An action on the local copy of one key, which may have to be read from disk first.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Join this into it; a node that is no owner stands in for one.
+    /// Join a coordinator's write into the copy. A node that is not an owner acts as a fallback.
     Join { asker: Asker, target: Target, incoming: Stored, fallback_for: Option<NodeId> },
-    /// Join this into it, and give back what it held beside.
+    /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
     Merge { asker: Asker, target: Target, incoming: Stored },
     /// Tell a group of writes that this key's header is in memory.
     GroupKey { number: u64, target: Target },
-    /// Tell `from` of it.
+    /// Send the copy, or its digest, to `asker`.
     Read { asker: Asker, target: Target, want: Want, is_use: bool, from_disk: bool },
-    /// Make a new version of it.
+    /// Create a new sibling version.
     MakeSibling(Box<NewSibling>),
-    /// Hand it over to an owner that it was kept for.
+    /// Send a hinted object to an owner.
     HandOff(HintTransfer),
-    /// Forget it, if every owner has it.
+    /// Remove a hinted object if every owner has it.
     Release { target: Target },
-    /// Forget what may be forgotten of it.
+    /// Remove or prune the object if it is stable.
     Forget { target: Target },
 }
 
@@ -115,14 +117,14 @@ impl Work {
         }
     }
 
-    /// Its key had to be read from disk: who asks is told.
+    /// Records that the key had to be read from disk, which a read reports in its reply.
     pub(crate) fn note_disk(&mut self) {
         if let Self::Read { from_disk, .. } = self {
             *from_disk = true;
         }
     }
 
-    /// Whether an object without its value is all that it needs.
+    /// Whether the work needs only the object's header, not its value.
     fn takes_header(&self) -> bool {
         matches!(
             self,
@@ -130,7 +132,7 @@ impl Work {
         )
     }
 
-    /// When nobody waits for it any more, on the monotonic clock.
+    /// The work's deadline, on the monotonic clock.
     fn until_mono_ms(&self) -> u64 {
         match self {
             Self::Join { asker, .. } | Self::Merge { asker, .. } | Self::Read { asker, .. } => {
@@ -147,7 +149,8 @@ impl Work {
 }
 
 impl Replica {
-    /// `run` names the epochs under which versions are counted; by the record of the version `none_left`, nothing was left over.
+    /// Creates a replica that issues dots in the epochs of `run`. `none_left` is the last record
+    /// version for which no leftover data remained.
     pub(crate) fn new(seed: u64, run: u64, none_left: u64) -> Self {
         Self {
             loads: Loads::new(seed),
@@ -162,8 +165,8 @@ impl Replica {
         }
     }
 
-    /// Since when everything began that may still be sent from here: copies retried, hints, and objects that wait for the disk
-    /// on their way in.
+    /// The earliest start time of anything that this replica may still send: write retries, hints,
+    /// and incoming objects that are waiting for a disk read.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         let sources = [
             self.write_retries.oldest(),
@@ -174,14 +177,14 @@ impl Replica {
         sources.into_iter().flatten().min()
     }
 
-    /// When the oldest read from disk began that work still waits for.
+    /// The start time of the oldest disk read that work is waiting for.
     pub(crate) fn oldest_load(&self) -> Option<Hlc> {
         self.loads.oldest().into_iter().chain(self.groups.oldest()).min()
     }
 }
 
 impl Replica {
-    /// A coordinator wants its object joined into ours.
+    /// Handles a write from a coordinator.
     pub(crate) fn on_write(
         &mut self,
         asker: Asker,
@@ -197,7 +200,8 @@ impl Replica {
         }
     }
 
-    /// An object that came in, and where it belongs, if it is taken here.
+    /// Checks and decodes an incoming object. Returns it with its target, or the reason to reject
+    /// it.
     fn admit(
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
@@ -208,7 +212,8 @@ impl Replica {
         Ok((target, Self::admit_object(asker.until_mono_ms, namespace, object, turn)?))
     }
 
-    /// The same where this node coordinates the write itself: nothing has to be looked up or decoded.
+    /// Handles a write from this node's own coordinator, which has already located the key and
+    /// decoded the object.
     pub(crate) fn on_own_write(&mut self, asker: Asker, own: OwnWrite, turn: &mut Turn) {
         if let Err(why) = Self::check_own(asker.until_mono_ms, &own, turn) {
             return Self::refuse_write(asker, why, turn);
@@ -225,7 +230,7 @@ impl Replica {
         Self::check_object(own.target.namespace, &own.stored.header, turn)
     }
 
-    /// A peer that compares what it holds with this node's copies wants an object joined into ours.
+    /// Handles an object that a peer sent during anti-entropy.
     pub(crate) fn on_exchanged(
         &mut self,
         asker: Asker,
@@ -239,7 +244,7 @@ impl Replica {
         }
     }
 
-    /// A coordinator wants to know what we hold.
+    /// Handles a read from a coordinator.
     pub(crate) fn on_read(
         &mut self,
         asker: Asker,
@@ -254,7 +259,7 @@ impl Replica {
         self.read(asker, target, want, turn);
     }
 
-    /// The same where this node coordinates the read itself.
+    /// Handles a read from this node's own coordinator.
     pub(crate) fn on_own_read(
         &mut self,
         asker: Asker,
@@ -297,13 +302,14 @@ impl Replica {
         turn.send(asker.node, reveals, Message::ExchangeReply { op: asker.op, result });
     }
 
-    /// Does work now if the key is in memory, otherwise when it has been read. Not at all when nobody waits for it any
-    /// more: the time that it spent in queues and on the disk counts.
+    /// Runs work now if its key is in memory, and otherwise after reading the key. Work whose
+    /// deadline has passed is dropped; time spent in queues and on the disk counts.
     pub(crate) fn work(&mut self, work: Work, turn: &mut Turn) {
         if work.until_mono_ms() <= turn.now.mono_ms {
             return Self::expire(work, turn);
         }
-        // What waits for a key to be read goes first, or its value would be read while another is written.
+        // Work that is already waiting for the key goes first. Otherwise the read would race with a
+        // write.
         if !self.loads.has(work.data_key()) {
             if work.takes_header()
                 && let Some((held, batch)) = turn.store.header(work.data_key(), &mut turn.stats)
@@ -322,29 +328,32 @@ impl Replica {
         }
     }
 
-    /// Queues work until its key has been read; begins to read it if nobody has.
+    /// Queues work until its key has been read, and starts the read if necessary.
     fn begin_load(&mut self, work: Work, turn: &mut Turn) {
         turn.stats.cache_misses += 1;
         if self.loads.has(work.data_key()) {
             return self.loads.queue(work);
         }
-        debug_assert!(self.loads.waiting() < turn.options.reads_waiting_max, "a queue has a limit");
+        debug_assert!(
+            self.loads.waiting() < turn.options.reads_waiting_max,
+            "too much work is waiting"
+        );
         let (id, key) = (turn.store.next_read(), work.data_key().clone());
         self.loads.begin(id, work, turn.clock.last());
         turn.effects.push(Effect::Load(id, Family::Data, key));
     }
 
-    /// The key that a read is about, until it has ended.
+    /// The key of a read that is in progress.
     pub(crate) fn key_of(&self, id: ReadId) -> Option<&Bytes> {
         self.loads.key(id)
     }
 
-    /// A read waits for the disk.
+    /// Records that a read has to wait for the disk.
     pub(crate) fn note_disk(&mut self, id: ReadId) {
         self.loads.note_disk(id);
     }
 
-    /// A read has ended. Returns its key and what waited for it, to be done or refused.
+    /// Ends a read. Returns its key and the waiting work, which the caller must run or reject.
     pub(crate) fn loaded(
         &mut self,
         id: ReadId,
@@ -360,9 +369,10 @@ impl Replica {
         Some((key, waiting))
     }
 
-    /// Drops work that comes too late. Who asked has given up by its own clock and needs no answer.
+    /// Drops work whose deadline has passed. The requester has already timed out and needs no
+    /// reply.
     fn expire(work: Work, turn: &mut Turn) {
-        debug_assert!(work.until_mono_ms() < u64::MAX, "what is owed to an owner does not expire");
+        debug_assert!(work.until_mono_ms() < u64::MAX, "background work has no deadline");
         turn.stats.expired += 1;
         if let Work::MakeSibling(write) = work {
             let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
@@ -370,7 +380,7 @@ impl Replica {
         }
     }
 
-    /// The key of this work could not be read.
+    /// Rejects work whose key could not be read.
     pub(crate) fn refuse(&mut self, work: Work, why: Why, turn: &mut Turn) {
         match work {
             Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
@@ -385,7 +395,7 @@ impl Replica {
         }
     }
 
-    /// Does work that takes the header of the local copy.
+    /// Runs work that needs only the header of the local copy.
     fn run_on_header(
         &mut self,
         work: Work,
@@ -412,11 +422,12 @@ impl Replica {
                 );
             }
             Work::GroupKey { number, .. } => self.on_group_key(number, turn),
-            work => unreachable!("it takes no header: {work:?}"),
+            work => unreachable!("the work needs more than a header: {work:?}"),
         }
     }
 
-    /// Joins a coordinator's write. Returns the answer and the batch that it reveals.
+    /// Joins a coordinator's write. Returns the reply, and the batch that must be durable before it
+    /// is sent.
     fn join_write(
         &mut self,
         (target, fallback_for): (Target, Option<NodeId>),
@@ -430,7 +441,8 @@ impl Replica {
             "a read from disk would replace the write"
         );
         match self.join((target, fallback_for), held, incoming, turn) {
-            // The write is stored, but this replica cannot tell yet whether another version outranks it.
+            // The write is stored, but this replica cannot tell yet whether another version
+            // supersedes it.
             (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
                 (WriteResult::Refused(Why::NotReady), reveals)
             }
@@ -449,11 +461,13 @@ impl Replica {
                 let (came, data_key) = (incoming.header.clone(), target.data_key.clone());
                 let (result, reveals) = self.join((target, None), (held, batch), incoming, turn);
                 let answer = match result {
-                    // Whoever sent it learns that it is gone, by the same join.
+                    // Return the object without its values, so that the sender's join removes them
+                    // too.
                     WriteResult::Refused(Why::Forgotten) => {
                         Ok(Answer::Object(Some(came.emptied().encode())))
                     }
-                    // Said like this, the comparison goes on with other keys, and does not call the partition equal.
+                    // With this error the exchange continues with other keys, but does not mark the
+                    // partition as equal.
                     WriteResult::Refused(Why::TooLarge) => Err(Why::Forgotten),
                     WriteResult::Refused(why) => Err(why),
                     WriteResult::Stored | WriteResult::Superseded { .. } => {
@@ -487,7 +501,7 @@ impl Replica {
         turn.send(asker.node, reveals, Message::ReadReply { op: asker.op, result, from_disk });
     }
 
-    /// An object that may be joined into ours.
+    /// Decodes an incoming object and checks that it may be joined.
     pub(crate) fn admit_object(
         until_mono_ms: u64,
         namespace: NamespaceId,
@@ -500,7 +514,8 @@ impl Replica {
         Ok(incoming)
     }
 
-    /// Refuses what the disk is too far behind for. One that is full is not one that is slow.
+    /// Rejects a write as overload if the disk is too far behind. A full disk is reported
+    /// separately.
     fn check_behind(until_mono_ms: u64, turn: &Turn) -> Result<(), Why> {
         let is_full = turn.disk_room == DiskRoom::Exhausted;
         let is_behind = turn.store.unsynced_bytes() >= turn.options.unsynced_bytes_max
@@ -517,7 +532,7 @@ impl Replica {
         Self::check_skew(incoming.written(), turn)
     }
 
-    /// The key's place, if this node is one of its owners or may stand in for one.
+    /// Locates a key, if this node is one of its owners or may be a fallback for it.
     fn hinted_target(namespace: NamespaceId, key: &[u8], turn: &Turn) -> Result<Target, Why> {
         if turn.halted.is_some() {
             return Err(Why::Disk);
@@ -527,7 +542,7 @@ impl Replica {
         if policy.sloppy || turn.placement.owns(&target) { Ok(target) } else { Err(Why::Namespace) }
     }
 
-    /// The key's place, if this node serves it.
+    /// Locates a key, if this node serves it.
     fn local_target(namespace: NamespaceId, key: &[u8], turn: &mut Turn) -> Result<Target, Why> {
         if turn.halted.is_some() {
             return Err(Why::Disk);
@@ -557,7 +572,8 @@ impl Replica {
         }
     }
 
-    /// Refuses a stamp from too far in the future: taking it would drag every clock that hears of it along.
+    /// Rejects a timestamp that is too far in the future, because it would advance every clock that
+    /// sees it.
     fn check_skew(stamp: Hlc, turn: &mut Turn) -> Result<(), Why> {
         let ahead_ms = turn.ahead_ms(stamp);
         if ahead_ms <= turn.options.max_clock_skew_ms {

@@ -1,56 +1,66 @@
-//! What this replica took a moment ago, and what was here before that.
+//! Remembers the versions that this replica accepted recently, and the version that each one
+//! replaced.
 //!
-//! A write that meets something later is stamped anew above it, unless somebody may have read it: then it has taken its
-//! place already, and coming again it would be seen twice. An owner tells that in two ways, for as long as anybody may wait
-//! for the answer: it remembers that it had a version which it has replaced since, and for how long it has held something later
-//! than one that it never had.
+//! A write that meets a later version gets a new timestamp, unless a client may already have read
+//! it. In that case it has its place in the order, and writing it again would make it visible
+//! twice. This module gives the coordinator two facts to tell the cases apart:
+//!
+//! - whether the replica once held a version that it has since replaced;
+//! - for a version that it never held, how long it has held a later one.
+//!
+//! Versions need to be remembered only while their coordinators may still be waiting for replies.
 
 use std::hash::BuildHasher as _;
 
 use foldhash::fast::FixedState;
 use moim_core::object::{Stamp, Version};
 
-/// Versions remembered at the most, some 4 MB: as many as one node takes in a second. Who is forgotten sooner is said to be
-/// outranked, as if it had never been here, and by something that has always been here.
+/// The maximum number of remembered versions. They take about 4 MB and cover about a second of
+/// writes on a busy node. A version evicted early is reported as superseded by a long-held version,
+/// as if this replica had never stored it.
 const VERSIONS_MAX: usize = 65_536;
 
-/// Beyond so many the list gets all its room at once: by doubling it would leave as much again with the allocator.
+/// At this length the list is allocated in full, because repeated doubling would leave as much
+/// memory again with the allocator.
 const VERSIONS_FEW: usize = 1_024;
 
-/// Every write is noted, and hardly any is asked for. So noting touches two places in memory, and asking follows one of so
-/// many chains: few enough that their ends stay near the processor.
+/// The number of hash chains. Every write is recorded and very few are looked up, so recording
+/// touches only two memory locations and a lookup walks a chain. The chains are few enough for
+/// their heads to stay in the CPU cache.
 const CHAINS: usize = 1_024;
 
-const _: () = assert!(CHAINS.is_power_of_two(), "a chain is the upper bits of a hash");
+const _: () = assert!(CHAINS.is_power_of_two(), "the upper bits of a hash select the chain");
 
-/// How many versions of one key are followed back to find since when there has been something later.
+/// How many versions of one key are followed back to find out how long a later version has been
+/// held.
 const STEPS_MAX: usize = 16;
 
-/// Versions that were taken lately, of all keys.
+/// The recently accepted versions of all keys.
 #[derive(Debug, Default)]
 pub(crate) struct RecentVersions {
-    /// In the order in which they came; a new one takes the place of the oldest.
+    /// A ring buffer in arrival order. A new entry replaces the oldest.
     entries: Vec<RecentVersion>,
     /// The number of the latest entry of each chain.
     latest: Vec<u64>,
-    /// How many there ever were. They are numbered from 1.
+    /// The number of entries ever recorded. Entries are numbered from 1.
     noted: u64,
 }
 
 #[derive(Debug)]
 struct RecentVersion {
     stamp: ShortStamp,
-    /// What it replaced; the least of stamps if there was nothing.
+    /// The version that this one replaced, or the smallest stamp if there was none.
     replaced: ShortStamp,
     taken_mono_ms: u64,
-    /// The number of the one before it in its chain.
+    /// The number of the previous entry in the same chain.
     before: u64,
 }
 
-const _: () = assert!(size_of::<RecentVersion>() == 56, "there are many");
+const _: () = assert!(size_of::<RecentVersion>() == 56, "entries must stay small");
 
-/// A stamp in half the room. Its time and node are exact, and decide its order: within a run, a node's clock never says the same
-/// twice. A hash of the rest tells it from what another run may have written at that time.
+/// A stamp compressed to half its size. The time and the node are exact and decide the order,
+/// because a node's clock never repeats a time within a run. A hash of the remaining fields
+/// distinguishes it from a write of another run at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(Rust, packed(4))]
 struct ShortStamp {
@@ -67,7 +77,7 @@ impl ShortStamp {
         Self { written: written.as_u64(), node: dot.actor.node.0, rest }
     }
 
-    /// `None` where only the hashes differ.
+    /// Compares two stamps. Returns `None` if only their hashes differ.
     fn is_later_than(self, other: Self) -> Option<bool> {
         let order = (self.written, self.node).cmp(&(other.written, other.node));
         (order.is_ne() || self == other).then_some(order.is_gt())
@@ -75,7 +85,7 @@ impl ShortStamp {
 }
 
 impl RecentVersions {
-    /// `version` is taken now, in the place of another if there was one.
+    /// Records that `version` was accepted now, replacing another version if there was one.
     pub(crate) fn note<V>(
         &mut self,
         version: &Version<V>,
@@ -84,7 +94,7 @@ impl RecentVersions {
     ) {
         let (stamp, base) = (version.stamp(), version.base());
         let replaced = replaced.map(ShortStamp::of).unwrap_or_default();
-        // What a revision goes back to was here as well, or is as good as that.
+        // The base of a revision counts as having been here too.
         if base != stamp {
             self.push(ShortStamp::of(base), replaced, now_mono_ms);
         }
@@ -107,15 +117,16 @@ impl RecentVersions {
         } else {
             self.entries[at] = entry;
         }
-        debug_assert!(self.entries.len() <= VERSIONS_MAX, "the oldest version keeps its place");
+        debug_assert!(self.entries.len() <= VERSIONS_MAX, "the ring buffer is too long");
     }
 
-    /// Whether it was here a moment ago.
+    /// Whether this replica accepted the version recently.
     pub(crate) fn has<V>(&self, version: &Version<V>) -> bool {
         self.find(ShortStamp::of(version.stamp()), u64::MAX).is_some()
     }
 
-    /// For how long there has been something later than `version` here, at the most, where `held` is. `None` if that is not known.
+    /// An upper bound on how long this replica has held a version later than `version`, given that
+    /// it now holds `held`. Returns `None` if that is unknown.
     pub(crate) fn outranked_ms(
         &self,
         (version, held): (Stamp, Stamp),
@@ -133,31 +144,32 @@ impl RecentVersions {
         None
     }
 
-    /// The latest entry of a version with a number below this one.
+    /// The latest entry for `stamp` whose number is less than `below`.
     fn find(&self, stamp: ShortStamp, below: u64) -> Option<(u64, &RecentVersion)> {
         let mut number = self.latest.get(chain(stamp)).copied().unwrap_or(0);
-        // Whoever is older has lost its place to another.
+        // Older entries have been overwritten.
         while number > self.noted.saturating_sub(VERSIONS_MAX as u64) {
             let entry = &self.entries[place(number - 1)];
             if entry.stamp == stamp && number < below {
                 return Some((number, entry));
             }
-            debug_assert!(entry.before < number, "a chain leads back to where it began");
+            debug_assert!(entry.before < number, "a chain has a cycle");
             number = entry.before;
         }
         None
     }
 }
 
-/// Where the entry with this number less one is.
+/// The position in the ring buffer of the entry whose number is `index + 1`.
 fn place(index: u64) -> usize {
-    usize::try_from(index % VERSIONS_MAX as u64).expect("it is below the bound")
+    usize::try_from(index % VERSIONS_MAX as u64).expect("the remainder is small")
 }
 
 fn chain(stamp: ShortStamp) -> usize {
-    // Hybrid time has milliseconds above a counter: a multiplication spreads both over the upper bits.
+    // Hybrid time has milliseconds above a counter. The multiplication spreads both over the upper
+    // bits.
     let mixed = stamp.written.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    usize::try_from(mixed >> (u64::BITS - CHAINS.ilog2())).expect("there are fewer chains")
+    usize::try_from(mixed >> (u64::BITS - CHAINS.ilog2())).expect("the chain index is small")
 }
 
 #[cfg(test)]
@@ -182,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_known() {
+    fn accepted_versions_are_remembered() {
         let mut recent = RecentVersions::default();
         recent.note(&revision(1, 2), None, 20);
         assert_eq!([1, 2, 3].map(|counter| recent.has(&version(counter))), [true, true, false]);
     }
 
     #[test]
-    fn something_later_is_here_since_the_first_of_it_came() {
+    fn the_held_time_starts_at_the_first_later_version() {
         let mut recent = RecentVersions::default();
         recent.note(&version(1), None, 10);
         recent.note(&version(5), Some(stamp(1)), 20);
@@ -200,8 +212,8 @@ mod tests {
         assert_eq!(since(&recent, 7, 9), Some(30));
         assert_eq!(since(&recent, 3, 9), Some(20));
         assert_eq!(since(&recent, 0, 9), Some(10), "there was nothing before");
-        assert_eq!(since(&recent, 3, 8), None, "it came in another way, or long ago");
-        // What is revised again and again may have been here all the time.
+        assert_eq!(since(&recent, 3, 8), None, "the held version was not recorded");
+        // A version that is revised repeatedly may have been here all along.
         recent.note(&revision(9, 11), Some(stamp(9)), 40);
         recent.note(&revision(9, 12), Some(stamp(11)), 50);
         assert_eq!(since(&recent, 10, 12), Some(40));
@@ -212,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_one_moment_are_told_apart() {
+    fn versions_with_the_same_timestamp_are_distinguished() {
         let by = |node, run| {
             let mut version = version(5);
             version.dot.actor = Actor { node: NodeId(node), epoch: Epoch { run, serial: 0 } };
@@ -227,11 +239,11 @@ mod tests {
         );
         let held_ms = |one: Version| recent.outranked_ms((one.stamp(), stamp(9)), 100);
         assert_eq!([by(1, 1), by(2, 1), by(3, 1)].map(held_ms), [Some(90), Some(70), Some(70)]);
-        assert_eq!(held_ms(by(2, 2)), None, "which run is the later is not known");
+        assert_eq!(held_ms(by(2, 2)), None, "the order of the runs is unknown");
     }
 
     #[test]
-    fn it_is_bounded() {
+    fn the_number_of_remembered_versions_is_bounded() {
         let mut recent = RecentVersions::default();
         let count = VERSIONS_MAX as u64 + 9;
         (1..=count).for_each(|counter| recent.note(&version(counter), None, 2));

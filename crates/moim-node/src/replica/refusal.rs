@@ -1,4 +1,8 @@
-//! What a replica does not take: versions that it would know, had they not been removed and forgotten.
+//! Keeps deleted values from coming back after their tombstones are gone (INV-7).
+//!
+//! If a partition is complete up to some time, the replica has seen every version stamped before
+//! then. An incoming version that is this old and unknown must have been replaced and forgotten, so
+//! the replica rejects it.
 
 use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
@@ -14,23 +18,25 @@ use crate::turn::Turn;
 pub(crate) enum Admission {
     /// Join it.
     Join,
-    /// It says only what is known anyway: that something old is gone.
+    /// The object only says that an old version is gone, which the replica already knows.
     Known,
-    /// Nothing of it is to be taken.
+    /// Reject the whole object.
     Refuse(Why),
 }
 
 impl Replica {
-    /// Judges an incoming object by what this node is complete up to. Of `siblings`, versions that are gone are left out of it.
+    /// Checks an incoming object against the time up to which its partition is complete. For a
+    /// `siblings` object, forgotten versions are removed from `incoming`.
     pub(crate) fn admit_incoming(
         target: &Target,
         held: Option<&Header>,
         incoming: &mut Stored,
         turn: &mut Turn,
     ) -> Admission {
-        // Looked up only where it decides: it lies far from everything else that a write touches. Of a namespace with fewer
-        // copies this node may hold nothing although it owns the partition for others: what it does not know of a key was
-        // never here, and says nothing.
+        // Look this up only when it matters, because it is far in memory from the rest of a write's
+        // data. In a namespace with fewer replicas, this node may not be an owner although it owns
+        // the partition for other namespaces. It then never had the key, so the key's absence means
+        // nothing.
         let complete = || {
             if turn.placement.owns(target) {
                 turn.copies.complete_until(target.partition)

@@ -1,6 +1,9 @@
-//! New versions in `siblings` namespaces. They are made at a replica, because a dot needs the object at hand (INV-3);
-//! then the whole object goes to the other owners, who join it. A node that stands in for owners makes them as well, of
-//! what it keeps for them: its dots are of an epoch that they do not know, so nothing that they hold is lost.
+//! Creates new versions in `siblings` namespaces. This happens on a replica, because the next dot
+//! depends on the stored object (INV-3). The coordinator then sends the whole object to the other
+//! owners, which join it.
+//!
+//! A fallback creates versions too, from the copy that it holds for the owners. Its dots belong to
+//! an epoch that the owners have not seen, so its versions replace none of theirs by accident.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -17,12 +20,13 @@ use crate::stored::Stored;
 use crate::turn::Turn;
 use crate::turn::{NewSibling, SiblingMade, Task};
 
-/// Bytes of values that the siblings of one key may have here before a put beside them is refused, as with too many. Below
-/// what an object may have by the largest value and a mebibyte for the rest, so that replicas can still join what somebody
-/// else wrote at the same moment.
+/// The maximum total size of the sibling values of one key. A put that would exceed it is rejected,
+/// like one that would create too many siblings. It leaves room below the object limit for one more
+/// value of the largest size and a mebibyte of metadata, so that replicas can still join a
+/// concurrent write.
 const SIBLINGS_BYTES_MAX: u64 = OBJECT_BYTES_MAX as u64 - PAIR_BYTES_MAX - (1 << 20);
 
-/// An object with a new version that is not kept yet.
+/// An object with a new version that has not been stored yet.
 struct SiblingDraft {
     number: u64,
     admitted: Admitted,
@@ -33,7 +37,7 @@ struct SiblingDraft {
 }
 
 impl Replica {
-    /// Makes a version, keeps it here, and tells the coordinator.
+    /// Creates a version, stores it, and tells the coordinator.
     pub(super) fn make_sibling(
         &mut self,
         write: NewSibling,
@@ -47,8 +51,8 @@ impl Replica {
         }
     }
 
-    /// Makes the versions of one step, each from the header beside it, and keeps them in one batch. If one cannot be made,
-    /// none is kept.
+    /// Creates the versions of one step, each from its key's header, and stores them in one batch.
+    /// If any of them fails, none is stored.
     pub(super) fn make_siblings(
         &mut self,
         writes: Vec<(NewSibling, Option<Header>)>,
@@ -77,7 +81,8 @@ impl Replica {
         turn.tasks.push_back(Task::SiblingMade(number, Ok(Box::new(made))));
     }
 
-    /// Makes a version and checks that it may be kept beside `other_bytes` of the same step.
+    /// Creates a version and checks that there is room for it, in addition to `other_bytes` of the
+    /// same step.
     fn draft_sibling(
         &mut self,
         write: NewSibling,
@@ -101,7 +106,8 @@ impl Replica {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
         self.prune(&admitted.target, &mut stored, turn);
-        // Nothing is left that a pruned pair could cover; handed back, it would only come in again.
+        // A pruned pair covers no remaining version. If the client got it, the client would only
+        // send it back.
         if let Object::Siblings(kept) = &stored.header {
             context.retain(|actor| kept.context().get(actor) > 0);
         }
@@ -109,7 +115,8 @@ impl Replica {
         Ok(SiblingDraft { number, admitted, stored, context, away })
     }
 
-    /// The siblings with a new version in the place of those that its writer has seen, and what it covers.
+    /// Adds a new version that replaces the versions its writer has seen. Returns the siblings and
+    /// the new version's context.
     fn with_version(
         &mut self,
         admitted: &Admitted,
@@ -122,13 +129,13 @@ impl Replica {
         let forgotten = self.epochs.last_forgotten(&admitted.target.data_key);
         let node = turn.own();
         let dot = siblings.next_dot(node, forgotten, &seen, || self.epochs.begin());
-        debug_assert_eq!(dot.actor.epoch.run, turn.run, "no run counts on where another ended");
+        debug_assert_eq!(dot.actor.epoch.run, turn.run, "the dot continues an earlier run");
         match new.content {
             Content::Value(_) => {
                 let created_ms = created_ms(&siblings, &seen, turn.now.wall_ms)
                     .unwrap_or_else(|| written.millis());
                 let NewVersion { content, expires_ms, base, .. } = new;
-                assert!(base.is_none(), "siblings know what they replace by their context");
+                assert!(base.is_none(), "a sibling cannot be a revision");
                 let version = Version { written, dot, created_ms, expires_ms, content, base: None };
                 siblings.put(version, &seen);
             }
@@ -138,13 +145,14 @@ impl Replica {
         context.insert(dot);
         debug_assert!(
             siblings.context().descends(&context),
-            "a writer has seen no more than is here"
+            "the object does not cover the writer's context"
         );
         (siblings, context)
     }
 
-    /// Refuses a put that would make a clock too long: by its own pair, because its writer has not seen everything, or by
-    /// pairs of its context that are not known here, which may be any number if a client made them up.
+    /// Rejects a put that would make the vector clock too long. A put adds its own pair if its
+    /// writer has not seen all versions. It also adds every unknown pair in its context, and a
+    /// client can invent any number of those.
     fn check_clock(siblings: &Siblings, seen: &VersionVector, turn: &Turn) -> Result<(), Failure> {
         let (known, pairs_max) = (siblings.context(), turn.options.clock_pairs_refused);
         let unknown = seen.entries().iter().filter(|(actor, _)| known.get(*actor) == 0).count();
@@ -155,8 +163,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether this node may keep what it makes: as an owner, or as a fallback with room for it. Returns the owner to
-    /// stand in for.
+    /// Checks that this node may store the new version, either as an owner or as a fallback with
+    /// room for a hint. Returns the owner to stand in for.
     fn may_keep(
         &mut self,
         admitted: &Admitted,
@@ -184,7 +192,7 @@ impl Replica {
         Err(unavailable(Intent::Write, admitted.w, counts, missing.into_iter()))
     }
 
-    /// The object at hand could not be read.
+    /// Tells the coordinator that the version could not be created.
     pub(super) fn not_made(write: &NewSibling, why: Why, turn: &mut Turn) {
         let (own, admitted) = (turn.own(), &write.admitted);
         let counts = (admitted.needs_w(), 0);
@@ -193,7 +201,8 @@ impl Replica {
     }
 }
 
-/// How many siblings stay beside a new version, unless they are too many or too large for another.
+/// The number of siblings that remain next to a new version. Fails if they are too many or too
+/// large.
 fn survivors(siblings: &Siblings, seen: &VersionVector, content: &Content) -> Result<u32, Failure> {
     let kept = || siblings.versions().iter().filter(|version| !seen.contains(version.dot));
     let survivors = kept().count();
@@ -210,7 +219,7 @@ fn survivors(siblings: &Siblings, seen: &VersionVector, content: &Content) -> Re
     }
 }
 
-/// A version that replaces live ones continues the life of the oldest.
+/// The creation time of a new version: that of the oldest live version that it replaces.
 fn created_ms(siblings: &Siblings, seen: &VersionVector, wall_ms: u64) -> Option<u64> {
     let replaced = siblings
         .versions()

@@ -1,5 +1,8 @@
-//! The persisted bound of the clock: no stamp above it leaves before the bound that covers it is durable, so that no
-//! restart goes back in time.
+//! Keeps the hybrid clock from moving backwards across a restart.
+//!
+//! The node persists an upper bound on its timestamps, slightly ahead of the clock, and starts
+//! above that bound after a restart. A message with a timestamp is held back until a bound that
+//! covers the timestamp is durable.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use moim_core::clock::Hlc;
@@ -10,7 +13,7 @@ use crate::keyspace;
 
 use super::{NOTHING, Turn};
 
-/// A bound, and the batch that made it durable.
+/// A bound on the clock, and the batch that persists it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockBound {
     until_ms: u64,
@@ -18,24 +21,25 @@ pub(crate) struct ClockBound {
 }
 
 impl ClockBound {
-    /// A bound that the disk kept.
+    /// A bound that was read from disk.
     pub(crate) fn stored(until_ms: u64) -> Self {
         Self { until_ms, batch: NOTHING }
     }
 }
 
 impl Turn {
-    /// A stamp above everything seen; keeps the persisted bound ahead of it.
+    /// Returns a timestamp above all that the node has seen, and keeps the persisted bound ahead of
+    /// it.
     pub(crate) fn stamp(&mut self) -> Hlc {
         let written = self.clock.tick(self.now.wall_ms);
         self.extend_clock_bound(written);
         let bound = self.clock_bounds.last();
         let is_covered = bound.is_some_and(|bound| written.millis() < bound.until_ms);
-        debug_assert!(is_covered, "a restart could stamp something earlier");
+        debug_assert!(is_covered, "the timestamp is above the clock bound");
         written
     }
 
-    /// Persists a later bound when a stamp comes near the present one.
+    /// Persists a later bound when a timestamp comes close to the current one.
     fn extend_clock_bound(&mut self, stamp: Hlc) {
         let ahead_ms = self.options.clock_bound_ahead_ms;
         if self
@@ -54,11 +58,12 @@ impl Turn {
         self.clock_bounds.retain(|bound| bound.until_ms > stamp.millis());
         let before = self.clock_bounds.last();
         let is_later = before.is_none_or(|before| before.until_ms <= until_ms);
-        debug_assert!(is_later, "the earliest bound above a stamp is the first");
+        debug_assert!(is_later, "clock bounds must be in order");
         self.clock_bounds.push(ClockBound { until_ms, batch });
     }
 
-    /// The batch that a message with this stamp reveals: the earliest whose bound is above it.
+    /// The batch that must be durable before a message with this timestamp is sent: the earliest
+    /// whose bound is above it.
     pub(crate) fn clock_bound_batch(&self, stamp: Hlc) -> BatchId {
         let covering = self.clock_bounds.iter().find(|bound| stamp.millis() < bound.until_ms);
         covering.or_else(|| self.clock_bounds.last()).map_or(NOTHING, |bound| bound.batch)

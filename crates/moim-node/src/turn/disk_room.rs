@@ -1,15 +1,17 @@
-//! What a node does while its disk has too little room ([`DiskRoom`]). It refuses as little as it can:
+//! Decides which requests a node rejects while its disk is nearly or completely full
+//! ([`DiskRoom`]). It rejects as few as possible:
 //!
 //! | | enough | low | exhausted |
 //! |---|---|---|---|
-//! | reads | go on | go on | go on |
-//! | values for this replica | taken | [`Why::DiskFull`] | [`Why::DiskFull`] |
-//! | deletions for this replica | taken | taken | [`Why::DiskFull`] |
+//! | reads | served | served | served |
+//! | values for this replica | stored | [`Why::DiskFull`] | [`Why::DiskFull`] |
+//! | deletions for this replica | stored | stored | [`Why::DiskFull`] |
 //! | coordinating in `lww` | here | here, without its own copy | another owner |
 //! | coordinating in `siblings` | here | another owner | another owner |
 //!
-//! Invariants: a write is refused before anything of it was done, so whoever was refused may ask another node; what was
-//! taken before the disk was full is kept, in order, and acknowledged when it is durable (INV-2).
+//! A write is rejected before any of it is done, so the sender may try another node. Writes that
+//! were accepted before the disk filled up are kept in order, and are acknowledged once they are
+//! durable (INV-2).
 
 use moim_core::object::Header;
 
@@ -19,12 +21,13 @@ use crate::namespace::Conflict;
 use super::Turn;
 
 impl Turn {
-    /// Whether this replica may take an object that a coordinator sends.
+    /// Checks that this replica has room for an object from a coordinator.
     pub(crate) fn check_room(&mut self, incoming: &Header) -> Result<(), Why> {
         let holds_values = || incoming.version_headers().any(|version| version.value().is_some());
         let fits = match self.disk_room {
             DiskRoom::Enough => true,
-            // A deletion gives back more than it takes: it must be possible to delete one's way out.
+            // Deletions free more space than they take, and users must be able to free space by
+            // deleting.
             DiskRoom::Low => !holds_values(),
             DiskRoom::Exhausted => false,
         };
@@ -35,7 +38,7 @@ impl Turn {
         Err(Why::DiskFull)
     }
 
-    /// Whether this node may coordinate this.
+    /// Whether this node has enough disk room to coordinate the action.
     pub(crate) fn has_room_for(&self, conflict: Conflict, action: &Action) -> bool {
         match self.disk_room {
             _ if action.is_read() => true,
@@ -46,9 +49,9 @@ impl Turn {
         }
     }
 
-    /// The failure of a write that this node may not coordinate.
+    /// The failure for a write that this node has no room to coordinate.
     pub(crate) fn disk_full(&mut self) -> Failure {
-        debug_assert_ne!(self.disk_room, DiskRoom::Enough, "a write is refused for no reason");
+        debug_assert_ne!(self.disk_room, DiskRoom::Enough, "the disk has enough room");
         self.stats.disk_full_refused += 1;
         let limit_percent = match self.disk_room {
             DiskRoom::Exhausted => 100,

@@ -1,9 +1,12 @@
-//! The one place that decides when a message may leave (INV-2).
+//! The *gate* holds back each outgoing message until the data that it reveals is durable (INV-2).
 //!
-//! Every outgoing message names the batch it reveals: an acknowledgement its own, a read's answer the last batch that
-//! touched the key, a ping none. It leaves when that batch is as durable as configured; turns go on meanwhile. This
-//! holds for messages to the node's own replica as well: the coordinator treats it like any other. What a client is told comes
-//! of answers that have passed here, and reveals no more than they did.
+//! Every message names the batch that it *reveals*. For an acknowledgement, that is the batch with
+//! the write. For a read reply, it is the last batch that changed the key. A ping reveals none. The
+//! message is sent once that batch is as durable as configured, and the node keeps running
+//! meanwhile.
+//!
+//! Messages between the node's own coordinator and replica pass the gate too. Replies to clients do
+//! not need to, because they are based on messages that have already passed it.
 
 use std::collections::BTreeMap;
 
@@ -14,52 +17,52 @@ use moim_core::NodeId;
 use super::{Task, Turn};
 use crate::membership::Record;
 
-/// A cluster record that the disk is to keep before the node goes by it.
+/// A cluster record that must be durable before the node adopts it.
 #[derive(Debug)]
 pub(crate) enum KeptRecord {
-    /// The first, or the same with other addresses of its members.
+    /// The node's first record, or the current one with updated addresses.
     Current,
-    /// A later one.
+    /// A newer record.
     Later(Box<Record>),
 }
 
-/// What is held back.
+/// A message or record that the gate holds back.
 #[derive(Debug)]
 enum Outgoing {
     Message(NodeId, Message),
     Record(KeptRecord),
 }
 
-/// Holds back what reveals batches that are not yet durable.
+/// Holds back messages and records until their batches are durable.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     durable: BatchId,
     held: BTreeMap<BatchId, Vec<HeldMessage>>,
-    /// Lists that are empty again: each has grown to what a batch usually holds back.
+    /// Empty lists for reuse. Each already has the capacity that a batch usually needs.
     spare: Vec<Vec<HeldMessage>>,
     count: usize,
-    /// Switched on by the simulator only: lets everything through at once.
+    /// Lets everything pass at once. Only the simulator sets this.
     open: bool,
 }
 
-/// Something that waits for its batch.
+/// A message or record that is waiting for its batch.
 #[derive(Debug)]
 struct HeldMessage {
     since_mono_ms: u64,
     outgoing: Outgoing,
 }
 
-/// Empty lists kept for the next batches: a few are on their way to the disk at any time.
+/// The maximum number of spare lists. Only a few batches wait for the disk at any time.
 const SPARE_MAX: usize = 8;
 
-/// An empty list that is larger is given back: it held the answers of an unusual moment.
+/// An empty list with more capacity than this is freed, because it grew during an unusual burst.
 const SPARE_CAPACITY_MAX: usize = 4_096;
 
-/// Reveals nothing that a crash could take back.
+/// The batch of a message that reveals nothing that a crash could undo.
 pub(crate) const NOTHING: BatchId = BatchId(0);
 
 impl Gate {
-    /// `durable` is what the disk kept of earlier runs.
+    /// Creates a gate. `durable` is the last batch that earlier runs persisted.
     pub(crate) fn new(open: bool, durable: BatchId) -> Self {
         Self { durable, open, ..Self::default() }
     }
@@ -69,47 +72,48 @@ impl Gate {
         self.durable
     }
 
-    /// Whether what reveals this batch has to wait.
+    /// Whether a message that reveals this batch has to wait.
     pub(crate) fn holds(&self, reveals: BatchId) -> bool {
         !self.open && reveals > self.durable
     }
 
     /// Keeps a message until the batch that it reveals is durable.
     fn hold(&mut self, mono_ms: u64, reveals: BatchId, outgoing: Outgoing) {
-        debug_assert!(reveals > self.durable, "only what is not yet durable holds back");
+        debug_assert!(reveals > self.durable, "the batch is already durable");
         let list = self.held.entry(reveals).or_insert_with(|| self.spare.pop().unwrap_or_default());
         list.push(HeldMessage { since_mono_ms: mono_ms, outgoing });
         self.count += 1;
     }
 
-    /// Everything up to `batch` is durable.
+    /// Records that every batch up to `batch` is durable.
     fn advance(&mut self, batch: BatchId) {
         self.durable = self.durable.max(batch);
     }
 
-    /// What the earliest batch holds back that is durable by now, for [`Self::give_back`] when it is empty.
+    /// Removes and returns the messages of the earliest batch that is now durable. Pass the emptied
+    /// list to [`Self::give_back`].
     fn due(&mut self) -> Option<Vec<HeldMessage>> {
         let entry = self.held.first_entry().filter(|entry| *entry.key() <= self.durable)?;
         let list = entry.remove();
         self.count -= list.len();
-        debug_assert!(!self.held.is_empty() || self.count == 0, "what has left is counted no more");
+        debug_assert!(!self.held.is_empty() || self.count == 0, "an empty gate has a count");
         Some(list)
     }
 
     /// Keeps an empty list for another batch.
     fn give_back(&mut self, list: Vec<HeldMessage>) {
-        assert!(list.is_empty(), "what was held has left");
+        assert!(list.is_empty(), "the list is not empty");
         if self.spare.len() < SPARE_MAX && list.capacity() <= SPARE_CAPACITY_MAX {
             self.spare.push(list);
         }
     }
 
-    /// How much is held.
+    /// The number of held messages and records.
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// After a failed sync nothing that was held will ever be true.
+    /// Drops everything that is held. After a failed sync, those batches will never be durable.
     pub(crate) fn drop_held(&mut self) {
         self.held.clear();
         self.count = 0;
@@ -117,13 +121,13 @@ impl Gate {
 }
 
 impl Turn {
-    /// Says something to a node, or to this one's own replica or coordinator: now, or when `reveals` is durable.
+    /// Sends a message to a peer or to this node itself, as soon as the batch `reveals` is durable.
     pub(crate) fn send(&mut self, to: NodeId, reveals: BatchId, message: Message) {
         if !self.gate.holds(reveals) {
             return self.send_plain(to, message);
         }
         let is_written = reveals <= self.store.last_batch();
-        debug_assert!(is_written, "a message waits for a batch that nobody has written to");
+        debug_assert!(is_written, "a message waits for a batch that does not exist");
         if self.gate.len() >= self.options.held_max
             && let Some(refusal) = refusal(&message)
         {
@@ -132,7 +136,7 @@ impl Turn {
         self.gate.hold(self.now.mono_ms, reveals, Outgoing::Message(to, message));
     }
 
-    /// Goes by a record as soon as `batch`, which has it, is durable.
+    /// Adopts a record as soon as `batch`, which contains it, is durable.
     pub(crate) fn when_kept(&mut self, batch: BatchId, record: KeptRecord) {
         if self.gate.holds(batch) {
             self.gate.hold(self.now.mono_ms, batch, Outgoing::Record(record));
@@ -141,12 +145,13 @@ impl Turn {
         }
     }
 
-    /// Nothing more is to leave that waits for the disk.
+    /// Drops all messages that are waiting for the disk.
     pub(crate) fn drop_held(&mut self) {
         self.gate.drop_held();
     }
 
-    /// Sends what reveals nothing: it carries no stamp of this node's, and says nothing of its own replica.
+    /// Sends a message that reveals nothing: it has no timestamp from this node and no data from
+    /// its replica.
     #[inline]
     pub(crate) fn send_plain(&mut self, to: NodeId, message: Message) {
         if to == self.own() {
@@ -166,7 +171,8 @@ impl Turn {
 
     fn adopt(&mut self) {
         if !std::mem::replace(&mut self.adopted, true) {
-            // Before any request: whoever is asked by a node of an older ring may not answer it.
+            // Announce the version before any request, because peers do not answer a node with an
+            // older ring.
             let version = self.placement.version();
             for peer in self.peers.connected() {
                 self.send_plain(peer, Message::Adopted { version });
@@ -178,7 +184,7 @@ impl Turn {
         }
     }
 
-    /// Everything up to `batch` is durable: what reveals no more than that leaves.
+    /// Releases the messages whose batches are at or below `batch`, which is now durable.
     pub(crate) fn on_durable(&mut self, batch: BatchId) {
         if self.halted.is_some() {
             return;
@@ -202,7 +208,8 @@ impl Turn {
 }
 
 impl HeldMessage {
-    /// Takes the time that a request spent here off what its asker still waits; says whether anything is left.
+    /// Deducts the time spent at the gate from a request's remaining time. Returns whether any time
+    /// is left.
     fn is_wanted(&mut self, mono_ms: u64) -> bool {
         let Outgoing::Message(_, message) = &mut self.outgoing else { return true };
         let Some(budget_ms) = message.budget_ms_mut() else { return true };
@@ -213,8 +220,8 @@ impl HeldMessage {
     }
 }
 
-/// Instead of a replica's answer, for want of room to hold it back: that it is overloaded, which reveals nothing. Anything
-/// else is held all the same.
+/// The overload reply that replaces a replica's reply when the gate is full. It reveals nothing, so
+/// it can be sent at once. Other messages have no replacement and are held regardless.
 fn refusal(message: &Message) -> Option<Message> {
     match *message {
         Message::WriteReply { op, .. } => {
@@ -232,7 +239,8 @@ fn refusal(message: &Message) -> Option<Message> {
 mod tests {
     use super::*;
 
-    /// What may leave at this time, once everything up to `batch` is durable, and how much nobody waits for.
+    /// Makes `batch` durable at `mono_ms`. Returns the messages that are released, and the number
+    /// that expired.
     fn left(gate: &mut Gate, mono_ms: u64, batch: BatchId) -> (Vec<Outgoing>, u64) {
         let (mut left, mut expired) = (Vec::new(), 0);
         gate.advance(batch);
@@ -265,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_too_long_does_not_leave() {
+    fn a_request_that_expires_at_the_gate_is_dropped() {
         let mut gate = Gate::new(false, NOTHING);
         let founding = Outgoing::Message(NodeId(1), Message::Founding { digest: 1 });
         let read = |budget_ms| {

@@ -1,18 +1,19 @@
-//! What all parts of a node work with in a turn: the time, limits, who is in the cluster, what is stored here, and what
-//! leaves when the turn ends.
+//! The state that all parts of a node share: the time, the settings, the cluster's members, the
+//! local store, and the effects to return at the end of the turn.
 //!
-//! Each part ([`crate::replica`], [`crate::coordinator`], [`crate::anti_entropy`], [`crate::stability`]) owns its state and gets
-//! the turn as its last argument. What one wants of another it returns or leaves as a [`Task`]; none reaches for another.
+//! Each part ([`crate::replica`], [`crate::coordinator`], [`crate::anti_entropy`],
+//! [`crate::stability`]) owns its own state and receives the [`Turn`] as its last argument. Parts
+//! never call each other. A part that needs another returns a value or queues a [`Task`].
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `gate` | nothing leaves before what it reveals is durable |
-//! | `clock_bound` | the clock's persisted bound |
-//! | `peer_clocks` | how far this node's clock is ahead of most others |
-//! | `disk_room` | what goes on while the disk is full |
-//! | `prefetch` | what a turn will need is fetched from memory early |
-//! | `task` | what parts want of each other |
-//! | `timer` | deadlines |
+//! | `gate` | holding messages until their data is durable |
+//! | `clock_bound` | the persisted upper bound of the clock |
+//! | `peer_clocks` | how far this node's clock is ahead of the majority |
+//! | `disk_room` | which requests are rejected while the disk is full |
+//! | `prefetch` | loading a turn's data into the CPU cache early |
+//! | `task` | requests from one part to another |
+//! | `timer` | timers and deadlines |
 
 mod clock_bound;
 mod disk_room;
@@ -56,23 +57,23 @@ use gate::Gate;
 use prefetch::Prefetcher;
 use timer::Timers;
 
-/// See the module's documentation.
+/// The state that all parts of a node share.
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub(crate) now: Now,
     started_mono_ms: u64,
-    /// How long the oldest input of this turn had waited for it, in milliseconds.
+    /// How long the oldest input of this turn had been waiting, in milliseconds.
     pub(crate) queued_ms: u32,
     pub(crate) options: Options,
     pub(crate) stats: NodeStats,
 
-    /// This node, as others know it.
+    /// This node's identity and addresses.
     pub(crate) info: MemberInfo,
     pub(crate) run: u64,
-    /// Partitions of a cluster to be founded.
+    /// The number of partitions to use if this node founds a cluster.
     pub(crate) partitions: PartitionCount,
     pub(crate) placement: Placement,
-    /// The record is durable: this node serves.
+    /// Whether the cluster record is durable, so that the node serves requests.
     pub(crate) adopted: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) peers: Peers,
@@ -84,39 +85,40 @@ pub(crate) struct Turn {
     pub(crate) store: Store,
     pub(crate) copies: Copies,
     pub(crate) disk_room: DiskRoom,
-    /// Why the disk, or this node, cannot go on.
+    /// Why the node has halted, if it has.
     pub(crate) halted: Option<String>,
 
     pub(crate) clock: HlcClock,
-    /// The latest that the wall clock has said, in Unix milliseconds: it may have been set back since.
+    /// The highest wall-clock time seen so far, in Unix milliseconds. The clock may have been set
+    /// back since.
     latest_wall_ms: u64,
     peer_clocks: PeerClocks,
-    /// Bounds still in use, in order.
+    /// The clock bounds that are still in use, in order.
     clock_bounds: Vec<ClockBound>,
     gate: Gate,
     pub(crate) timers: Timers,
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) heat: Heat,
     prefetcher: Prefetcher,
-    /// Pages of data that are being read.
+    /// The page reads in progress.
     listings: BTreeSet<ReadId>,
-    /// The last operation that was named.
+    /// The last operation id that was issued.
     last_op: OpId,
 
-    /// What parts want of each other.
+    /// The tasks that parts have queued for each other.
     pub(crate) tasks: VecDeque<Task>,
     /// Messages to this node's own replica and coordinator.
     pub(crate) local: VecDeque<Message>,
-    /// Peers that something is said to in this turn.
+    /// The peers that this turn has sent messages to.
     pub(crate) addressed: Addressed,
     pub(crate) effects: Vec<Effect>,
 }
 
 impl Turn {
-    /// Begins from what the disk kept.
+    /// Creates the shared state from the persisted state.
     pub(crate) fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
         let mut record = boot.record()?;
-        // It may have been started at other addresses than those that the record was made with.
+        // The node may have been restarted with different addresses than those in the record.
         for member in record.iter_mut().flat_map(|record| &mut record.members) {
             if member.member.node == boot.info.member.node {
                 member.take_addresses(&boot.info);
@@ -183,7 +185,7 @@ impl Turn {
         self.now.mono_ms - self.started_mono_ms
     }
 
-    /// This node.
+    /// This node's id.
     pub(crate) fn own(&self) -> NodeId {
         self.info.member.node
     }
@@ -198,22 +200,22 @@ impl Turn {
         self.record().map_or(FeatureLevel::BASE, |record| record.level)
     }
 
-    /// Whether this node has no cluster yet and joins one that exists.
+    /// Whether this node has no cluster yet and is joining an existing one.
     pub(crate) fn joins(&self) -> bool {
         self.founding.is_none() && self.placement.record().is_none()
     }
 
-    /// Whether this node was a member and is none any more.
+    /// Whether this node has been removed from the cluster.
     pub(crate) fn has_left(&self) -> bool {
         self.record().is_some_and(|record| record.member(self.own()).is_none())
     }
 
-    /// Whether the server stops, and this node takes no new requests.
+    /// Whether the server is stopping, so that the node accepts no new requests.
     pub(crate) fn is_stopping(&self) -> bool {
         self.drain.is_stopping()
     }
 
-    /// Whether this node coordinates requests. While it is filled, it does so for other owners.
+    /// Checks that this node can coordinate requests. A refilling node can, using the other owners.
     pub(crate) fn admission(&self) -> Result<(), Failure> {
         if let Some(reason) = &self.halted {
             return Err(Failure::Stopped(reason.clone()));
@@ -235,7 +237,7 @@ impl Turn {
         Err(Failure::NotReady(NotReady::Founding { met, expected }))
     }
 
-    /// Whether this node serves all that it owns, and if not, what it waits for.
+    /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub(crate) fn readiness(&self) -> Result<(), Failure> {
         self.admission()?;
         if self.has_left() {
@@ -256,36 +258,38 @@ impl Turn {
         }
     }
 
-    /// Up to when nothing that was replaced in this partition can come back (see `stability`). Nothing is forgotten while it moves.
+    /// The time up to which replaced versions in this partition can no longer come back (see
+    /// `stability`). It is zero while the partition moves, so that nothing is forgotten.
     pub(crate) fn stable_until(&self, partition: Partition) -> Hlc {
         let is_moving = self.placement.is_moving(partition);
         if is_moving { Hlc::ZERO } else { self.copies.stable_until(partition) }
     }
 
-    /// Names an operation.
+    /// Issues an operation id.
     pub(crate) fn next_op(&mut self) -> OpId {
         self.last_op = OpId(self.last_op.0.wrapping_add(1));
         self.last_op
     }
 
-    /// The last operation that was named.
+    /// The last operation id that was issued.
     pub(crate) fn last_op(&self) -> OpId {
         self.last_op
     }
 
-    /// Who asks, and until when it waits: what it gave less the time that its message waited here for its turn.
+    /// Describes the sender of a request. Its deadline is the time in the message minus the time
+    /// that the message was queued on this node.
     pub(crate) fn asker(&self, node: NodeId, op: OpId, budget_ms: u32) -> Asker {
         let queued_ms = if node == self.own() { 0 } else { self.queued_ms };
         let left_ms = budget_ms.saturating_sub(queued_ms);
         Asker { node, op, until_mono_ms: self.now.mono_ms + u64::from(left_ms) }
     }
 
-    /// Milliseconds left until a deadline, for peers.
+    /// The milliseconds left until a deadline, to include in a request to a peer.
     pub(crate) fn budget_ms(&self, deadline_mono_ms: u64) -> u32 {
         u32::try_from(deadline_mono_ms.saturating_sub(self.now.mono_ms)).unwrap_or(u32::MAX)
     }
 
-    /// Whether a request to this node is worth sending: it is this one, or it can be reached.
+    /// Whether `node` is this node or a reachable peer.
     pub(crate) fn can_ask(&self, node: NodeId) -> bool {
         node == self.own() || self.peers.is_reachable(node)
     }
@@ -304,22 +308,26 @@ impl Turn {
         }
     }
 
-    /// Whether a time is not so far ahead that following it would get this node's stamps refused.
+    /// Whether this node can advance its clock to `time` without getting its own timestamps
+    /// rejected.
     pub(crate) fn is_plausible(&self, time: Hlc) -> bool {
         self.ahead_ms(time) <= self.options.max_clock_skew_ms
     }
 
-    /// How far a time is ahead of where this node's own clock has been: its stamps go on from there.
+    /// How far `time` is ahead of the highest wall-clock time that this node has seen, from which
+    /// its timestamps continue.
     pub(crate) fn ahead_ms(&self, time: Hlc) -> u64 {
         time.millis().saturating_sub(self.now.wall_ms.max(self.latest_wall_ms))
     }
 
-    /// Whether a stamp is from so far ahead that no owner can have taken it whose clock is as near to this node's as it may be.
+    /// Whether a timestamp is so far ahead that no owner with an acceptable clock skew can have
+    /// stored it.
     pub(crate) fn is_early(&self, stamp: Hlc) -> bool {
         self.is_beyond(stamp, 2 * self.options.max_clock_skew_ms)
     }
 
-    /// Whether a stamp is further ahead of the clock than this, and others keep the same time.
+    /// Whether a timestamp is more than `ahead_ms` ahead of this node's clock, and some peer's
+    /// clock agrees with this node's.
     fn is_beyond(&self, stamp: Hlc, ahead_ms: u64) -> bool {
         let until_ms = self.now.wall_ms.saturating_add(ahead_ms);
         let keeps_time = |peer: NodeId| {
@@ -329,34 +337,38 @@ impl Turn {
         stamp.millis() > until_ms && self.peers.connected().into_iter().any(keeps_time)
     }
 
-    /// Whether this node's clock was set back so far that others do not take its stamps: they coordinate meanwhile. Not if they are
-    /// as far ahead, or there is nobody else.
+    /// Whether this node's clock was set back so far that peers reject its timestamps. Other nodes
+    /// coordinate its writes meanwhile. This is false if the peers are equally far ahead, or if
+    /// there are none.
     pub(crate) fn is_ahead(&self) -> bool {
         self.is_beyond(self.clock.last(), self.options.max_clock_skew_ms)
     }
 
-    /// A turn begins.
+    /// Sets the time of a new turn.
     pub(crate) fn begin_at(&mut self, now: Now) {
         self.now = now;
         self.latest_wall_ms = self.latest_wall_ms.max(now.wall_ms);
         self.peer_clocks.pass(now);
     }
 
-    /// Another node has said its time.
+    /// Records the time that a peer reported.
     pub(crate) fn hear_time(&mut self, peer: NodeId, time: Hlc) {
         self.peer_clocks.hear(peer, time);
     }
 
-    /// By when something must have expired to be given back, in Unix milliseconds, before what clocks may differ by: the time of most
-    /// clocks.
+    /// The time that most clocks have reached, in Unix milliseconds. A value may be reclaimed only
+    /// if it expired before this time, with a further margin for clock skew.
     pub(crate) fn passed_ms(&self) -> u64 {
         let is_alone = self.record().is_none_or(|record| record.members.len() < 2);
         self.peer_clocks.passed_ms(is_alone)
     }
 
-    /// Whether the disk is so far behind that a write which begins now will hardly be durable by then: the oldest batch
-    /// has waited for as long already. A write with a long timeout is also refused once too many answers wait for a disk
-    /// that is more than the usual timeout behind: each of them keeps an operation open at its coordinator.
+    /// Whether the disk is so far behind that a new write is unlikely to be durable by
+    /// `until_mono_ms`, because the oldest batch has already waited that long.
+    ///
+    /// A write with a long timeout is also rejected if the disk is more than the default timeout
+    /// behind and too many replies are waiting for it. Each of those replies keeps an operation
+    /// open on its coordinator.
     pub(crate) fn sync_outlasts(&self, until_mono_ms: u64) -> bool {
         let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
         let is_crowded = behind_ms >= u64::from(self.options.request_timeout_ms)
@@ -378,26 +390,26 @@ impl Turn {
         bytes.max((self.gate.len() * 100 / held_while_stalled_max(&self.options)) as u64)
     }
 
-    /// Whether another page of data may be read: they take room until they are answered.
+    /// Whether another page read may start. Pages use memory until they are answered.
     pub(crate) fn may_list(&self) -> bool {
         self.listings.len() < self.options.listings_max
     }
 
-    /// Begins to read a page of data.
+    /// Starts reading a page of data.
     pub(crate) fn list(&mut self, (from, to): (Bytes, Bytes), limit: usize) -> ReadId {
         let id = self.store.next_read();
         let is_new = self.listings.insert(id);
-        assert!(is_new, "a read has the name of another");
+        assert!(is_new, "a read id was used twice");
         self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id
     }
 
-    /// A page has been read.
+    /// Records that a page read has finished.
     pub(crate) fn listed(&mut self, id: ReadId) {
         self.listings.remove(&id);
     }
 
-    /// Has the disk keep what is not yet filled.
+    /// Persists the set of partitions that still have to be refilled, if it has changed.
     pub(crate) fn keep_refill(&mut self) {
         let Some(pending) = self.copies.refill.as_mut().and_then(Refill::take_change) else {
             return;
@@ -408,7 +420,8 @@ impl Turn {
         self.store.write(crate::keyspace::refill_write(pending));
     }
 
-    /// Where a key lies, if there is a ring: as prefetched, or found out now.
+    /// Locates a key, using the prefetched result if there is one. Returns `None` if there is no
+    /// ring.
     pub(crate) fn target(
         &mut self,
         namespace: moim_core::NamespaceId,
@@ -420,7 +433,7 @@ impl Turn {
         prefetched.or_else(|| self.placement.locate(namespace, key))
     }
 
-    /// What is written from now on is in another batch.
+    /// Commits the current batch, so that later writes go into a new one.
     pub(crate) fn end_batch(&mut self) {
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
@@ -431,7 +444,7 @@ impl Turn {
     }
 }
 
-/// Whether the fault is planted that tells what is not yet durable.
+/// Whether a deliberate bug that acknowledges data before it is durable is enabled.
 fn speaks_early(options: &Options) -> bool {
     let planted = options.mutation;
     matches!(planted, Some(Mutation::AckBeforeSync | Mutation::FsyncSkippedOnOneNode))

@@ -1,8 +1,11 @@
-//! How far this node's clock is ahead of most others.
+//! Estimates the time on most of the cluster's clocks, so that a node with a fast clock does not
+//! reclaim live values.
 //!
-//! A machine may take another zone's time for its own. Values that have expired by such a clock live on all others, and what one
-//! node gives back all owners give back when they compare. So nothing is given back by a clock that most are far behind, nor by one
-//! that has just begun or jumped, until others have said their time.
+//! A machine's clock can be hours ahead, for example because of a wrong time zone. Values that have
+//! expired by that clock are still alive on all other nodes, and if one owner reclaims a value,
+//! anti-entropy removes it from the others too. A node whose clock is far ahead of the majority
+//! therefore uses the majority's time. After a start or a clock jump, it reclaims nothing until a
+//! peer has reported its time.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +14,18 @@ use moim_core::clock::Hlc;
 
 use crate::api::Now;
 
-/// A clock that nobody has anything to say to for so long counts by itself.
+/// If no peer reports its time for this many milliseconds, the node trusts its own clock.
 const UNHEARD_MS: u64 = 60_000;
 
 #[derive(Debug)]
 pub(super) struct PeerClocks {
-    /// Milliseconds that the clocks of others are behind this one, or less than none.
+    /// How many milliseconds each peer's clock is behind this node's. Negative if it is ahead.
     behind_ms: BTreeMap<NodeId, i64>,
-    /// A moment since which this node's clock has not jumped.
+    /// The time of the node's start or of its last clock jump.
     since: Now,
-    /// What it said when it last had not.
+    /// The time of the latest turn.
     last: Now,
-    /// More is no difference that clocks may have.
+    /// The largest tolerated difference between clocks.
     skew_ms: u64,
 }
 
@@ -31,7 +34,7 @@ impl PeerClocks {
         Self { behind_ms: BTreeMap::new(), since: now, last: now, skew_ms }
     }
 
-    /// A turn begins.
+    /// Advances to the time of a new turn, and forgets the peers' times if the clock has jumped.
     pub(super) fn pass(&mut self, now: Now) {
         let expected_ms = self.last.wall_ms + now.mono_ms.saturating_sub(self.last.mono_ms);
         if now.wall_ms.abs_diff(expected_ms) > self.skew_ms {
@@ -41,13 +44,13 @@ impl PeerClocks {
         self.last = now;
     }
 
-    /// Another node has said its time.
+    /// Records the time that a peer reported.
     pub(super) fn hear(&mut self, peer: NodeId, time: Hlc) {
         let difference = i128::from(self.last.wall_ms) - i128::from(time.millis());
         self.behind_ms.insert(peer, i64::try_from(difference).unwrap_or(i64::MAX));
     }
 
-    /// What has passed on most clocks, in Unix milliseconds; 0 if that is not known.
+    /// The time that most clocks have reached, in Unix milliseconds, or 0 if that is unknown.
     pub(super) fn passed_ms(&self, is_alone: bool) -> u64 {
         if self.behind_ms.is_empty() {
             let is_unheard = self.last.mono_ms.saturating_sub(self.since.mono_ms) >= UNHEARD_MS;
@@ -79,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn most_clocks_are_right() {
+    fn the_majority_of_clocks_decides() {
         for (others, right) in [
             (&[0, 0][..], 0),
             (&[0], 0),
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_begins_or_jumps_waits_for_others() {
+    fn a_node_waits_for_peers_after_a_start_or_a_clock_jump() {
         let mut clocks = PeerClocks::new(at(0, 0), 5_000);
         assert_eq!((clocks.passed_ms(false), clocks.passed_ms(true)), (0, at(0, 0).wall_ms));
         clocks.hear(NodeId(2), Hlc::from_millis(at(0, 0).wall_ms));
@@ -102,7 +105,7 @@ mod tests {
         clocks.pass(at(10, HOUR_MS));
         assert_eq!(clocks.passed_ms(false), 0);
         clocks.pass(at(70, HOUR_MS));
-        assert_eq!(clocks.passed_ms(false), at(70, HOUR_MS).wall_ms, "nobody says anything");
+        assert_eq!(clocks.passed_ms(false), at(70, HOUR_MS).wall_ms, "no peer has reported");
         clocks.hear(NodeId(2), Hlc::from_millis(at(70, 0).wall_ms));
         assert_eq!(clocks.passed_ms(false), at(70, 0).wall_ms);
     }

@@ -1,9 +1,9 @@
-//! What a turn will need is fetched from memory before it is needed, for many inputs at once.
+//! Loads the data that a turn's inputs will need into the CPU cache, for many inputs at once.
 //!
-//! A busy node holds far more than the processor's caches do, so what an input costs is mostly waiting: for the index,
-//! the entry, the old value and the Merkle tree of its key, one after the other. The waits of different keys do not
-//! depend on each other. So before inputs are taken, their keys are found and looked for together; it changes nothing
-//! that a node does or says.
+//! A busy node holds far more data than the CPU caches do. Most of an input's cost is therefore a
+//! chain of cache misses: the index, the entry, the old value and the Merkle tree of its key. The
+//! misses of different keys are independent, so looking up many keys together lets them overlap.
+//! Prefetching does not change the node's behaviour.
 
 use bytes::{Bytes, BytesMut};
 use moim_core::NamespaceId;
@@ -14,24 +14,24 @@ use crate::target::{Prefetched, Target};
 
 use super::Turn;
 
-/// Inputs whose keys are prefetched together: enough for their waits to overlap, few enough that the first is still in the
-/// processor's cache when its turn comes.
+/// The number of inputs whose keys are prefetched together. It is large enough for their cache
+/// misses to overlap, and small enough that the first is still cached when it is processed.
 const AHEAD: usize = 64;
 
-/// See the module's documentation.
+/// The keys of the current turn's inputs, located in advance.
 #[derive(Debug, Default)]
 pub(crate) struct Prefetcher {
-    /// For each input of this turn the key that it is about, until it is taken.
+    /// The key of each input of this turn, until that input is processed.
     keys: Vec<Option<Prefetched>>,
     next: usize,
-    /// The key of the input that is being taken.
+    /// The key of the input that is being processed.
     current: Option<Target>,
-    /// Where these keys are put together.
+    /// The buffer in which these keys are built.
     room: BytesMut,
 }
 
 impl Prefetcher {
-    /// Where the key of the input that is being taken lies, if it is this one and was prefetched.
+    /// Takes the prefetched target of the current input, if it matches this key.
     pub(crate) fn take(&mut self, namespace: NamespaceId, key: &[u8]) -> Option<Target> {
         let is_it = |target: &mut Target| target.namespace == namespace && target.key() == key;
         self.current.take_if(is_it)
@@ -45,11 +45,12 @@ impl Turn {
         self.prefetcher.current = None;
     }
 
-    /// Finds out which keys a turn's inputs are about. `reply_to` reads what an answer to an operation will need.
+    /// Locates the keys of a turn's inputs. `reply_to` prefetches the operation that a reply
+    /// belongs to.
     pub(crate) fn prefetch(&mut self, inputs: &[Input], reply_to: impl Fn(OpId) -> usize) {
         self.prefetcher.next = 0;
         self.prefetcher.keys.clear();
-        // One alone has nobody to wait with.
+        // A single input has no other cache misses to overlap with.
         if inputs.len() > 1 {
             let answered = inputs.iter().map(|input| match input {
                 Input::Peer(_, Message::WriteReply { op, .. } | Message::ReadReply { op, .. }) => {
@@ -65,8 +66,8 @@ impl Turn {
                 let target = Target::new_in(room, namespace, key, partition);
                 Some(Prefetched { target, writes })
             }));
-            // In a loop of its own: making a target counts who shares its key, and before that the processor waits for
-            // whatever it has asked for.
+            // Use a separate loop. Creating a target increments an atomic reference count, which
+            // makes the CPU wait for all outstanding loads.
             for pair in inputs.iter().zip(keys) {
                 if let (Input::Request(..), Some(Prefetched { target, .. })) = pair {
                     self.heat.prefetch(target);
@@ -75,7 +76,7 @@ impl Turn {
         }
     }
 
-    /// The same for what has been read from disk. `key_of` tells which key a read was about.
+    /// Prefetches the results of disk reads. `key_of` returns the key of a read.
     pub(crate) fn prefetch_loaded<'key>(
         &self,
         inputs: &[Input],
@@ -85,7 +86,7 @@ impl Turn {
             Input::Loaded(id, Ok(Some(value))) => Some((*id, value)),
             _ => None,
         });
-        // One alone has nobody to wait with.
+        // A single read has no other cache misses to overlap with.
         if loaded.clone().nth(1).is_none() {
             return;
         }
@@ -95,7 +96,7 @@ impl Turn {
         self.store.prefetch_keys(loaded.filter_map(|(id, _)| key_of(id)));
     }
 
-    /// The next input is about to be taken.
+    /// Called before each input is processed.
     pub(crate) fn prefetch_next(&mut self) {
         let Prefetcher { keys, next, current, .. } = &mut self.prefetcher;
         if *next % AHEAD == 0 {
@@ -107,7 +108,7 @@ impl Turn {
     }
 }
 
-/// The one key that an input is about, if it is, and whether it writes it.
+/// The key of an input that concerns a single key, and whether the input writes it.
 fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
     match input {
         Input::Peer(_, Message::Write { namespace, key, .. }) => Some((*namespace, key, true)),

@@ -1,5 +1,5 @@
-//! What one part of a node wants of another. Done as soon as the part that wants it has returned, before anything else that
-//! the turn has.
+//! Requests from one part of a node to another, since parts may not call each other. A task runs as
+//! soon as the part that queued it returns, before the turn's next input.
 
 use moim_core::NodeId;
 use moim_core::clock::{Hlc, VersionVector};
@@ -11,39 +11,42 @@ use crate::membership::Record;
 use crate::stored::Stored;
 use crate::target::Target;
 
-/// See the module's documentation.
+/// A request from one part of the node to another.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// The replica is to make a version of siblings.
+    /// Asks the replica to create a sibling version.
     MakeSibling(Box<NewSibling>),
-    /// The replica is to make the versions of one step, all of them or none.
+    /// Asks the replica to create all sibling versions of one step, or none of them.
     MakeSiblings(Vec<NewSibling>),
-    /// The coordinator's version of siblings, by its number: made and kept here, or why not.
+    /// Tells the coordinator that the sibling with this number was created and stored, or why it
+    /// was not.
     SiblingMade(u64, Result<Box<SiblingMade>, Outcome>),
-    /// An owner lacks an object, of a request that began at this time.
+    /// Asks the replica to retry a write that an owner missed. The time is the start of the
+    /// request.
     RetryWrite(NodeId, Box<(Target, Stored, Hlc)>),
-    /// A later cluster record is durable: all parts are to act by it.
+    /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<Record>),
-    /// The first one is: peers that had it earlier have asked things meanwhile.
+    /// The first record is durable, so handle the requests from peers that had it earlier.
     TakeEarly,
 }
 
-/// A version that replaces what its writer has seen, to be made of the object at hand.
+/// A request to add a version to the stored object, replacing the versions that its writer has
+/// seen.
 #[derive(Debug)]
 pub(crate) struct NewSibling {
-    /// The coordinator's number for it.
+    /// The coordinator's number for the request.
     pub(crate) number: u64,
     pub(crate) admitted: Admitted,
     pub(crate) new: NewVersion,
     pub(crate) seen: VersionVector,
 }
 
-/// An object with a new version, as it is kept here now.
+/// The stored object after a new version was added.
 #[derive(Debug)]
 pub(crate) struct SiblingMade {
     pub(crate) admitted: Admitted,
     pub(crate) stored: Stored,
-    /// What the client gets back to replace just this.
+    /// The context that the client gets back, with which it can replace exactly this version.
     pub(crate) context: Context,
     pub(crate) batch: BatchId,
 }

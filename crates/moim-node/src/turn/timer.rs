@@ -1,4 +1,5 @@
-//! Deadlines in one table. A timer that is no longer wanted is not looked for: its owner is gone when it rings.
+//! The node's timers, in one table ordered by time. Timers are never cancelled. A timer whose
+//! operation has ended is ignored when it fires.
 
 use std::collections::BTreeMap;
 
@@ -7,41 +8,43 @@ use smallvec::SmallVec;
 
 use crate::message::OpId;
 
-/// What a timer is for.
+/// The purpose of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {
-    /// An operation's time is over.
+    /// An operation's deadline has passed.
     Deadline(OpId),
-    /// A read has waited long enough for the replicas it asked.
+    /// A read should consider asking another replica.
     ReadRetry(OpId),
-    /// A write that met a later version has waited long enough for the other owners.
+    /// A superseded write has waited long enough for the other owners.
     Restamp(OpId),
-    /// Steps that had spent their turn's budget go on.
+    /// Resume the steps that had used up their turn's budget.
     Updates,
-    /// Look after the peers.
+    /// Ping quiet peers and update their states.
     PeerTick,
-    /// Raise the own heartbeat and tell a few.
+    /// Increment the heartbeat and gossip it.
     Gossip,
-    /// Look how far things are stable.
+    /// Advance the stable time.
     Stability,
-    /// Look whether the ring is to change.
+    /// Continue any pending ring change.
     RingChange,
-    /// Offer write retries again.
+    /// Resend the write retries for an owner.
     WriteRetry(NodeId),
-    /// Look whom to compare with.
+    /// Start the anti-entropy exchanges that are due.
     ExchangeTick,
-    /// The rate limiter lets an exchange with this peer, of this number, go on.
+    /// The rate limiter now allows the exchange with this peer and number to continue.
     ExchangePage(NodeId, u64),
-    /// The rate limiter lets this question of a peer that fills its disk be answered.
+    /// The rate limiter now allows this question from a refilling peer to be answered.
     BulkAnswer(u64),
-    /// Offer again what is kept for an owner.
+    /// Resend the hints for an owner.
     HandOff(NodeId),
-    /// A request has waited long enough for owners, or for their fallbacks: others stand in.
+    /// A request has waited long enough for its owners or fallbacks, and should ask further
+    /// fallbacks.
     OwnersLate(OpId),
 }
 
 impl Timer {
-    /// The timer of the operation whose id is `ahead` greater, if this one is of an operation.
+    /// The same kind of timer for the operation whose id is greater by `ahead`. Returns `None` if
+    /// this timer does not belong to an operation.
     fn ahead(self, ahead: u32) -> Option<Self> {
         let ahead_of = |OpId(id)| OpId(id.wrapping_add(u64::from(ahead)));
         match self {
@@ -54,16 +57,17 @@ impl Timer {
     }
 }
 
-/// A timer, and those of the operations that began right after and wait for the same moment. A busy node sets some
-/// hundred thousand a second, which lie in memory for as long as requests may take: as runs they are few.
+/// A run-length encoding of timers that are due at the same time and belong to consecutive
+/// operations. A busy node sets about a hundred thousand timers per second, and each stays for a
+/// request timeout, so this saves much memory.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct TimerRun {
     first: Timer,
     more: u32,
 }
 
-impl Run {
-    /// Takes one more into the run, if it is the next.
+impl TimerRun {
+    /// Adds a timer to the run if it is the next in sequence. Returns whether it was.
     fn extend(&mut self, timer: Timer) -> bool {
         let next = self.more.checked_add(1);
         let is_next = next.is_some_and(|next| self.first.ahead(next) == Some(timer));
@@ -77,21 +81,23 @@ impl Run {
     }
 }
 
-/// Lists kept at hand: operations of one turn end at a few moments, that of their deadline first of all.
+/// The number of timer lists kept outside the table. The timers of one turn fall on only a few
+/// distinct times, mostly the default deadline.
 const AT_HAND: usize = 4;
 
-/// Timers by the millisecond at which they ring. Operations of one moment share a list, and the lists of this turn are at
-/// hand, so that setting a timer costs a push: in the table lie some thousand others, those of all deadlines.
+/// Timers by the millisecond at which they fire. The lists that the current turn uses are kept
+/// outside the table, so setting a timer costs one push rather than a search among a thousand
+/// deadlines.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    by_mono_ms: BTreeMap<u64, Vec<Run>>,
-    /// Set after what the table has for the same moment.
-    at_hand: SmallVec<[(u64, Vec<Run>); AT_HAND]>,
+    by_mono_ms: BTreeMap<u64, Vec<TimerRun>>,
+    /// Recently set timers. They fire after the table's timers for the same millisecond.
+    at_hand: SmallVec<[(u64, Vec<TimerRun>); AT_HAND]>,
 }
 
 impl Timers {
     pub(crate) fn set(&mut self, at_mono_ms: u64, timer: Timer) {
-        let run = Run { first: timer, more: 0 };
+        let run = TimerRun { first: timer, more: 0 };
         if let Some((_, list)) = self.at_hand.iter_mut().find(|(at, _)| *at == at_mono_ms) {
             if !list.last_mut().is_some_and(|last| last.extend(timer)) {
                 list.push(run);
@@ -110,7 +116,8 @@ impl Timers {
         }
     }
 
-    /// Removes and returns what is due, earliest first, and of one moment in the order in which they were set.
+    /// Removes and returns the timers that are due, earliest first. Timers for the same millisecond
+    /// keep the order in which they were set.
     pub(crate) fn due(&mut self, mono_ms: u64) -> impl Iterator<Item = Timer> + use<> {
         self.put_away();
         let mut due = Vec::new();
@@ -121,9 +128,9 @@ impl Timers {
         }
         debug_assert!(
             self.next_mono_ms().is_none_or(|next| next > mono_ms),
-            "one that is due stays"
+            "a due timer was left behind"
         );
-        due.into_iter().flat_map(Run::timers)
+        due.into_iter().flat_map(TimerRun::timers)
     }
 
     pub(crate) fn next_mono_ms(&self) -> Option<u64> {
@@ -137,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_ring_by_moment_and_then_as_they_were_set() {
+    fn timers_fire_by_time_and_then_in_the_order_set() {
         let mut timers = Timers::default();
         let set = [(9, 0), (5, 1), (9, 2), (3, 3), (5, 4), (7, 5), (8, 6), (9, 7), (5, 8), (6, 9)];
         for (at, number) in set {
@@ -162,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_of_operations_ring_as_they_were_set_in_few_runs() {
+    fn timers_of_consecutive_operations_are_stored_as_runs() {
         let mut timers = Timers::default();
         let ids = [u64::MAX - 1, u64::MAX, 0, 1, 2, 5, 6, 3];
         let set: Vec<_> = ids.map(OpId).into_iter().map(Timer::Deadline).collect();

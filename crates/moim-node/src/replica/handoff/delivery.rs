@@ -1,5 +1,6 @@
-//! Delivery: what is kept for an owner is offered when it can be reached again, oldest first, a few at a time and at the
-//! pace of background work; again with back-off if it is refused.
+//! Delivers hints to an owner once it is reachable again. The oldest hints go first, a few at a
+//! time, paced by the rate limiter for background work. A failed delivery is retried with
+//! exponential back-off.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -15,7 +16,7 @@ use crate::stored::Stored;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
 
-/// An object on its way to an owner.
+/// A hinted object that is being sent to an owner.
 #[derive(Clone, Debug)]
 pub(crate) struct HintTransfer {
     pub(crate) owner: NodeId,
@@ -31,15 +32,15 @@ impl Replica {
         }
     }
 
-    /// It is time to hand over to `owner` what is kept for it.
+    /// Handles the timer for delivering the hints of `owner`.
     pub(crate) fn on_handoff_due(&mut self, owner: NodeId, turn: &mut Turn) {
         self.hints.disarm(owner, turn.now.mono_ms);
         self.hand_off(owner, turn);
     }
 
-    /// Offers what is kept for `owner`, if it can be reached.
+    /// Sends the next hints for `owner`, if it is reachable.
     pub(crate) fn hand_off(&mut self, owner: NodeId, turn: &mut Turn) {
-        debug_assert_ne!(owner, turn.own(), "what is kept for others goes to others");
+        debug_assert_ne!(owner, turn.own(), "a node cannot hand off to itself");
         if self.hints.count_for(owner) == 0 {
             return;
         }
@@ -58,7 +59,7 @@ impl Replica {
             self.hints.take_off(owner);
             let handoff = HintTransfer { owner, target, generation: next.generation };
             if turn.options.mutation == Some(Mutation::DropHints) {
-                // The planted fault forgets what it has promised to keep.
+                // The deliberate bug drops the hint without sending it.
                 self.hints.land(owner);
                 self.work(Work::Release { target: handoff.target }, turn);
                 continue;
@@ -67,7 +68,7 @@ impl Replica {
         }
     }
 
-    /// The object is at hand: off it goes, when it is durable here.
+    /// Sends a hinted object that is now in memory, as soon as it is durable on this node.
     pub(crate) fn send_hint(
         &mut self,
         mut handoff: HintTransfer,
@@ -77,7 +78,7 @@ impl Replica {
     ) {
         let key = handoff.target.data_key.clone();
         let (Some(stored), Some(generation)) = (stored, self.hints.generation(&key)) else {
-            // It has ended meanwhile.
+            // The hint has ended in the meantime.
             return self.handed_over(&handoff, turn);
         };
         handoff.generation = generation;
@@ -89,7 +90,7 @@ impl Replica {
         turn.send(owner, batch, message);
     }
 
-    /// An owner has answered what was handed to it.
+    /// Handles an owner's reply to a hint.
     pub(super) fn on_hint_reply(
         &mut self,
         handoff: &HintTransfer,
@@ -97,7 +98,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         match result {
-            // One that refuses a forgotten version knows better.
+            // An owner that rejects the version as forgotten knows that it was replaced.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
             | WriteResult::Refused(Why::Forgotten) => self.handed_over(handoff, turn),
@@ -118,7 +119,7 @@ impl Replica {
         self.hand_off(*owner, turn);
     }
 
-    /// The owner did not take it, or did not answer.
+    /// Schedules a retry after the owner rejected a hint or did not answer.
     pub(crate) fn handoff_failed(&mut self, handoff: &HintTransfer, turn: &mut Turn) {
         let wall_ms = turn.now.wall_ms;
         let failures = self.hints.fail(handoff.owner, &handoff.target.data_key, wall_ms);
@@ -127,7 +128,7 @@ impl Replica {
         self.hand_off_later(handoff.owner, wait_ms.min(turn.options.task_retry_max_ms), turn);
     }
 
-    /// The object could not be read, though every owner has it: they are offered it once more.
+    /// Offers an object to all owners again, because the read that precedes its removal failed.
     pub(crate) fn release_failed(&mut self, target: &Target, turn: &mut Turn) {
         let owners = turn.placement.handoff_targets(target);
         self.hints.reopen(&target.data_key, &owners);
@@ -136,14 +137,14 @@ impl Replica {
         }
     }
 
-    /// Ends a hint, whatever became of the object.
+    /// Removes a hint and leaves its object untouched.
     pub(super) fn forget_hint(&mut self, key: &Bytes, turn: &mut Turn) {
         self.hints.forget(key);
         turn.store.write(Write::Delete { family: Family::Hints, key: key.clone() });
     }
 
-    /// Ends a hint if every current owner has the object as it is now, and with it the object, if this node is
-    /// none of them.
+    /// Removes a hint if every current owner has the latest state of the object. The object is
+    /// removed too, unless this node is an owner.
     pub(crate) fn release(&mut self, target: &Target, turn: &mut Turn) {
         let (key, owners, handoff_targets) = (
             &target.data_key,
@@ -151,7 +152,7 @@ impl Replica {
             turn.placement.handoff_targets(target),
         );
         let dropped = turn.options.mutation == Some(Mutation::DropHints);
-        // A namespace that is not defined any more has no owners: what it kept stays.
+        // A namespace that is no longer defined has no owners. Keep its data.
         if owners.is_empty() || !(dropped || self.hints.is_discharged(key, &handoff_targets)) {
             return;
         }

@@ -1,5 +1,5 @@
-//! Which hints there are, and what of them each owner waits for. In memory, and complete: on disk there is a
-//! record for each (`record`), from which this is made anew at every start.
+//! The in-memory index of all hints, with a delivery queue for each owner. It is rebuilt at every
+//! start from the hint records on disk (`record`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,20 +14,22 @@ use super::record::HintRecord;
 use crate::api::ReadId;
 use crate::keyspace;
 
-/// Bytes that a hint costs in memory and on disk beside its object: so many small ones are bounded as well.
+/// The bytes that a hint counts in addition to its object, for its bookkeeping in memory and on
+/// disk. This also limits the number of small hints.
 const HINT_OVERHEAD_BYTES: u64 = 512;
 
-/// Hints in the order in which they arose: creation in Unix milliseconds, then a serial.
+/// The sort key of hints: the creation time in Unix milliseconds, then a serial number.
 type Order = (u64, u64);
 
-/// One key that is kept for its owners.
+/// The hint for one key.
 #[derive(Debug)]
 struct Hint {
     record: HintRecord,
     serial: u64,
-    /// Counts changes of the object: an owner that has acknowledged an earlier one has to get this one as well.
+    /// Increases whenever the object changes. An owner that acknowledged an earlier generation must
+    /// get the object again.
     generation: u64,
-    /// Owners that have the object as it is now.
+    /// The owners that have the current generation.
     acknowledged: Vec<NodeId>,
 }
 
@@ -40,7 +42,8 @@ impl Hint {
         HINT_OVERHEAD_BYTES + u64::from(self.record.object_bytes)
     }
 
-    /// Which of `owners` get it next: those that were stood in for, then all others. Nobody: it is discharged.
+    /// The owners that get the object next: first those that this node stood in for, then all
+    /// others. If there are none, the hint is discharged.
     fn due<'a>(&'a self, owners: &'a [NodeId]) -> impl Iterator<Item = NodeId> + 'a {
         let targets_first = self.targets_first(owners);
         let is_due = move |owner: &NodeId| {
@@ -49,7 +52,7 @@ impl Hint {
         owners.iter().copied().filter(is_due)
     }
 
-    /// Whether somebody who was stood in for has it still to get.
+    /// Whether an owner that this node stood in for still lacks the object.
     fn targets_first(&self, owners: &[NodeId]) -> bool {
         owners.iter().any(|&owner| self.lacks(owner) && self.record.targets.contains(&owner))
     }
@@ -59,25 +62,25 @@ impl Hint {
     }
 }
 
-/// What one owner waits for.
+/// The hints waiting for one owner.
 #[derive(Debug, Default)]
 struct HintQueue {
     waiting: BTreeMap<Order, Bytes>,
     in_flight: usize,
-    /// Refusals and silences in a row.
+    /// The number of consecutive rejections and timeouts.
     failures: u32,
-    /// When it is offered something again; there is one timer for it.
+    /// When the next delivery attempt is due. Each owner has one timer.
     retry_mono_ms: Option<u64>,
 }
 
-/// How far the records on disk have been read since the start.
+/// The progress of reading the hint records from disk after a start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Reading {
-    /// Records from this key on have not been asked for.
+    /// The records from this key on have not been requested.
     From(Bytes),
-    /// Those from this key on are on their way.
+    /// The records from this key on are being read.
     Page(ReadId, Bytes),
-    /// All are known.
+    /// All records have been read.
     Done,
 }
 
@@ -93,12 +96,12 @@ pub(crate) struct Ledger {
     reading: Reading,
 }
 
-/// Something to offer.
+/// The next hint to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Next {
+pub(crate) struct NextHint {
     pub(crate) key: Bytes,
     pub(crate) generation: u64,
-    /// Of the object.
+    /// The size of the object.
     pub(crate) bytes: u64,
 }
 
@@ -115,20 +118,20 @@ impl Ledger {
         }
     }
 
-    /// Whether an object of this many bytes may be added to what is kept under `key`.
+    /// Whether the hint store has room for an object of this size under `key`.
     pub(crate) fn has_room(&self, key: &Bytes, object_bytes: usize, bytes_max: u64) -> bool {
         let overhead = if self.by_key.contains_key(key) { 0 } else { HINT_OVERHEAD_BYTES };
         self.bytes + overhead + object_bytes as u64 <= bytes_max
     }
 
-    /// The record of `key`, if it is kept for its owners.
+    /// The hint record of `key`, if there is one.
     pub(crate) fn record(&self, key: &Bytes) -> Option<&HintRecord> {
         self.by_key.get(key).map(|hint| &hint.record)
     }
 
-    /// Keeps `record`: the object under `key` is new or has changed, so no owner is known to have it.
+    /// Adds or updates a hint. The object is new or has changed, so no owner is known to have it.
     pub(crate) fn note(&mut self, key: &Bytes, record: HintRecord, owners: &[NodeId]) {
-        // It is kept for long, and what came with the request is not.
+        // Copy the key, so that a long-lived hint does not keep the request's buffer alive.
         let key = &Bytes::copy_from_slice(key);
         let (serial, generation) = if let Some(before) = self.by_key.remove(key) {
             self.uncount(&before);
@@ -146,15 +149,15 @@ impl Ledger {
         self.enqueue(key, owners);
     }
 
-    /// What is known of all hints is known of those that there are.
+    /// Asserts that the indexes agree with the hints.
     fn check(&self) {
         let count = self.by_key.len();
-        debug_assert_eq!(self.orders.len(), count, "each hint is known by its age");
-        debug_assert_eq!(self.stamps.len(), count, "each is known by its oldest stamp");
-        debug_assert!(count > 0 || self.bytes == 0, "no hint takes any bytes");
+        debug_assert_eq!(self.orders.len(), count, "the age index is out of date");
+        debug_assert_eq!(self.stamps.len(), count, "the timestamp index is out of date");
+        debug_assert!(count > 0 || self.bytes == 0, "an empty ledger has a size");
     }
 
-    /// Lets the owners that are next wait for it. Returns them.
+    /// Queues a hint for the owners that get it next, and returns them.
     fn enqueue(&mut self, key: &Bytes, owners: &[NodeId]) -> Vec<NodeId> {
         let Some(hint) = self.by_key.get(key) else { return Vec::new() };
         let due: Vec<_> = hint.due(owners).collect();
@@ -165,8 +168,8 @@ impl Ledger {
         due
     }
 
-    /// The oldest hint that `owner` waits for, if more may be in flight to it.
-    pub(crate) fn next(&mut self, owner: NodeId, in_flight_max: usize) -> Option<Next> {
+    /// The oldest hint for `owner`, if the limit on hints in flight allows another.
+    pub(crate) fn next(&mut self, owner: NodeId, in_flight_max: usize) -> Option<NextHint> {
         let queue = self.queues.get_mut(&owner)?;
         while queue.in_flight < in_flight_max {
             let first = queue.waiting.first_entry()?;
@@ -175,30 +178,31 @@ impl Ledger {
                 Some(hint) if hint.lacks(owner) => {
                     let bytes = u64::from(hint.record.object_bytes);
                     let generation = hint.generation;
-                    return Some(Next { key, generation, bytes });
+                    return Some(NextHint { key, generation, bytes });
                 }
-                // It has ended, or was acknowledged on another occasion.
+                // The hint has ended, or the owner has already acknowledged it.
                 _ => first.remove(),
             };
         }
         None
     }
 
-    /// What `next` named is on its way.
+    /// Marks the hint that `next` returned as in flight.
     pub(crate) fn take_off(&mut self, owner: NodeId) {
         if let Some(queue) = self.queues.get_mut(&owner) {
             let taken = queue.waiting.pop_first();
-            debug_assert!(taken.is_some(), "what leaves has waited");
+            debug_assert!(taken.is_some(), "no hint was queued");
             queue.in_flight += 1;
         }
     }
 
-    /// Counts changes of the object under `key`.
+    /// The current generation of the object under `key`.
     pub(crate) fn generation(&self, key: &Bytes) -> Option<u64> {
         self.by_key.get(key).map(|hint| hint.generation)
     }
 
-    /// `owner` has the object of this generation. Answers who is offered it next: nobody if that was the last owner.
+    /// Records that `owner` has this generation of the object. Returns the owners that get it next,
+    /// or none if this was the last.
     pub(crate) fn acknowledge(
         &mut self,
         (owner, key): (NodeId, &Bytes),
@@ -221,8 +225,8 @@ impl Ledger {
         hint.due(owners).collect()
     }
 
-    /// `owner` did not take it, or did not answer: it waits again, behind the others, so that one key that cannot be
-    /// handed over does not stop the rest. Returns failures in a row.
+    /// Requeues a hint that `owner` rejected or did not acknowledge. It goes to the back, so that
+    /// one undeliverable key does not block the others. Returns the number of consecutive failures.
     pub(crate) fn fail(&mut self, owner: NodeId, key: &Bytes, wall_ms: u64) -> u32 {
         self.land(owner);
         let Some(queue) = self.queues.get_mut(&owner) else { return 0 };
@@ -233,10 +237,10 @@ impl Ledger {
         queue.failures
     }
 
-    /// Something is no longer on its way to `owner`.
+    /// Records that a hint is no longer in flight to `owner`.
     pub(crate) fn land(&mut self, owner: NodeId) {
         if let Some(queue) = self.queues.get_mut(&owner) {
-            debug_assert!(queue.in_flight > 0, "what arrives was on its way");
+            debug_assert!(queue.in_flight > 0, "no hint was in flight");
             queue.in_flight = queue.in_flight.saturating_sub(1);
         }
     }
@@ -246,7 +250,7 @@ impl Ledger {
         self.by_key.get(key).is_some_and(|hint| hint.due(owners).next().is_none())
     }
 
-    /// Nothing is known to have arrived any more: all owners are offered it again.
+    /// Forgets all acknowledgements of a hint, so that it is offered to every owner again.
     pub(crate) fn reopen(&mut self, key: &Bytes, owners: &[NodeId]) {
         if let Some(hint) = self.by_key.get_mut(key) {
             hint.acknowledged.clear();
@@ -254,7 +258,7 @@ impl Ledger {
         }
     }
 
-    /// The hint is done with.
+    /// Removes a hint.
     pub(crate) fn forget(&mut self, key: &Bytes) {
         if let Some(hint) = self.by_key.remove(key) {
             self.uncount(&hint);
@@ -268,7 +272,8 @@ impl Ledger {
         self.stamps.remove(&(hint.record.oldest, hint.serial));
     }
 
-    /// Whether a timer is needed to offer again at this moment; an earlier one that is set already will do.
+    /// Schedules a delivery attempt. Returns whether a timer must be set, which is unnecessary if
+    /// an earlier one is pending.
     pub(crate) fn arm(&mut self, owner: NodeId, at_mono_ms: u64) -> bool {
         let Some(queue) = self.queues.get_mut(&owner) else { return false };
         let needed = queue.retry_mono_ms.is_none_or(|set| at_mono_ms < set);
@@ -278,7 +283,7 @@ impl Ledger {
         needed
     }
 
-    /// The timer rang.
+    /// Records that the owner's timer has fired.
     pub(crate) fn disarm(&mut self, owner: NodeId, mono_ms: u64) {
         if let Some(queue) = self.queues.get_mut(&owner)
             && queue.retry_mono_ms.is_some_and(|at| at <= mono_ms)
@@ -287,7 +292,7 @@ impl Ledger {
         }
     }
 
-    /// What is kept of a partition.
+    /// The hinted keys of a partition.
     pub(crate) fn keys_of(&self, partition: Partition) -> impl Iterator<Item = Bytes> {
         let begins = partition.get().to_be_bytes();
         let from = (Bound::Included(&begins[..]), Bound::Unbounded);
@@ -295,29 +300,29 @@ impl Ledger {
         keys.take_while(move |key| key.starts_with(&begins)).cloned()
     }
 
-    /// What is kept of a tree.
+    /// The hinted keys of one namespace in a partition.
     pub(crate) fn keys_in(&self, place: Place) -> impl Iterator<Item = Bytes> {
         let (from, to) = keyspace::data_range(place.partition, place.namespace, 0);
         self.by_key.range(from..to).map(|(key, _)| key.clone())
     }
 
-    /// Whether something of a tree is kept.
+    /// Whether there are hints for one namespace in a partition.
     pub(crate) fn has_any_in(&self, place: Place) -> bool {
         self.keys_in(place).next().is_some()
     }
 
-    /// Others are no members any more, and get nothing.
+    /// Drops the queues of nodes that are no longer members.
     pub(crate) fn wait_only_for(&mut self, members: &[NodeId]) {
         self.queues.retain(|owner, _| members.contains(owner));
     }
 
-    /// Owners that wait for something.
+    /// The owners that have queued hints.
     pub(crate) fn awaited(&self) -> Vec<NodeId> {
         let waits = self.queues.iter().filter(|(_, queue)| !queue.waiting.is_empty());
         waits.map(|(&owner, _)| owner).collect()
     }
 
-    /// Objects that `owner` waits for.
+    /// The number of hints that are queued or in flight for `owner`.
     pub(crate) fn count_for(&self, owner: NodeId) -> u64 {
         let count = |queue: &HintQueue| (queue.waiting.len() + queue.in_flight) as u64;
         self.queues.get(&owner).map_or(0, count)
@@ -331,13 +336,13 @@ impl Ledger {
         self.bytes
     }
 
-    /// When the oldest hint arose, in Unix milliseconds.
+    /// The creation time of the oldest hint, in Unix milliseconds.
     pub(crate) fn oldest_ms(&self) -> Option<u64> {
         self.orders.first().map(|&(created_ms, _)| created_ms)
     }
 
-    /// Nothing older than this is still to be handed over; `None` if nothing is. While the records on disk are being
-    /// read, anything may be.
+    /// The oldest timestamp in any hinted object, or `None` if there are no hints. While the
+    /// records are still being read from disk, it is zero.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         match self.reading {
             Reading::Done => self.stamps.first().map(|&(oldest, _)| oldest),
@@ -345,12 +350,12 @@ impl Ledger {
         }
     }
 
-    /// Whether all records on disk are known.
+    /// Whether all records have been read from disk.
     pub(crate) fn is_read(&self) -> bool {
         self.reading == Reading::Done
     }
 
-    /// Where to go on reading, if nothing is on its way.
+    /// The key at which to continue reading, unless a read is in progress or all are done.
     pub(crate) fn unread(&self) -> Option<Bytes> {
         match &self.reading {
             Reading::From(key) => Some(key.clone()),
@@ -358,25 +363,26 @@ impl Ledger {
         }
     }
 
-    /// A page is on its way.
+    /// Records that a page is being read.
     pub(crate) fn begin_page(&mut self, id: ReadId, from: Bytes) {
-        debug_assert_eq!(self.reading, Reading::From(from.clone()), "no record is passed over");
+        debug_assert_eq!(self.reading, Reading::From(from.clone()), "records were skipped");
         self.reading = Reading::Page(id, from);
     }
 
-    /// Whether this read is the page that is on its way.
+    /// Whether `id` is the read of the current page.
     pub(crate) fn awaits_page(&self, id: ReadId) -> bool {
         matches!(self.reading, Reading::Page(awaited, _) if awaited == id)
     }
 
-    /// The page could not be read: it is asked for again.
+    /// Records that the page could not be read, so that it is requested again.
     pub(crate) fn fail_page(&mut self) {
         if let Reading::Page(_, from) = &self.reading {
             self.reading = Reading::From(from.clone());
         }
     }
 
-    /// The page is here, and the next begins at `from`; `None` after the last.
+    /// Records that the page has arrived. The next one begins at `from`, which is `None` after the
+    /// last page.
     pub(crate) fn end_page(&mut self, from: Option<Bytes>) {
         self.reading = from.map_or(Reading::Done, Reading::From);
     }
@@ -422,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_changed_meanwhile_is_owed_anew() {
+    fn an_object_that_changed_in_flight_is_sent_again() {
         let mut ledger = Ledger::new();
         ledger.note(&key("k"), record(5, 2), &OWNERS[1..2]);
         assert!(take(&mut ledger, 2, 9).is_some());

@@ -1,23 +1,28 @@
-//! Hinted handoff: what this node keeps for owners that could not be reached, and how it comes to them (Dynamo, section
-//! 4.6).
+//! Hinted handoff: a fallback stores writes for unreachable owners and delivers them when the
+//! owners return (Dynamo, section 4.6).
 //!
-//! A fallback keeps the object as an ordinary record under its ordinary key, and beside it, in the same batch, a
-//! *hint*: so reads, joins and new versions take the ordinary path of a replica. The hint ends, and with it
-//! the object if this node is no owner, when every *current* owner has acknowledged the object as it is now.
+//! The fallback stores the object under its ordinary key, so reads, joins and new versions use the
+//! replica's ordinary code. In the same batch it stores a *hint*, which records that the object
+//! must be delivered. The hint is removed when every *current* owner has acknowledged the latest
+//! state of the object. The object is removed with it, unless this node is an owner.
 //!
-//! Invariants: whatever this node holds of a partition that it does not own has a hint (`Replica::keep`);
-//! a hint that was acknowledged is never dropped, a full store refuses new ones instead (INV-5, INV-8); a hint
-//! is as durable as the acknowledgement that rests on it, because it is in the same batch (INV-2).
+//! Invariants:
 //!
-//! Copies that an owner lacks of writes that were acknowledged without it (`write_retries`) are another thing: nobody
-//! counted them, they live in memory and may be forgotten. Left out: choosing fallbacks (`coordinator/fallback`).
+//! - Every object in a partition that this node does not own has a hint (`Replica::keep`).
+//! - An acknowledged hint is never dropped. A full hint store rejects new hints instead (INV-5,
+//!   INV-8).
+//! - A hint is as durable as the acknowledged write, because both are in the same batch (INV-2).
 //!
-//! | file | what |
+//! This module also holds the *write retries*, which resend a write to an owner that missed it.
+//! Unlike hints, they do not count towards a quorum, so they live only in memory and may be
+//! dropped. Fallbacks are chosen in `coordinator/fallback`.
+//!
+//! | file | contents |
 //! |---|---|
-//! | `record` | a hint's bytes |
-//! | `ledger` | which there are, who waits for what |
-//! | `delivery` | how they come to owners that are back |
-//! | `write_retries` | copies that an owner still lacks |
+//! | `record` | the encoding of a hint |
+//! | `ledger` | the index of hints, and each owner's queue |
+//! | `delivery` | sending hints to owners that have returned |
+//! | `write_retries` | resending writes that an owner missed |
 
 mod delivery;
 mod ledger;
@@ -49,7 +54,7 @@ use crate::turn::Turn;
 use record::{HintRecord, oldest_stamp};
 use write_retries::RetryId;
 
-/// Records read at once at the start, so that a turn stays short.
+/// The number of hint records read at once after a start. It keeps turns short.
 const PAGE_HINTS: usize = 1_024;
 
 /// A coordinator's request that this node stand in for an owner.
@@ -61,12 +66,12 @@ pub(crate) struct HintRequest {
     pub(crate) object: Bytes,
 }
 
-/// Something on its way to an owner.
+/// A write that is in flight to an owner.
 #[derive(Debug)]
 pub(super) enum Sent {
-    /// What was kept for it.
+    /// A hinted object.
     Hint(HintTransfer),
-    /// What it lacks of a write that was acknowledged without it.
+    /// A write retry.
     Retry(NodeId, RetryId),
 }
 
@@ -80,29 +85,30 @@ impl Sent {
 }
 
 impl Replica {
-    /// Owners that wait for hints, and for how many.
+    /// The owners that have queued hints, each with its number of hints.
     pub(crate) fn hinted_owners(&self) -> Vec<(NodeId, u64)> {
         let awaited = self.hints.awaited().into_iter();
         awaited.map(|owner| (owner, self.hints.count_for(owner))).collect()
     }
 
-    /// Write retries and hints for an owner.
+    /// The numbers of write retries and of hints for an owner.
     pub(crate) fn owed_to(&self, owner: NodeId) -> (u64, u64) {
         (self.write_retries.count_for(owner), self.hints.count_for(owner))
     }
 
-    /// Write retries: the first `limit`, oldest first.
+    /// The oldest `limit` write retries, oldest first.
     pub(crate) fn write_retries(&self, limit: usize) -> Vec<WriteRetryView> {
         self.write_retries.views(limit)
     }
 
-    /// How many objects this node keeps that others lack.
+    /// The number of objects that this node still has to deliver to other nodes.
     pub(crate) fn owed(&self) -> u64 {
         let unread = u64::from(!self.hints.is_read());
         self.hints.count() + self.write_retries.count() + unread
     }
 
-    /// Those of these namespaces of which this node has hints or write retries; `None` until the hints on disk have been read.
+    /// The subset of `namespaces` for which this node has hints or write retries. It is `None`
+    /// until the hints have been read from disk.
     pub(crate) fn owed_among(
         &self,
         namespaces: &BTreeSet<NamespaceId>,
@@ -118,8 +124,8 @@ impl Replica {
         Some(namespaces.iter().copied().filter(is_owed).collect())
     }
 
-    /// Other nodes own things from now on than by the record of the version `before`: what this node held of these trees is with
-    /// others, and what it keeps for owners is for those that there are now.
+    /// Reacts to a ring change since record version `before`. The `dropped` trees now belong to
+    /// other nodes, and hints and write retries are redirected to the new owners.
     pub(crate) fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, turn: &mut Turn) {
         self.leave(dropped, turn);
         self.write_retries
@@ -138,7 +144,8 @@ impl Replica {
             self.hints.reopen(&key, &others);
             self.release_if_alone(&target, &others, turn);
         }
-        // What was kept for owners is in no tree that this node has held.
+        // Hinted objects lie outside the trees that this node owned, so `dropped` does not cover
+        // them.
         if !deserted.is_empty() {
             self.leave(deserted, turn);
         }
@@ -147,14 +154,15 @@ impl Replica {
         }
     }
 
-    /// Hints of keys that have had other owners since then, or whose namespace is gone. There may be a million others.
+    /// The hinted keys whose owners have changed since version `before`, or whose namespace was
+    /// deleted. It avoids scanning the other hints, of which there may be a million.
     fn hints_moved(&self, before: u64, turn: &Turn) -> Vec<Bytes> {
         let deleted = turn.placement.deleted().filter(|(_, since)| *since > before);
         let deleted: Vec<_> = deleted.map(|(namespace, _)| namespace).collect();
         let partitions = turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all());
         let mut keys = Vec::new();
         for partition in partitions {
-            // To give a member up may change no owners, and nobody waits for it any more.
+            // Giving up on a member may change no owners, but hints must stop waiting for it.
             let owners = turn.placement.owners_in_any(partition);
             let is_given_up = owners.iter().any(|&owner| turn.placement.is_gone(owner));
             if is_given_up || !turn.placement.is_known_at(before, partition) {
@@ -168,19 +176,20 @@ impl Replica {
         keys
     }
 
-    /// Ends a hint if nobody else is to have its key. Not while that moves: others may get it after all, and this may be the only copy.
+    /// Ends a hint if no other node needs its key. That must wait while the partition moves,
+    /// because it may get other owners and this may be the only copy.
     fn release_if_alone(&mut self, target: &Target, others: &[NodeId], turn: &mut Turn) {
         if others.is_empty() && !turn.placement.is_moving(target.partition) {
             self.release(target, turn);
         }
     }
 
-    /// How much is on its way to owners.
+    /// The number of hints and write retries in flight.
     pub(crate) fn load(&self) -> usize {
         self.sent.len()
     }
 
-    /// Counts what is owed to owners at present.
+    /// Fills in the gauges for hints and write retries.
     pub(crate) fn count_owed(&self, stats: &mut NodeStats, wall_ms: u64) {
         let age_ms = |created_ms| wall_ms.saturating_sub(created_ms);
         (stats.tasks, stats.tasks_bytes) = (self.write_retries.count(), self.write_retries.bytes());
@@ -190,7 +199,7 @@ impl Replica {
 }
 
 impl Replica {
-    /// Names something that is being sent to an owner, and waits for its answer for the time of a request.
+    /// Registers a write to an owner, with the default request timeout. Returns its id.
     fn register(&mut self, sent: Sent, turn: &mut Turn) -> OpId {
         let id = turn.next_op();
         let replaced = self.sent.insert(id, sent);
@@ -200,7 +209,7 @@ impl Replica {
         id
     }
 
-    /// An owner has answered what was sent to it.
+    /// Handles an owner's reply to a hint or write retry.
     pub(crate) fn on_delivery(
         &mut self,
         from: NodeId,
@@ -218,7 +227,7 @@ impl Replica {
         }
     }
 
-    /// It will not answer. Returns whether anything was sent under this name.
+    /// Handles a hint or write retry that will get no reply. Returns whether the id belongs to one.
     pub(crate) fn delivery_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.sent.remove(&id) {
             Some(Sent::Hint(hint)) => self.handoff_failed(&hint, turn),
@@ -228,14 +237,14 @@ impl Replica {
         true
     }
 
-    /// Nothing that is on its way will be answered: the disk failed.
+    /// Fails everything in flight, because the node has halted.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
         for id in self.sent.keys().copied().collect::<Vec<_>>() {
             self.delivery_failed(id, turn);
         }
     }
 
-    /// Nothing more will come from `node`.
+    /// Fails everything in flight to `node`, which will send no more replies.
     pub(crate) fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
         let given_up = self.sent.iter().filter(|(_, sent)| sent.owner() == node);
         for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
@@ -243,13 +252,13 @@ impl Replica {
         }
     }
 
-    /// Offers an owner that can be reached what it lacks.
+    /// Sends a reachable owner its write retries and hints.
     pub(crate) fn deliver(&mut self, owner: NodeId, turn: &mut Turn) {
         self.offer_write_retries(owner, turn);
         self.hand_off(owner, turn);
     }
 
-    /// A coordinator wants this node to stand in for an owner.
+    /// Handles a coordinator's request to act as a fallback.
     pub(crate) fn on_hint(&mut self, asker: Asker, request: HintRequest, turn: &mut Turn) {
         let (owner, bytes) = (request.owner, request.object.len());
         let (target, incoming) =
@@ -267,10 +276,13 @@ impl Replica {
         self.work(Work::Join { asker, target, incoming, fallback_for: Some(owner) }, turn);
     }
 
-    /// What to say of a write that was stamped so long ago that its owners may soon refuse it as forgotten: this node has
-    /// said meanwhile that it has nothing so old to send (see `stability`). It must be stamped anew, as if something
-    /// had outranked it. A version of siblings cannot be; it is late only after twice the time, which is what
-    /// watermarks leave.
+    /// The reply to a write that is too old for a fallback to accept. This node's low watermark has
+    /// already promised that it will send nothing so old (see `stability`), so the owners might
+    /// reject the hint as forgotten.
+    ///
+    /// An `lww` write is reported as superseded, so that it gets a new timestamp. A sibling cannot
+    /// be restamped. It is rejected only after twice the time, which is the margin that watermarks
+    /// leave.
     fn too_late(target: &Target, header: &Header, turn: &Turn) -> Option<WriteResult> {
         let (now, margin_ms) = (turn.clock.last(), turn.options.max_clock_skew_ms);
         let age_ms = now.millis().saturating_sub(header.written().millis());
@@ -307,7 +319,8 @@ impl Replica {
         Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
     }
 
-    /// The batch that a fallback reveals when it does not take a write. *Superseded* carries a stamp of its clock.
+    /// The batch that must be durable before a fallback's rejection is sent. *Superseded* carries a
+    /// timestamp from the fallback's clock.
     pub(super) fn revealed_by(result: &WriteResult, turn: &Turn) -> BatchId {
         match result {
             WriteResult::Superseded { by, .. } => turn.clock_bound_batch(*by),
@@ -315,7 +328,7 @@ impl Replica {
         }
     }
 
-    /// Whether this node may keep this many bytes more for a key's owners.
+    /// Checks that the hint store has room for an object of this size.
     pub(crate) fn hint_room(
         &mut self,
         target: &Target,
@@ -333,7 +346,7 @@ impl Replica {
         Err(Why::HintsFull(limit_bytes))
     }
 
-    /// Writes that this object is owed to the owners of its key.
+    /// Writes the hint that this object must be delivered to the key's owners.
     pub(in crate::replica) fn add_hint(
         &mut self,
         target: &Target,
@@ -369,7 +382,7 @@ impl Replica {
         }
     }
 
-    /// Goes on reading the hints of an earlier run, if nothing is on its way.
+    /// Reads the next page of hints from an earlier run, unless a read is in progress.
     pub(crate) fn read_hints(&mut self, turn: &mut Turn) {
         let Some(from) = self.hints.unread() else { return };
         let id = turn.store.next_read();
@@ -378,7 +391,7 @@ impl Replica {
         turn.effects.push(Effect::List { id, family: Family::Hints, from, to, limit: PAGE_HINTS });
     }
 
-    /// How many hints there are, once all on disk are known.
+    /// The number of hints, once all have been read from disk.
     pub(crate) fn hints_known(&self) -> Option<u64> {
         self.hints.is_read().then(|| self.hints.count())
     }
@@ -388,7 +401,8 @@ impl Replica {
         self.hints.awaits_page(id)
     }
 
-    /// A page of hints has been read from disk. One that could not be is asked for again with the next tick.
+    /// Handles a page of hints from disk. A page that could not be read is requested again at the
+    /// next tick.
     pub(crate) fn on_hints_listed(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
         let Ok(page) = page else { return self.hints.fail_page() };
         let last = page.entries.last().map(|(key, _)| key.clone());
@@ -406,14 +420,15 @@ impl Replica {
         }
     }
 
-    /// A hint of an earlier run goes on.
+    /// Restores a hint from an earlier run.
     fn resume(&mut self, key: &Bytes, record: HintRecord, turn: &mut Turn) {
         match turn.placement.target_of(key) {
             Some(target) if turn.placement.is_abandoned(target.place()) => {
                 self.forget_hint(key, turn);
             }
-            // Nobody owns what is in a namespace that the configuration does not define any more. It stays on disk for the day that
-            // it does again, and must not keep everybody from forgetting until then.
+            // A namespace that the configuration no longer defines has no owners. Its hint stays on
+            // disk in case the namespace returns, but must not hold back the stable time until
+            // then.
             Some(target) if turn.placement.policy(target.namespace).is_none() => {}
             Some(target) => {
                 let others = turn.placement.handoff_targets(&target);

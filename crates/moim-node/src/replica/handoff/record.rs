@@ -1,4 +1,5 @@
-//! A hint as it is kept on disk, under the same key as the object that it is about. `docs/disk-format.md`.
+//! The on-disk encoding of a hint, which is stored under the same key as its object. See
+//! `docs/disk-format.md`.
 
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;
@@ -9,22 +10,25 @@ use moim_core::quorum::COPIES_MAX;
 
 const FORMAT: u8 = 1;
 
-/// What a fallback owes: that every owner gets the object it keeps.
+/// A fallback's record that an object must be delivered to every owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HintRecord {
-    /// When the hint arose, in Unix milliseconds.
+    /// When the hint was created, in Unix milliseconds.
     pub(crate) created_ms: u64,
-    /// The oldest stamp in the object.
+    /// The oldest timestamp in the object.
     pub(crate) oldest: Hlc,
-    /// Bytes of the encoded object.
+    /// The size of the encoded object.
     pub(crate) object_bytes: u32,
-    /// The owners that could not be reached. They get it first, the other owners after them.
+    /// The owners that were unreachable. They get the object before the other owners.
     pub(crate) targets: Vec<NodeId>,
 }
 
 impl HintRecord {
     pub(crate) fn encode(&self) -> Bytes {
-        assert!(self.targets.len() <= usize::from(COPIES_MAX), "no decoder takes more owners");
+        assert!(
+            self.targets.len() <= usize::from(COPIES_MAX),
+            "a hint has too many owners to decode"
+        );
         let mut out = Vec::with_capacity(32 + 8 * self.targets.len());
         out.put_u8(FORMAT);
         out.put_u64(self.created_ms);
@@ -52,7 +56,7 @@ impl HintRecord {
         Ok(Self { created_ms, oldest, object_bytes, targets })
     }
 
-    /// Adds an owner that could not be reached; there are never more than copies.
+    /// Adds an owner that was unreachable. The list never exceeds the maximum number of replicas.
     pub(crate) fn add_target(&mut self, owner: NodeId) {
         if !self.targets.contains(&owner) && self.targets.len() < usize::from(COPIES_MAX) {
             self.targets.push(owner);
@@ -60,7 +64,7 @@ impl HintRecord {
     }
 }
 
-/// The oldest stamp that whoever sends this object sends.
+/// The oldest timestamp in an object.
 pub(crate) fn oldest_stamp(header: &Header) -> Hlc {
     let versions = header.version_headers().map(|version| version.written);
     versions.fold(header.written(), Hlc::min)

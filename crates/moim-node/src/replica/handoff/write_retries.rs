@@ -1,14 +1,18 @@
-//! Write retries: copies that an owner still lacks, of writes that reached their quorum (or their deadline) without it.
+//! Write retries: resends a write to an owner that had not stored it when the write ended.
 //!
-//! Each has an id, a key, a target, its age and its attempts, offered again with back-off until the owner
-//! has it; one that it does not take goes behind the others. Bounded in bytes: beyond it the oldest are given up and
-//! counted, and read repair brings them. Retries live in memory: a coordinator that restarts forgets them, and again read
-//! repair brings them.
+//! A retry is repeated with exponential back-off until the owner has the object. A retry that fails
+//! moves behind the owner's other retries. Retries live only in memory and have a size limit. Above
+//! the limit, the oldest are dropped and counted, and a restart drops all of them. Read repair and
+//! anti-entropy then deliver those writes.
 //!
-//! What nobody needs any more is not sent: a version that this node's own replica has seen outranked (whoever coordinated
-//! the newer one owes that), and a version that has fallen out of every replica's Merkle trees because it expired. Should
-//! the owner hold an older one that still lives, the trees differ there, and comparing brings it what outranks that; so
-//! what may be forgotten (`stability`) does not depend on retries.
+//! Two kinds of retries are dropped as unnecessary:
+//!
+//! - The local replica holds a newer version. The coordinator of that version is responsible for
+//!   delivering it.
+//! - The version has expired and is in no replica's Merkle trees any more. If the owner holds an
+//!   older live version, the trees differ, and anti-entropy sends it the header that supersedes it.
+//!
+//! `stability` therefore does not depend on retries being delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,10 +35,10 @@ use crate::target::Target;
 use crate::turn::Timer;
 use crate::turn::Turn;
 
-/// Bytes that a retry costs beside its object.
+/// The bytes that a retry counts in addition to its object.
 const RETRY_OVERHEAD_BYTES: u64 = 256;
 
-/// Names a retry on this node, in the order in which they are offered.
+/// Identifies a retry on this node. Retries are sent in the order of their ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RetryId(pub(crate) u64);
 
@@ -43,7 +47,7 @@ struct WriteRetry {
     target: Target,
     stored: Stored,
     created_ms: u64,
-    /// When the request began that the copy is of.
+    /// When the original request began.
     begun: Hlc,
     attempts: u32,
     in_flight: bool,
@@ -55,18 +59,18 @@ impl WriteRetry {
     }
 }
 
-/// What one owner still lacks.
+/// The write retries for one owner.
 #[derive(Debug, Default)]
 struct RetryQueue {
     retries: BTreeMap<RetryId, WriteRetry>,
     by_key: BTreeMap<Bytes, RetryId>,
     in_flight: InFlight,
     failures: u32,
-    /// When it is offered again; there is one timer for it.
+    /// When the next attempt is due. Each owner has one timer.
     retry_mono_ms: Option<u64>,
 }
 
-/// Copies on their way to one owner.
+/// The retries in flight to one owner.
 #[derive(Debug, Default)]
 struct InFlight {
     copies: usize,
@@ -74,7 +78,8 @@ struct InFlight {
 }
 
 impl InFlight {
-    /// Whether one more of this size may go along. One alone always may, or the largest objects would never go.
+    /// Whether another retry of this size may be sent. One is always allowed, because otherwise the
+    /// largest objects could never be sent.
     fn has_room(&self, bytes: u64, options: &Options) -> bool {
         self.copies == 0
             || self.copies < options.tasks_in_flight_max
@@ -96,22 +101,23 @@ impl InFlight {
 #[derive(Debug, Default)]
 pub(crate) struct WriteRetries {
     queues: BTreeMap<NodeId, RetryQueue>,
-    /// All retries by when their requests began.
+    /// All retries, ordered by the start of their requests.
     by_begun: BTreeSet<(Hlc, NodeId, RetryId)>,
     bytes: u64,
     count: u64,
     next: u64,
 }
 
-/// Looks for copies that are still worth offering, each at `tasks_in_flight_max` of them, in one turn.
+/// How many batches of up to `tasks_in_flight_max` retries one turn examines while it skips
+/// unnecessary ones.
 const OUTLIVED_ROUNDS_MAX: usize = 32;
 
-/// So many times the grace of compaction must have passed before a copy is offered without its expired value: a header
-/// takes the value away from whoever joins it, so a clock that is further ahead than is tolerated must not make one for
-/// others whose clocks are right.
+/// How many of compaction's grace periods must pass before a retry is sent without its expired
+/// value. Joining a bare header removes the value, so a node whose clock is too far ahead must not
+/// send one to nodes whose clocks are right.
 const RETRY_GRACES: u64 = 3;
 
-/// A copy to offer now.
+/// A retry to send now.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) id: RetryId,
@@ -120,7 +126,7 @@ pub(crate) struct Offer {
 }
 
 impl WriteRetries {
-    /// Adds an object that `node` lacks; joins it with what is already to be retried of the key.
+    /// Adds an object that `node` lacks, joining it with any pending retry for the same key.
     fn add(&mut self, node: NodeId, target: &Target, stored: Stored, (wall_ms, begun): (u64, Hlc)) {
         let queue = self.queues.entry(node).or_default();
         let known = queue.by_key.get(&target.data_key).copied();
@@ -134,7 +140,8 @@ impl WriteRetries {
                 Ok(Joined::Incoming) => stored,
                 Ok(Joined::Merged(object)) => match Stored::readable(&object) {
                     Some(both) => both,
-                    // The owner would take neither both nor one after the other: comparisons bring it what it lacks.
+                    // The owner could not store the two together, in either order. Leave the
+                    // difference to anti-entropy.
                     None => return,
                 },
                 Ok(Joined::Unchanged) | Err(_) => return,
@@ -142,7 +149,8 @@ impl WriteRetries {
             let before_bytes = retry.object_bytes();
             self.bytes = self.bytes + joined.encoded.len() as u64 - before_bytes;
             retry.stored = joined;
-            // What is in flight is older: its answer must not end the retry, even when that is in flight again.
+            // The object in flight is older. A new id keeps its reply from ending the updated
+            // retry.
             if std::mem::take(&mut retry.in_flight) {
                 queue.in_flight.land(before_bytes);
                 self.next += 1;
@@ -169,11 +177,11 @@ impl WriteRetries {
         self.check();
     }
 
-    /// What is known of all retries is known of those that there are.
+    /// Asserts that the index and the totals agree with the retries.
     fn check(&self) {
         let count = self.by_begun.len() as u64;
-        debug_assert_eq!(self.count, count, "each retry is known by its age");
-        debug_assert!(count > 0 || self.bytes == 0, "no retry takes any bytes");
+        debug_assert_eq!(self.count, count, "the age index is out of date");
+        debug_assert!(count > 0 || self.bytes == 0, "bytes are counted without any retry");
     }
 
     fn rename(&mut self, node: NodeId, id: RetryId, new: RetryId) {
@@ -185,7 +193,8 @@ impl WriteRetries {
         queue.retries.insert(new, retry);
     }
 
-    /// This node's own replica holds `object` now: older versions of an `lww` key are not retried.
+    /// Drops the retries of older versions of an `lww` key, now that the local replica holds
+    /// `header`.
     pub(crate) fn outrank(&mut self, data_key: &Bytes, header: &Header, stats: &mut NodeStats) {
         if self.count == 0 {
             return;
@@ -205,7 +214,7 @@ impl WriteRetries {
         }
     }
 
-    /// Gives up what nodes lack that own it no more.
+    /// Drops the retries for nodes that no longer own the key.
     pub(crate) fn keep_for(&mut self, is_owner: impl Fn(&Target, NodeId) -> bool) {
         let all = self.queues.iter().flat_map(|(&node, queue)| {
             queue.retries.iter().map(move |(&id, retry)| (node, id, retry))
@@ -216,18 +225,18 @@ impl WriteRetries {
         }
     }
 
-    /// Whether a copy of this namespace is retried.
+    /// Whether there are retries for this namespace.
     pub(crate) fn has_any_of(&self, namespace: moim_core::NamespaceId) -> bool {
         let mut retries = self.queues.values().flat_map(|queue| queue.retries.values());
         retries.any(|retry| retry.target.namespace == namespace)
     }
 
-    /// When the oldest request began of which a copy is retried.
+    /// The start time of the oldest request that has a retry.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.by_begun.first().map(|&(begun, ..)| begun)
     }
 
-    /// Gives up the oldest retries until the bound holds.
+    /// Drops the oldest retries until the size limit is met.
     pub(crate) fn trim(&mut self, options: &Options, stats: &mut NodeStats) {
         while self.bytes > options.tasks_bytes_max {
             let Some(&(_, node, id)) = self.by_begun.first() else { return };
@@ -236,7 +245,7 @@ impl WriteRetries {
         }
     }
 
-    /// The next copies to offer to `node`, oldest first, as many as may be in flight.
+    /// The next retries to send to `node`, oldest first, up to the in-flight limits.
     pub(crate) fn offers(&mut self, node: NodeId, options: &Options) -> Vec<Offer> {
         let Some(queue) = self.queues.get_mut(&node) else { return Vec::new() };
         let mut offers = Vec::new();
@@ -256,7 +265,8 @@ impl WriteRetries {
         offers
     }
 
-    /// The owner has the offered copy (or something newer). Nothing happens if the retry has grown since.
+    /// Removes a retry whose object, or a newer one, the owner now has. Does nothing if the retry
+    /// was updated after it was sent.
     pub(crate) fn delivered(&mut self, node: NodeId, id: RetryId, stats: &mut NodeStats) {
         let in_flight = self
             .queues
@@ -272,8 +282,8 @@ impl WriteRetries {
         }
     }
 
-    /// The owner did not take it, or did not answer: others come first the next time, which it may well take. Returns how
-    /// long to wait before the next offer, in milliseconds.
+    /// Moves a retry that the owner rejected or did not answer behind the others, which the owner
+    /// may still accept. Returns the delay before the next attempt, in milliseconds.
     pub(crate) fn failed(&mut self, node: NodeId, id: RetryId, options: &Options) -> u32 {
         let Some(queue) = self.queues.get_mut(&node) else { return options.task_retry_max_ms };
         queue.failures = queue.failures.saturating_add(1);
@@ -288,7 +298,8 @@ impl WriteRetries {
         options.task_retry_ms.saturating_mul(1 << doublings).min(options.task_retry_max_ms)
     }
 
-    /// Whether a timer is needed to offer again at this moment; an earlier one that is set already will do.
+    /// Schedules an attempt. Returns whether a timer must be set, which is unnecessary if an
+    /// earlier one is pending.
     pub(crate) fn arm(&mut self, node: NodeId, at_mono_ms: u64) -> bool {
         let Some(queue) = self.queues.get_mut(&node) else { return false };
         let needed = queue.retry_mono_ms.is_none_or(|set| at_mono_ms < set);
@@ -298,7 +309,7 @@ impl WriteRetries {
         needed
     }
 
-    /// The timer rang.
+    /// Records that the owner's timer has fired.
     pub(crate) fn disarm(&mut self, node: NodeId, mono_ms: u64) {
         if let Some(queue) = self.queues.get_mut(&node)
             && queue.retry_mono_ms.is_some_and(|at| at <= mono_ms)
@@ -307,7 +318,7 @@ impl WriteRetries {
         }
     }
 
-    /// Whether `node` still lacks anything.
+    /// Whether there are retries for `node`.
     pub(crate) fn has_any_for(&self, node: NodeId) -> bool {
         self.count_for(node) > 0
     }
@@ -362,7 +373,7 @@ fn view(node: NodeId, id: RetryId, retry: &WriteRetry) -> WriteRetryView {
 }
 
 impl Replica {
-    /// Keeps for `node` an object that it lacks, of a request that began at `begun`.
+    /// Adds a write retry for `node`, for a request that began at `begun`.
     pub(crate) fn add_write_retry(
         &mut self,
         node: NodeId,
@@ -381,7 +392,7 @@ impl Replica {
         }
     }
 
-    /// Offers `node` what it still lacks, if it can be reached.
+    /// Sends the next retries to `node`, if it is reachable.
     pub(crate) fn offer_write_retries(&mut self, node: NodeId, turn: &mut Turn) {
         if !self.write_retries.has_any_for(node) {
             return;
@@ -399,7 +410,7 @@ impl Replica {
         }
     }
 
-    /// Values that compaction gives back need not be sent first.
+    /// Strips the expired values that compaction would reclaim anyway.
     fn without_given_back(encoded: Bytes, turn: &Turn) -> Bytes {
         let grace_ms = turn.options.max_clock_skew_ms.saturating_mul(RETRY_GRACES);
         match keyspace::reclaim(&encoded, turn.passed_ms(), grace_ms) {
@@ -408,9 +419,9 @@ impl Replica {
         }
     }
 
-    /// The next copies to offer. What is in no comparison any more, and what has outlived every value of its namespace, is
-    /// dropped: to an owner that was away for long, most of what it lacks has, and sending it would make of each expiry
-    /// a message.
+    /// The next retries to send. Retries that are in no Merkle tree any more, or older than their
+    /// namespace's maximum TTL, are dropped. After a long outage that applies to most of them, and
+    /// sending them would cost a message for every expired value.
     fn offers_that_matter(&mut self, node: NodeId, turn: &mut Turn) -> Vec<Offer> {
         let mut offers = Vec::new();
         for _ in 0..OUTLIVED_ROUNDS_MAX {
@@ -432,7 +443,7 @@ impl Replica {
         offers
     }
 
-    /// Whether it is a version in `lww` that has expired, in a slice that has passed on every clock.
+    /// Whether the object is an expired `lww` version whose slice has passed on every clock.
     fn is_in_no_tree(encoded: &Bytes, turn: &Turn) -> bool {
         let passed_ms = turn.now.wall_ms.saturating_sub(turn.options.max_clock_skew_ms);
         match Object::decode(encoded.clone()) {
@@ -441,7 +452,7 @@ impl Replica {
         }
     }
 
-    /// The owner has answered an offer.
+    /// Handles the owner's reply to a retry.
     pub(super) fn on_retry_reply(
         &mut self,
         node: NodeId,
@@ -450,8 +461,8 @@ impl Replica {
         turn: &mut Turn,
     ) {
         match result {
-            // What is too large together with what the owner holds stays so until somebody resolves both, and who
-            // resolves them writes to all.
+            // Siblings that are too large together stay so until a client resolves them, and that
+            // write goes to all owners.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
             | WriteResult::Refused(Why::Forgotten | Why::TooLarge) => {
@@ -462,7 +473,7 @@ impl Replica {
         }
     }
 
-    /// It is time to offer again what `node` lacks.
+    /// Handles the retry timer of `node`.
     pub(crate) fn on_retry_due(&mut self, node: NodeId, turn: &mut Turn) {
         self.write_retries.disarm(node, turn.now.mono_ms);
         self.offer_write_retries(node, turn);
@@ -485,7 +496,7 @@ mod tests {
 
     const OWNER: NodeId = NodeId(3);
 
-    /// A copy of this key, of a request that began at this number.
+    /// Adds a retry whose key and start time are both derived from `number`.
     fn add(retries: &mut WriteRetries, number: u64) {
         let key = number.to_be_bytes();
         let partition = PartitionCount::DEFAULT.partition(1).expect("below 4096");
@@ -502,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_lets_others_come_first() {
+    fn a_rejected_retry_moves_behind_the_others() {
         let options = Options { tasks_in_flight_max: 2, ..Options::default() };
         let mut retries = WriteRetries::default();
         (1..=3).for_each(|number| add(&mut retries, number));
@@ -516,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_given_up_however_often_they_were_offered() {
+    fn the_oldest_retries_are_dropped_regardless_of_attempts() {
         let mut options = Options::default();
         let (mut retries, mut stats) = (WriteRetries::default(), NodeStats::default());
         (1..=3).for_each(|number| add(&mut retries, number));
