@@ -1,9 +1,9 @@
-//! What a request costs in the node alone: processor time of three nodes with N=3 and R=W=2, peer frames encoded and
-//! decoded as over a socket, without sockets, disk or clients.
+//! Measures the CPU time of a request in the node alone. Three nodes run with N=3 and R=W=2. Peer
+//! frames are encoded and decoded as for a socket, but there are no sockets, disks or clients.
 //!
-//! `cargo bench -p moim-node --bench turn -- [set|get|mix] [requests a turn] [requests]`. The instructions that one
-//! request takes do not depend on what else the machine does: `valgrind --tool=callgrind --toggle-collect='*measured*'` on the
-//! binary counts them.
+//! Run `cargo bench -p moim-node --bench turn -- [set|get|mix] [requests a turn] [requests]`. For a
+//! figure that does not depend on the machine's load, count the instructions per request by running
+//! the binary under `valgrind --tool=callgrind --toggle-collect='*measured*'`.
 #![expect(clippy::print_stdout, reason = "the result")]
 
 use bytes::{Bytes, BytesMut};
@@ -24,7 +24,7 @@ struct Machine {
     node: Node,
     inputs: Vec<Input>,
     effects: Vec<Effect>,
-    /// Frames for each peer, by its number less one.
+    /// The outgoing frames for each peer, indexed by its number minus one.
     out: Vec<Vec<u8>>,
 }
 
@@ -83,7 +83,7 @@ impl Cluster {
         cluster
     }
 
-    /// Every node turns once; what it sends is with its peers afterwards.
+    /// Runs one turn on every node, and delivers the messages that it sends.
     fn pass(&mut self) {
         for at in 0..self.machines.len() {
             let machine = &mut self.machines[at];
@@ -126,7 +126,7 @@ impl Cluster {
         }
     }
 
-    /// Clients of the first node ask `per_turn` requests at a time, `requests` in all.
+    /// Sends `requests` requests to the first node, `per_turn` at a time.
     fn run(&mut self, requests: u64, per_turn: u64, request: impl Fn(u64) -> Request) {
         let mut asked = 0;
         self.answered = 0;
@@ -138,7 +138,7 @@ impl Cluster {
             while self.answered < asked {
                 self.pass();
             }
-            // About what a loaded node sees.
+            // Advance the clock about as often as on a loaded node.
             if asked % 64 == 0 {
                 self.now.mono_ms += 1;
                 self.now.wall_ms += 1;
@@ -147,7 +147,7 @@ impl Cluster {
     }
 }
 
-/// Time that this thread was on a processor, in nanoseconds: what else the machine does is left out.
+/// The CPU time of this thread in nanoseconds, which excludes other load on the machine.
 fn processor_ns() -> u64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
     text.split(' ').next().and_then(|field| field.parse().ok()).expect("a number")
@@ -158,7 +158,7 @@ fn request(number: u64, action: Action) -> Request {
     Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None }
 }
 
-/// What is measured, by a name of its own for `--toggle-collect`.
+/// The measured code. It is a separate function so that `--toggle-collect` can select it.
 #[inline(never)]
 fn measured(
     cluster: &mut Cluster,

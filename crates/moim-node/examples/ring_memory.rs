@@ -1,5 +1,5 @@
-//! What a node keeps in memory of the others: `cargo run --release -p moim-node --example ring_memory`. Fails if that is more
-//! than is stated.
+//! Measures how much memory a node needs for the other members of its cluster, and fails if that
+//! exceeds the stated limit. Run it with `cargo run --release -p moim-node --example ring_memory`.
 #![expect(clippy::print_stdout, reason = "the result")]
 
 use moim_core::ring::{Member, PartitionCount, Ring};
@@ -8,10 +8,11 @@ use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::{Namespace, Namespaces};
 use moim_node::{Boot, Node, Now, wire};
 
-/// Nodes that are booted for each size, so that one of them can be told from chance.
+/// The number of nodes started for each cluster size, to average out noise.
 const BOOTED: u64 = 20;
 
-/// What a node may take for no others, and for each: its own tables of partitions, and names, addresses and places.
+/// The memory limits: a base amount for the node's partition tables, and an amount per member for
+/// its name, addresses and placement.
 const OWN_KIB_MAX: u64 = 512;
 const MEMBER_KIB_MAX: u64 = 4;
 
@@ -35,7 +36,8 @@ fn info(node: u64) -> MemberInfo {
 
 fn resident_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it says so");
+    let line =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the status has VmRSS");
     line.split_whitespace().next().and_then(|kib| kib.parse().ok()).expect("a number")
 }
 
@@ -59,7 +61,7 @@ fn main() {
             };
             Node::new(now, boot).expect("boots")
         };
-        // The first one also makes room that the others find.
+        // The first node also allocates memory that the others reuse.
         kept.push(boot());
         let before = resident_kib();
         kept.extend((0..BOOTED).map(|_| boot()));

@@ -58,7 +58,7 @@ impl Drain {
 
     /// Records that the announcement was sent to these peers.
     pub(crate) fn said_to(&mut self, peers: impl IntoIterator<Item = NodeId>) {
-        debug_assert!(self.is_unsaid(), "peers are told once that this node stops");
+        debug_assert!(self.is_unsaid(), "the drain was announced twice");
         *self = Self::Awaits(peers.into_iter().collect());
     }
 

@@ -259,7 +259,7 @@ impl Answer {
 /// progress.
 pub(crate) fn last_whole_hash<T>(keys: &[(u32, T)]) -> Option<u32> {
     let (first, last) = (keys.first()?.0, keys.last()?.0);
-    debug_assert!(first <= last, "a page has its keys in the order of their hashes");
+    debug_assert!(first <= last, "the keys of a page must be in hash order");
     if first == last { last.checked_add(1) } else { Some(last) }
 }
 
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_to_its_own_question_alone() {
+    fn an_answer_matches_only_its_own_question() {
         let answers = [
             Answer::Begun(Hlc::ZERO),
             Answer::Spans(Vec::new(), true),
@@ -293,6 +293,9 @@ mod tests {
             let fitting: Vec<_> = steps.into_iter().filter(|&step| answer.is_to(step)).collect();
             assert_eq!(fitting, [steps[at]], "{answer:?}");
         }
-        assert!(steps.into_iter().all(|step| Answer::Passed(7).is_to(step)), "any may come late");
+        assert!(
+            steps.into_iter().all(|step| Answer::Passed(7).is_to(step)),
+            "any question may be too late"
+        );
     }
 }

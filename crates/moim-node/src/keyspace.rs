@@ -84,7 +84,7 @@ pub fn data_range(partition: Partition, namespace: NamespaceId, from_hash: u32) 
     put_prefix(&mut from, partition, namespace, from_hash);
     let after = (u64::from(partition.get()) << 32 | u64::from(namespace.0)) + 1;
     let [_, _, to @ ..] = after.to_be_bytes();
-    debug_assert!(from[..] < to[..], "a tree's keys end before those of the next");
+    debug_assert!(from[..] < to[..], "the key range of a tree is empty");
     (from.freeze(), Bytes::copy_from_slice(&to))
 }
 
@@ -93,7 +93,10 @@ pub(crate) fn data_ranges(places: impl Iterator<Item = Place>) -> Vec<(Bytes, By
     let mut ranges: Vec<(Bytes, Bytes)> = Vec::new();
     let mut last: Option<Place> = None;
     for place in places {
-        debug_assert!(last.is_none_or(|last| last < place), "trees come in order, each once");
+        debug_assert!(
+            last.is_none_or(|last| last < place),
+            "the trees must be sorted and distinct"
+        );
         let (from, to) = data_range(place.partition, place.namespace, 0);
         let follows = last.is_some_and(|last| {
             last.partition == place.partition && last.namespace.0 + 1 == place.namespace.0
@@ -177,7 +180,7 @@ pub(crate) fn refill_write(pending: Vec<Partition>) -> Write {
         return Write::Delete { family, key };
     }
     let value = encode_partitions(pending.iter().copied());
-    debug_assert!(decode_partitions(&value).eq(pending), "a restart fills other partitions");
+    debug_assert!(decode_partitions(&value).eq(pending), "the partitions do not round-trip");
     Write::Put { family, key, value }
 }
 
@@ -198,7 +201,10 @@ pub(crate) fn encode_complete(
     let mut runs: Vec<(u16, u16, Hlc)> = Vec::new();
     for (partition, until) in reached {
         let at = partition.get();
-        debug_assert!(runs.last().is_none_or(|&(_, last, _)| last < at), "runs are made in order");
+        debug_assert!(
+            runs.last().is_none_or(|&(_, last, _)| last < at),
+            "the partitions must be sorted"
+        );
         match runs.last_mut() {
             Some((_, last, same)) if *last + 1 == at && *same == until => *last = at,
             _ => runs.push((at, at, until)),
@@ -256,7 +262,7 @@ impl StoredTrees {
 pub(crate) fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     const KEY_BYTES: usize = 8 + 1 + 2 + 4 + 1;
     const VALUE_BYTES: usize = 8 + 8;
-    const _: () = assert!(KEY_BYTES < TREES_END.len(), "`TREES_END` is behind every cell");
+    const _: () = assert!(KEY_BYTES < TREES_END.len(), "`TREES_END` must sort after every cell");
     let put_key = |bytes: &mut BytesMut, id: CellId| {
         bytes.put_u64(id.slice.end_ms());
         bytes.put_u8(id.slice.class());
@@ -323,7 +329,8 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
         Ok(moim_core::object::Reclaim::Shrink(header)) => {
             Reclaim::Replace(header.encode().to_vec())
         }
-        // Nothing to give back, or damage, which reads report and compaction must not hide.
+        // Either there is nothing to reclaim, or the object is damaged. Reads report damage, so
+        // compaction must not hide it.
         Ok(moim_core::object::Reclaim::Keep) | Err(_) => Reclaim::Keep,
     }
 }
@@ -332,7 +339,7 @@ fn put_prefix(bytes: &mut BytesMut, partition: Partition, namespace: NamespaceId
     bytes.put_u16(partition.get());
     bytes.put_u32(namespace.0);
     bytes.put_u32(hash);
-    debug_assert_eq!(bytes.len(), PREFIX_BYTES, "a key begins where the room does");
+    debug_assert_eq!(bytes.len(), PREFIX_BYTES, "the buffer was not empty");
 }
 
 #[cfg(test)]
@@ -343,7 +350,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn how_far_a_node_was_complete_round_trips(reached: BTreeMap<u8, bool>, namespaces: u64) {
+        fn complete_times_round_trip(reached: BTreeMap<u8, bool>, namespaces: u64) {
             let until = |late| Hlc::from_millis(7 + u64::from(late));
             let reached = reached.into_iter().filter_map(|(at, late)| {
                 Some((partition(u16::from(at))?, until(late)))

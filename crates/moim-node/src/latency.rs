@@ -13,7 +13,8 @@ const STEPS: u32 = 4;
 /// The total number of buckets. The last starts at 57 seconds and has no upper bound.
 const BUCKETS: usize = 64;
 
-const _: () = assert!(EXACT_MS.is_multiple_of(STEPS), "the first doubling is cut into whole steps");
+const _: () =
+    assert!(EXACT_MS.is_multiple_of(STEPS), "the first doubling must divide into whole steps");
 
 /// The total count at which all counts are halved.
 pub(crate) const FADE_AT: u32 = 1_024;
@@ -36,13 +37,13 @@ impl Latencies {
     pub(crate) fn record(&mut self, ms: u64) {
         let at = bucket_of(ms);
         let is_within = at == BUCKETS - 1 || u64::from(upper_ms(at)) >= ms;
-        debug_assert!(is_within, "a quantile is never lower than what was observed");
+        debug_assert!(is_within, "the latency is above the end of its bucket");
         self.buckets[at] += 1;
         self.count += 1;
         if self.count >= FADE_AT {
             self.fade();
         }
-        debug_assert!(self.count < FADE_AT, "what is old gives way to what is new");
+        debug_assert!(self.count < FADE_AT, "the counts did not fade");
     }
 
     /// Halves all counts, so that new observations weigh more.
@@ -66,7 +67,7 @@ impl Latencies {
     /// Returns the latency that at least `per_mille` thousandths of the observations do not exceed, or `None` if there
     /// are no observations.
     pub(crate) fn quantile_ms(&self, per_mille: u32) -> Option<u32> {
-        assert!(per_mille <= 1_000, "a quantile is a share");
+        assert!(per_mille <= 1_000, "the quantile is above 100 %");
         if self.count == 0 {
             return None;
         }
@@ -76,7 +77,7 @@ impl Latencies {
             below += u64::from(bucket);
             below >= rank
         });
-        debug_assert!(at.is_some(), "all that were counted are in some bucket");
+        debug_assert!(at.is_some(), "the buckets do not add up to the count");
         at.map(upper_ms)
     }
 }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_count_and_old_ones_fade() {
+    fn quantiles_follow_recent_latencies() {
         let mut latencies = Latencies::default();
         assert_eq!(latencies.quantile_ms(950), None);
         for ms in 1..=10 {
@@ -129,7 +130,7 @@ mod tests {
             latencies.record(2);
         }
         assert!(latencies.count() < FADE_AT);
-        assert_eq!(latencies.quantile_ms(999), Some(2), "what was slow long ago is forgotten");
+        assert_eq!(latencies.quantile_ms(999), Some(2), "old latencies have faded");
         latencies.clear();
         assert_eq!(latencies.count(), 0);
     }

@@ -12,7 +12,7 @@ pub(crate) type Owners = SmallVec<[NodeId; 4]>;
 pub(crate) type Centres = SmallVec<[u32; 2]>;
 
 const _: () =
-    assert!(2 * COPIES_MAX as u32 <= u32::BITS, "owners, and those that come, have a bit each");
+    assert!(2 * COPIES_MAX as u32 <= u32::BITS, "every current and next owner needs a bit");
 
 /// A key's current owners and, during a ring change, its future owners. A request must reach its level in both sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +77,7 @@ pub(crate) fn nearest_first(
     let mut order: SmallVec<[usize; 4]> = (0..owners.len()).collect();
     order.sort_by_key(|&at| (at >= usize::from(sets.in_force), centre >> at & 1 == 0));
     let next: u32 = order.iter().enumerate().map(|(place, &at)| is_next(at) << place).sum();
-    debug_assert_eq!(count(next), count(sets.next), "the same owners come, in another order");
+    debug_assert_eq!(count(next), count(sets.next), "reordering changed the next owners");
     (order.iter().map(|&at| owners[at]).collect(), OwnerSets { next, ..sets })
 }
 
@@ -129,7 +129,8 @@ pub(crate) fn majority(copies: u8) -> u8 {
 }
 
 fn count(owners: u32) -> u8 {
-    // All of a list, as mostly, are its first ones: those are counted by one instruction, which not all processors have for others.
+    // Usually the set is a prefix of the list. A prefix can be counted with one instruction,
+    // whereas not every CPU has one for counting arbitrary bits.
     let are_first = owners & owners.wrapping_add(1) == 0;
     let count = if are_first { owners.trailing_ones() } else { owners.count_ones() };
     u8::try_from(count).expect("at most 32")
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn levels_by_data_centre_count_its_owners() {
-        // Owners 0 to 2 are here, 3 and 4 elsewhere, where 5 comes.
+        // Owners 0 to 2 are in this data centre. Owners 3 and 4 are in another, where 5 is a next
+        // owner.
         let sets = OwnerSets { in_force: 5, next: 0b10_1111 };
         let centres = Centres::from_slice(&[0b00_0111, 0b11_1000]);
         let groups = |level: Level| {
@@ -154,11 +156,11 @@ mod tests {
         assert_eq!(groups(Level::Quorum), [(5, 4)]);
         let nowhere = Centres::from_slice(&[0, 0b1_1111]);
         let voters = OwnerSets::at_rest(5).voters_for(Level::LocalOne, &nowhere);
-        assert_eq!(voters[0].count(), 5, "none is here: anybody counts");
+        assert_eq!(voters[0].count(), 5, "without local owners, all owners count");
     }
 
     #[test]
-    fn the_nearest_come_first_and_keep_what_they_are() {
+    fn local_owners_come_first_and_stay_in_their_sets() {
         let owners = Owners::from_iter([1, 2, 3, 4, 5].map(NodeId));
         let sets = OwnerSets { in_force: 4, next: 0b11001 };
         let (order, moved) = nearest_first((owners, sets), 0b01100);

@@ -77,7 +77,7 @@ impl Reason {
 const _: () = {
     let mut at = 0;
     while at < REASONS.len() {
-        assert!(REASONS[at].at() == at, "a reason finds its share in the order of `REASONS`");
+        assert!(REASONS[at].at() == at, "a reason's index must match `REASONS`");
         at += 1;
     }
 };
@@ -113,7 +113,7 @@ const WINDOW_MS_MAX: u64 = 2_000;
 /// The number of latencies needed for a meaningful p99.
 const SAMPLES_MIN: u32 = 50;
 
-const _: () = assert!(SAMPLES_MIN < FADE_AT / 4, "enough are left when latencies fade");
+const _: () = assert!(SAMPLES_MIN < FADE_AT / 4, "fading would leave too few samples");
 
 /// After a good window, the rate rises by itself divided by this number.
 const RISE: u64 = 4;
@@ -125,7 +125,7 @@ const NEAR_PERCENT: u64 = 75;
 /// The smallest increase is the maximum rate divided by this number.
 const RISE_MIN: u64 = 1_024;
 
-const _: () = assert!(WINDOW_MS < WINDOW_MS_MAX, "a window with few samples is a longer one");
+const _: () = assert!(WINDOW_MS < WINDOW_MS_MAX, "a window with few samples must be able to grow");
 
 /// The adaptive rate limiter. See the module's documentation.
 #[derive(Debug)]
@@ -223,7 +223,7 @@ impl RateLimiter {
     pub fn observe(&mut self, mono_ms: u64, latency_ms: u64) {
         self.roll(mono_ms);
         if self.free.take().is_some() {
-            // What was sent while nobody asked says nothing of what clients bear.
+            // The traffic of an idle period says nothing about the rate that clients tolerate.
             self.begin_window(mono_ms);
         }
         self.window.record(latency_ms);
@@ -271,7 +271,7 @@ impl RateLimiter {
             self.shares[other.at()].asked_ms.is_some_and(|at| mono_ms < at + ACTIVE_MS)
         };
         let weights: u64 = REASONS.iter().filter(active).map(|other| other.weight()).sum();
-        assert!(weights >= reason.weight(), "who asks counts itself");
+        assert!(weights >= reason.weight(), "the caller's weight is missing");
         let part = (self.rate() * reason.weight() / weights).max(1);
         if reason == Reason::Refill { part.max(self.refill_min) } else { part }
     }
@@ -285,14 +285,14 @@ impl RateLimiter {
         }
         let p99_ms = self.window.quantile_ms(990);
         match p99_ms {
-            // Nobody is in the way.
+            // There are no clients to slow down.
             None => self.free = Some(self.rate().saturating_mul(2).min(self.rate_max)),
             Some(p99_ms) => self.judge(p99_ms),
         }
         self.p99_ms = p99_ms;
         self.begin_window(mono_ms);
         let is_within = (self.rate_min..=self.rate_max).contains(&self.rate());
-        debug_assert!(is_within, "background work is neither stopped nor let loose");
+        debug_assert!(is_within, "the rate is outside its limits");
     }
 
     fn begin_window(&mut self, mono_ms: u64) {
@@ -312,7 +312,8 @@ impl RateLimiter {
         }
         if quiet {
             self.quiet_p99_ms = Some(match self.quiet_p99_ms {
-                // One bad moment is soon forgotten, a new normal is learnt within seconds.
+                // A single spike barely moves the baseline, but a lasting change is learnt within
+                // seconds.
                 Some(before) if p99_ms > before => before + (p99_ms - before).div_ceil(8),
                 Some(before) => before - (before - p99_ms).div_ceil(2),
                 None => p99_ms,
@@ -338,7 +339,7 @@ impl Share {
     fn credit_up_to(&mut self, mono_ms: u64, rate: u64) {
         let earned = rate.saturating_mul(mono_ms.saturating_sub(self.credited_ms)) / 1_000;
         if earned == 0 {
-            // Not enough time for a whole byte: it goes on counting.
+            // Too little time has passed to earn a whole byte, so let it accumulate.
             return;
         }
         self.credited_ms = mono_ms;
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn without_clients_it_runs_at_the_ceiling() {
+    fn without_clients_the_rate_is_the_maximum() {
         let mut limiter = limiter();
         run(&mut limiter, 0..20_000, &[Reason::Repair], |_| None);
         assert_eq!(limiter.view().rate_bytes_per_second, MAX);
@@ -401,11 +402,11 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_suffer_slow_it_to_the_floor_and_never_below() {
+    fn high_latency_lowers_the_rate_to_the_minimum_but_no_further() {
         let mut limiter = limiter();
         run(&mut limiter, 0..2_000, &[], |_| Some(3));
         assert_eq!(limiter.view().quiet_p99_ms, Some(3));
-        // Anything at all in the background triples the latency: the floor is where it must end.
+        // Any background work triples the latency, so the rate must fall to the minimum.
         run(&mut limiter, 2_000..12_000, &[Reason::Repair], |_| Some(9));
         let bytes = run(&mut limiter, 12_000..13_000, &[Reason::Repair], |_| Some(30));
         assert!(bytes >= MIN / 2, "{bytes} bytes: no progress");
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn refill_has_a_floor_of_its_own() {
+    fn refill_has_its_own_minimum_rate() {
         let mut limiter = limiter();
         let slow = |_: u64| Some(30);
         run(&mut limiter, 0..2_000, &[], |_| Some(3));
@@ -426,9 +427,10 @@ mod tests {
     }
 
     #[test]
-    fn it_settles_where_clients_begin_to_notice() {
+    fn the_rate_settles_where_latency_begins_to_rise() {
         let mut limiter = limiter();
-        // A disk that does 2 MB a second beside the clients: what is sent faster than that queues up before them.
+        // Model a disk with 2 MB per second to spare. Faster background traffic queues up ahead of
+        // the clients.
         let queued = std::cell::Cell::new(0);
         let latency = |bytes: u64| {
             queued.set((queued.get() + bytes).saturating_sub(2_000));
@@ -437,35 +439,35 @@ mod tests {
         run(&mut limiter, 0..2_000, &[], |_| Some(2));
         run(&mut limiter, 2_000..30_000, &[Reason::Refill], latency);
         let bytes = run(&mut limiter, 30_000..60_000, &[Reason::Refill], latency);
-        assert!(bytes > 30 * 500_000, "a quarter of what there is at least: {bytes}");
-        assert!(bytes < 30 * 2_000_000, "does not trample on clients: {bytes}");
+        assert!(bytes > 30 * 500_000, "at least a quarter of the capacity is used: {bytes}");
+        assert!(bytes < 30 * 2_000_000, "the spare capacity is not exceeded: {bytes}");
         assert!(queued.get() < 2_000_000, "the queue is short: {}", queued.get());
     }
 
     #[test]
-    fn clients_that_come_back_find_what_they_bore() {
+    fn returning_clients_restore_the_rate_that_they_tolerated() {
         let mut limiter = limiter();
         run(&mut limiter, 0..2_000, &[], |_| Some(3));
         assert_eq!(limiter.view().is_suffered_by_clients(), Some(false));
         run(&mut limiter, 2_000..3_500, &[Reason::Repair], |_| Some(9));
         assert_eq!(limiter.view().is_suffered_by_clients(), Some(true));
         run(&mut limiter, 3_500..12_000, &[Reason::Repair], |_| Some(9));
-        // The window that goes on may still be a good one.
+        // The current window may still raise the rate once.
         let limit = limiter.view().rate_bytes_per_second * 5 / 4;
         run(&mut limiter, 12_000..30_000, &[Reason::Repair], |_| None);
         assert_eq!(limiter.view().is_suffered_by_clients(), None);
-        assert_eq!(limiter.view().rate_bytes_per_second, MAX, "nobody asks");
+        assert_eq!(limiter.view().rate_bytes_per_second, MAX, "there are no clients");
         limiter.observe(30_000, 3);
         assert!(limiter.view().rate_bytes_per_second <= limit, "{:?}", limiter.view());
-        // The burst that was saved up at the higher rate is not theirs to pay, either.
+        // The clients must not pay for the burst that was saved up at the higher rate either.
         let bytes = run(&mut limiter, 30_001..30_101, &[Reason::Repair], |_| Some(3));
         assert!(bytes <= limit / 5 + MESSAGE, "{bytes} bytes at once");
     }
 
     #[test]
-    fn what_was_never_sent_is_not_known_to_be_borne() {
+    fn an_unused_rate_is_not_raised() {
         let mut limiter = limiter();
-        // A tenth of the floor, for a minute.
+        // Send a tenth of the minimum rate for a minute.
         for now_ms in (1_000..60_000).step_by(400) {
             assert_eq!(limiter.grant(now_ms, Reason::Hint, MESSAGE), Grant::Go);
             limiter.observe(now_ms, 3);
@@ -474,16 +476,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_normal_is_learnt() {
+    fn a_lasting_rise_in_latency_becomes_the_baseline() {
         let mut limiter = limiter();
         run(&mut limiter, 0..2_000, &[], |_| Some(1));
-        // Clients themselves became slower, whatever the background does.
+        // The clients became slower regardless of the background work.
         run(&mut limiter, 2_000..60_000, &[Reason::Repair], |_| Some(20));
         assert!(limiter.view().rate_bytes_per_second > MAX / 8, "{:?}", limiter.view());
     }
 
     #[test]
-    fn reasons_share_by_weight_and_take_over_from_the_idle() {
+    fn reasons_share_the_rate_by_weight_and_use_idle_shares() {
         let mut limiter = limiter();
         run(&mut limiter, 0..20_000, &[Reason::Hint, Reason::Repair], |_| None);
         let [hint, repair, ..] = limiter.view().shares;
@@ -491,7 +493,10 @@ mod tests {
         assert!((17..=23).contains(&ratio), "hints get twice as much: {ratio} tenths");
         let before = limiter.view().shares[1].bytes;
         run(&mut limiter, 30_000..31_000, &[Reason::Repair], |_| None);
-        assert!(limiter.view().shares[1].bytes - before > MAX / 2, "alone it has everything");
+        assert!(
+            limiter.view().shares[1].bytes - before > MAX / 2,
+            "a lone reason gets the whole rate"
+        );
     }
 
     #[test]

@@ -15,12 +15,13 @@ pub(crate) struct Stored {
 impl Stored {
     pub(crate) fn new(object: Object) -> Self {
         let encoded = object.encode();
-        // Decoding anew makes values slices of the encoded bytes, so that memory holds them once.
+        // Decode the object again, so that its values are slices of the encoded bytes and are
+        // stored only once.
         let header = match (Self::decode(encoded.clone()), object) {
             (Ok(stored), _) => stored.header,
             (Err(_too_long), Object::Siblings(siblings)) => Header::Siblings(siblings),
             (Err(_too_long), Object::Lww(_)) => {
-                Header::of(&encoded).expect("its bytes were made of one version")
+                Header::of(&encoded).expect("the bytes encode a single version")
             }
         };
         Self { header, encoded }
@@ -33,7 +34,7 @@ impl Stored {
     /// then keeps its own siblings, and nothing is lost, until a client that has read both resolves them.
     pub(crate) fn readable(object: &Object) -> Option<Self> {
         let values = object.versions().iter().filter_map(Version::value);
-        // Known without copying them.
+        // Check the size before copying the values.
         let is_too_large = values.map(Bytes::len).sum::<usize>() > OBJECT_BYTES_MAX;
         if is_too_large { None } else { Self::decode(object.encode()).ok() }
     }
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_has_the_times_at_hand_and_the_value_is_in_the_bytes() {
+    fn the_header_holds_the_times_and_the_bytes_hold_the_value() {
         let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
         let (written, dot) = (Hlc::from_millis(5), Dot { actor, counter: 1 });
         let object = Object::Lww(Version::of_value(written, dot, Bytes::from(vec![7; 2_048])));
@@ -94,6 +95,6 @@ mod tests {
         assert!(Stored::decode(stored.encoded.slice(..20)).is_err());
         let mut long = stored.encoded.to_vec();
         long.resize(OBJECT_BYTES_MAX + 1, 7);
-        assert!(Stored::decode(long.into()).is_err(), "longer than what may be read back");
+        assert!(Stored::decode(long.into()).is_err(), "the object is too long to decode");
     }
 }

@@ -1,10 +1,11 @@
-//! Scripts: one behaviour a file in `tests/scripts`, commands with the output that was recorded, readable as
-//! documentation. `MOIM_RECORD=1 cargo test -p moim-node --test scripts` records anew; read the difference before you
-//! keep it.
+//! Runs the test scripts in `tests/scripts`. Each file tests one behaviour and can be read as
+//! documentation. It lists commands with their recorded output. To record the output again, run
+//! `MOIM_RECORD=1 cargo test -p moim-node --test scripts`, and review the difference before you
+//! commit it.
 //!
-//! A script drives real nodes over a network and disks that do what they are told: everything is delivered and synced
-//! at once, unless a script holds it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on should stop where it stands")]
+//! A script drives real nodes over a fake network and fake disks. Messages are delivered and
+//! batches are synced at once, unless the script holds them back.
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod changes;
 mod programs;
@@ -39,7 +40,7 @@ const START_MS: u64 = 1_000_000;
 struct Machine {
     node: Option<Node>,
     disk: MemoryEngine,
-    /// Batches handed over and not yet synced.
+    /// Batches that were committed but are not synced yet.
     unsynced: VecDeque<(BatchId, moim_storage::Batch)>,
     holds_disk: bool,
     /// Reads of keys that the disk has not answered yet, while a script holds them.
@@ -47,12 +48,13 @@ struct Machine {
     skew_ms: i64,
     inputs: Vec<Input>,
     starts: u64,
-    /// The number in its addresses: its own, or that of the node in whose place it was begun.
+    /// The number in the node's addresses. It is the node's id, or the id of the node that it
+    /// replaced.
     address: u64,
 }
 
 impl Machine {
-    /// With an empty disk, and not started.
+    /// A machine with an empty disk and no running node.
     fn new(address: u64) -> Self {
         Self {
             node: None,
@@ -96,26 +98,26 @@ struct World {
     time_ms: u64,
     cut: BTreeSet<(u64, u64)>,
     network: VecDeque<(u64, u64, Message)>,
-    /// What is on its way from one node to another for as long as a script says.
+    /// The messages that a script is delaying, by sender and receiver.
     delayed: BTreeMap<(u64, u64), Vec<Message>>,
     next_request: u64,
     answers: BTreeMap<RequestId, Outcome>,
     contexts: BTreeMap<String, Context>,
-    /// What was read of keys, and when, by those that watch them.
+    /// The state of each watched key at the time of the watch.
     watched: BTreeMap<String, Watched>,
-    /// Nodes that say that they speak the protocol of the first version.
+    /// The nodes that claim to speak the protocol of release 1.
     old: BTreeSet<u64>,
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
     options: Options,
-    /// Nodes that found the cluster.
+    /// The number of founding nodes.
     founders: usize,
-    /// Nodes on each machine, by their numbers.
+    /// The number of nodes on each machine.
     shards: u64,
     trace: bool,
     /// Whether requests are collected, so that a node takes them in one turn.
     collects: bool,
-    /// Bytes of comparisons on the wire.
+    /// The bytes that anti-entropy has sent.
     exchanged_bytes: usize,
     out: String,
 }
@@ -151,7 +153,8 @@ fn namespaces() -> Namespaces {
 }
 
 impl World {
-    /// So many machines, each of so many nodes. `how` is `apart` if nobody is connected yet, and `old` if all run an older version.
+    /// Creates a cluster of `machines` machines with `shards` nodes each. `how` is `apart` if no
+    /// nodes are connected yet, and `old` if all run an older version.
     fn new((machines, shards): (u64, u64), how: &str, options: Options) -> Self {
         let (count, apart) = (machines * shards, how == "apart");
         let mut world = Self {
@@ -290,7 +293,7 @@ impl World {
         }
     }
 
-    /// Syncs, delivers and turns until nothing is left to do.
+    /// Syncs disks, delivers messages and runs turns until nothing is left to do.
     fn settle(&mut self) {
         loop {
             let ids: Vec<u64> = self.machines.keys().copied().collect();
@@ -341,7 +344,7 @@ impl World {
         machine.inputs.push(Input::Durable(last));
     }
 
-    /// Lets time pass, in steps that no timer outruns.
+    /// Advances the time in steps that are shorter than any timer.
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(10) {
             self.time_ms += 10;
@@ -360,7 +363,7 @@ impl World {
         }
     }
 
-    /// A node ends for good, and another one begins at its address with an empty disk.
+    /// Replaces a node with a new one that has the same address and an empty disk.
     fn begin_anew(&mut self, id: u64, new: u64) {
         self.crash(id);
         self.machines.insert(new, Machine::new(id));
@@ -504,7 +507,7 @@ impl World {
             }
             "show" => return format!("{:?}", self.contexts[words[1]]),
             "pass" => self.pass(words[1].parse().expect("milliseconds")),
-            // What background work sends at the most, at nodes that start from now on.
+            // Sets the maximum rate of background work for nodes that start from now on.
             "pace" => {
                 self.options.background_bytes_per_second_max = words[1].parse().expect("bytes");
             }
@@ -521,7 +524,7 @@ impl World {
         String::new()
     }
 
-    /// What happens to a node or between two; false if the command is none of these.
+    /// Injects a fault into a node or a link. Returns `false` if the command is not a fault.
     fn disturb(&mut self, words: &[&str]) -> bool {
         let node = |at: usize| words[at].parse::<u64>().expect("a node");
         match words[0] {
@@ -581,13 +584,14 @@ impl World {
         true
     }
 
-    /// From now on nothing passes between two nodes, and neither is told.
+    /// Silently drops all further messages between two nodes.
     fn hang(&mut self, one: u64, other: u64) {
         self.cut.insert((one, other));
         self.cut.insert((other, one));
     }
 
-    /// Every start of a node is another coordinator: each writes a cart, knowing what went before.
+    /// Restarts nodes and writes a cart after each start, using the latest context. Every start
+    /// adds a new actor to the clock.
     fn generations(&mut self, key: &str, count: u64) {
         for number in 0..count {
             let id = 1 + number % 3;
@@ -605,7 +609,8 @@ impl World {
         }
     }
 
-    /// So many new keys each second, for so many seconds. Says how many keys the node's disk has then.
+    /// Writes a number of new keys each second for a number of seconds. Returns how many keys are
+    /// on the node's disk afterwards.
     fn sessions<'a>(
         &mut self,
         node: u64,
@@ -625,7 +630,7 @@ impl World {
         format!("{} keys on disk", page.entries.len())
     }
 
-    /// A context as only a client makes it: so many epochs of a node, which it will begin next, at their last counters.
+    /// A forged context that contains a node's next `epochs` epochs, each at its highest counter.
     fn made_up(&self, node: u64, epochs: u32) -> Context {
         let run = node * 0x10 + self.machines[&node].starts;
         let dot = |serial| {
@@ -635,7 +640,8 @@ impl World {
         Context::Siblings((1..=epochs).map(dot).collect())
     }
 
-    /// What a node shows of itself, and repairs, which show their end.
+    /// Runs the commands that show a node's state, and those that start a repair and show its
+    /// result.
     fn look<'a>(&mut self, words: &[&str], option: &impl Fn(&str) -> Option<&'a str>) -> String {
         let node: u64 = words.get(1).and_then(|word| word.parse().ok()).unwrap_or(0);
         match words[0] {
@@ -689,7 +695,7 @@ impl World {
         String::new()
     }
 
-    /// How a node that is up is, in some respect.
+    /// Describes one aspect of a running node's state.
     fn state(&self, node: u64, respect: &str) -> String {
         let node = self.machines[&node].node.as_ref().expect("up");
         let stats = node.stats();
@@ -731,7 +737,7 @@ impl World {
         )
     }
 
-    /// What a node knows of the members: how each is, and who reports it.
+    /// A node's view of the members: each one's state, and the members that suspect it.
     fn members(&self, node: u64) -> String {
         let node = self.machines[&node].node.as_ref().expect("up");
         let describe = |member: moim_node::status::MemberView| {
@@ -744,7 +750,7 @@ impl World {
         node.members().into_iter().map(describe).collect::<Vec<_>>().join("; ")
     }
 
-    /// What a node keeps for others, and how many records it has on disk.
+    /// A node's hints, and the number of records on its disk.
     fn hints(&self, id: u64) -> String {
         let machine = &self.machines[&id];
         let records = |family| {
@@ -826,7 +832,7 @@ impl World {
     }
 }
 
-/// A value as scripts write it; `a*9` is nine times `a`.
+/// Parses a value in a script. `a*9` means `a` repeated nine times.
 fn value(text: &str) -> Bytes {
     match text.split_once('*') {
         Some((text, times)) => text.repeat(times.parse().expect("a number")).into(),
@@ -845,7 +851,7 @@ fn text(version: &Version) -> String {
     }
 }
 
-/// How busy members are, a line each, with the two keys that are asked for most.
+/// Formats one line per member with its load and its two hottest keys.
 fn heat(members: Vec<(NodeId, HeatAnswer)>) -> String {
     let of = |(node, report): (NodeId, HeatAnswer)| {
         let report = match report {
@@ -895,7 +901,7 @@ fn run(script: &str) -> String {
         writeln!(out, "> {command}").unwrap();
         if let Some(count) = command.strip_prefix("nodes ") {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
-            // What is only looked at would stand between the messages that matter.
+            // Staleness checks would clutter the traces of messages.
             let mut options = Options { staleness_one_in: 0, ..Options::default() };
             match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
@@ -906,7 +912,7 @@ fn run(script: &str) -> String {
                 }
                 _ => assert!(["", "apart", "old"].contains(&limit), "no limit is {limit}"),
             }
-            // Three machines of two nodes are `3x2`.
+            // `3x2` means three machines with two nodes each.
             let (machines, shards) = count.split_once('x').unwrap_or((count, "1"));
             let number = |text: &str| text.parse().expect("a number");
             world = Some(World::new((number(machines), number(shards)), limit, options));
@@ -937,7 +943,7 @@ fn every_script_says_what_was_recorded() {
         if record {
             std::fs::write(&path, &output).unwrap();
         } else {
-            assert!(output == script, "{} says now:\n{output}", path.display());
+            assert!(output == script, "the output of {} has changed:\n{output}", path.display());
         }
     }
 }

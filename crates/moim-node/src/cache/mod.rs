@@ -43,7 +43,8 @@ enum Key {
     Long(Bytes),
 }
 
-const _: () = assert!(size_of::<Key>() == size_of::<(u64, Bytes)>(), "short keys cost no room");
+const _: () =
+    assert!(size_of::<Key>() == size_of::<(u64, Bytes)>(), "inline keys must not enlarge an entry");
 
 impl Key {
     fn new(key: &Bytes) -> Self {
@@ -53,7 +54,7 @@ impl Key {
                 bytes[..key.len()].copy_from_slice(key);
                 Self::Short(length, bytes)
             }
-            // It stays, and what came with the request does not.
+            // Copy the key, so that the entry does not keep the request's buffer alive.
             _ => Self::Long(Bytes::copy_from_slice(key)),
         }
     }
@@ -188,12 +189,12 @@ impl Cache {
     }
 
     pub(crate) fn get(&self, at: At) -> &CacheEntry {
-        self.place(at.0).expect("an entry stands where it was found until it is removed")
+        self.place(at.0).expect("an entry does not move until it is removed")
     }
 
     pub(crate) fn get_mut(&mut self, at: At) -> &mut CacheEntry {
         let entry = self.place_mut(at.0).and_then(Option::as_mut);
-        entry.expect("an entry stands where it was found until it is removed")
+        entry.expect("an entry does not move until it is removed")
     }
 
     /// Records that the whole entry was used.
@@ -237,7 +238,7 @@ impl Cache {
 
     /// Adds a key, which must not be in the cache yet.
     pub(crate) fn insert(&mut self, key: &Bytes, object: CachedObject, batch: BatchId) {
-        assert!(self.find(key).is_none(), "the hand would visit a key twice");
+        assert!(self.find(key).is_none(), "the key is already cached");
         let tag = self.tag(key);
         let mut entry = CacheEntry {
             key: Key::new(key),
@@ -251,7 +252,7 @@ impl Cache {
         entry.note_use();
         self.bytes += entry.bytes();
         let at = self.take_place();
-        *self.place_mut(at).expect("it was just made") = Some(entry);
+        *self.place_mut(at).expect("the position was just allocated") = Some(entry);
         self.index.insert(tag, at);
         self.len += 1;
         self.check();
@@ -259,10 +260,7 @@ impl Cache {
 
     fn take_place(&mut self) -> u32 {
         if let Some(at) = self.free.pop() {
-            debug_assert!(
-                self.place(at).is_none(),
-                "an entry stands where it is until it is removed"
-            );
+            debug_assert!(self.place(at).is_none(), "an entry does not move until it is removed");
             return at;
         }
         if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
@@ -271,7 +269,7 @@ impl Cache {
         let chunk = self.chunks.len() - 1;
         let place = self.chunks[chunk].len();
         self.chunks[chunk].push(None);
-        u32::try_from(chunk * CHUNK_ENTRIES + place).expect("what memory holds has 32-bit numbers")
+        u32::try_from(chunk * CHUNK_ENTRIES + place).expect("positions fit in 32 bits")
     }
 
     /// Removes the stale entries of one chunk, and returns the next chunk if there is one. Working one chunk at a time
@@ -281,7 +279,7 @@ impl Cache {
         chunk: usize,
         is_stale: impl Fn(&[u8], BatchId) -> bool,
     ) -> Option<usize> {
-        let first = u32::try_from(chunk * CHUNK_ENTRIES).expect("places have 32-bit numbers");
+        let first = u32::try_from(chunk * CHUNK_ENTRIES).expect("positions fit in 32 bits");
         let count = self.chunks.get(chunk).map_or(0, Vec::len);
         for at in (first..).take(count) {
             if self.place(at).is_some_and(|entry| is_stale(entry.key.bytes(), entry.batch)) {
@@ -294,7 +292,7 @@ impl Cache {
     /// Removes an entry.
     pub(crate) fn remove(&mut self, at: At) {
         let entry = self.place_mut(at.0).and_then(Option::take);
-        let entry = entry.expect("an entry stands where it was found until it is removed");
+        let entry = entry.expect("an entry does not move until it is removed");
         self.index.remove(entry.tag, at.0);
         self.evicted_read_tick = self.evicted_read_tick.max(entry.read_tick);
         self.free.push(at.0);
@@ -306,8 +304,8 @@ impl Cache {
     fn check(&self) {
         let full = self.chunks.len().saturating_sub(1) * CHUNK_ENTRIES;
         let places = full + self.chunks.last().map_or(0, Vec::len);
-        debug_assert_eq!(self.len + self.free.len(), places, "a place is taken, or free");
-        debug_assert!(self.len > 0 || self.bytes == 0, "what nobody takes would evict others");
+        debug_assert_eq!(self.len + self.free.len(), places, "a position is neither used nor free");
+        debug_assert!(self.len > 0 || self.bytes == 0, "an empty cache has a size");
     }
 
     /// Advances the CLOCK hand by one position. The entry there is evicted if it is durable and has gone unused for its
@@ -367,8 +365,8 @@ impl Cache {
         keys: impl Iterator<Item = &'key Bytes>,
         mut met: impl FnMut(usize, (u64, u64)),
     ) {
-        // Each loop's steps are independent of each other, so that the processor waits for many of them at a time; what
-        // they read is summed up, or they would be left out as useless.
+        // The iterations of each loop are independent, so their cache misses overlap. The loaded
+        // values are summed so that the compiler does not remove the loads.
         let tags: Vec<Tag> = keys.map(|key| self.tag(key)).collect();
         for &tag in &tags {
             self.index.prefetch(tag);
@@ -398,12 +396,12 @@ mod tests {
     use super::*;
 
     fn key(number: u32) -> Bytes {
-        // Short ones and long ones.
+        // Mix short and long keys.
         format!("{number:0width$}", width = if number.is_multiple_of(3) { 60 } else { 8 }).into()
     }
 
     #[test]
-    fn what_was_inserted_is_found_and_what_the_hand_took_is_not() {
+    fn inserted_keys_are_found_until_they_are_evicted() {
         let mut cache = Cache::new(1, usize::MAX);
         for number in 0..2_000 {
             let batch = BatchId(u64::from(number % 2) * 9);
@@ -413,7 +411,7 @@ mod tests {
         for number in 0..2_000 {
             let at = cache.find(&key(number)).unwrap();
             assert_eq!(cache.get(at).batch.0, u64::from(number % 2) * 9);
-            // The even ones are durable; every other of them has been used.
+            // The even keys are durable, and every second one of them has been used.
             cache.get_mut(at).rounds = u8::from(number % 4 == 2);
         }
         for _ in 0..4 * CHUNK_ENTRIES {
@@ -426,7 +424,7 @@ mod tests {
             .prefetch(left.iter().map(|&number| key(number)).collect::<Vec<_>>().iter(), |_, _| {
                 panic!("nothing is kept")
             });
-        // Their places are used again.
+        // The positions of evicted entries are reused.
         let chunks = cache.chunks.len();
         for number in 2_000..2_500 {
             cache.insert(&key(number), CachedObject::Nothing, BatchId(1));
@@ -436,7 +434,7 @@ mod tests {
         while cache.step(BatchId(10), |_| false) {
             steps += 1;
         }
-        assert_eq!((cache.len(), cache.bytes()), (0, 0), "until nothing is left to meet");
+        assert_eq!((cache.len(), cache.bytes()), (0, 0), "everything is evicted in the end");
         assert!(steps <= 8 * CHUNK_ENTRIES, "two rounds of the hand");
     }
 }

@@ -33,7 +33,7 @@ impl CachedObject {
                 debug_assert_eq!(
                     Header::of(&stored.encoded),
                     Some(stored.header),
-                    "what is kept as bytes is read again"
+                    "the cached bytes must decode to the same header"
                 );
                 Self::Encoded(stored.encoded)
             }
@@ -67,7 +67,7 @@ impl CachedObject {
     pub(crate) fn stored(&self) -> Option<Stored> {
         match self {
             Self::Nothing => None,
-            Self::Header(_) => unreachable!("a value is taken for one that is in memory"),
+            Self::Header(_) => unreachable!("only the header is cached"),
             Self::Encoded(encoded) => {
                 Some(Stored { header: header(encoded), encoded: encoded.clone() })
             }

@@ -171,7 +171,7 @@ impl Heat {
         };
         HeatReport {
             rate: rate(self.requests),
-            // Counted until the last second ended.
+            // This count excludes the current second.
             replica_rate: (self.replica_requests / ONE).saturating_mul(1_000_000)
                 / self.span_ms.max(FADE_MS),
             usage: self.usage,
@@ -207,14 +207,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_takes_half_is_named_within_a_second_and_soon_forgotten() {
+    fn a_hot_key_is_reported_within_a_second_and_soon_forgotten() {
         let (mut heat, hot) = (Heat::default(), target("hot"));
         second(&mut heat, 1, &hot);
         let report = heat.report(2_000);
         let within = |rate: u64, wanted: u64| rate.abs_diff(wanted) <= wanted / 10;
         assert!(within(report.rate, 1_000_000), "{}", report.rate);
         assert_eq!(report.keys[0].key, "hot");
-        // Some hundred of its requests were looked at so far.
+        // Only about a hundred of its requests have been sampled so far.
         assert!(report.keys[0].rate.abs_diff(500_000) <= 100_000, "{}", report.keys[0].rate);
         assert_eq!(report.partitions[0].0, hot.partition);
         (2..40).for_each(|at| second(&mut heat, at, &target("next")));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_keep_time_hide_no_key() {
+    fn periodic_requests_cannot_hide_a_key() {
         for rhythm in 2..=40 {
             let (mut heat, keys) = (Heat::default(), [target("a"), target("b")]);
             (0..20_000).for_each(|at| heat.count(&keys[usize::from(at % rhythm == 0)]));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_after_a_long_silence() {
+    fn all_counts_decay_after_a_long_idle_time() {
         let mut heat = Heat::default();
         second(&mut heat, 1, &target("hot"));
         heat.advance(1_000_000, 0);

@@ -15,7 +15,7 @@ use crate::target::Target;
 /// The number of keys that are tracked.
 const COUNTERS: usize = 128;
 
-const _: () = assert!(KEYS_MAX <= COUNTERS, "a report names keys that have a counter");
+const _: () = assert!(KEYS_MAX <= COUNTERS, "every reported key needs a counter");
 
 /// The number of bytes of each key that are stored.
 pub(crate) const KEY_BYTES_MAX: usize = 128;
@@ -73,9 +73,9 @@ impl SpaceSaving {
             self.counts.push(weight);
             self.counters.push(counter);
         }
-        debug_assert!(self.counts.len() <= COUNTERS, "keys are counted in fixed room");
+        debug_assert!(self.counts.len() <= COUNTERS, "there are too many counters");
         let sizes = [self.fingerprints.len(), self.counters.len()];
-        debug_assert_eq!(sizes, [self.counts.len(); 2], "a key, its count and the rest are one");
+        debug_assert_eq!(sizes, [self.counts.len(); 2], "the parallel lists differ in length");
     }
 
     /// Returns all values that decay: the counts and their errors.
@@ -109,13 +109,13 @@ mod tests {
 
     /// Checks the paper's error bounds on a stream with a few frequent keys.
     #[test]
-    fn counts_are_never_too_low_and_too_high_by_their_error_at_the_most() {
+    fn counts_overestimate_by_at_most_their_error() {
         let partition = crate::keyspace::partition(0).unwrap();
         let (mut sketch, mut exact) = (SpaceSaving::default(), BTreeMap::<Vec<u8>, u64>::new());
         let (mut drawn, total) = (1_u64, 50_000);
         for _ in 0..total {
             drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            // Half of the time one of few, and so on.
+            // Draw from a skewed distribution, in which low keys are much more frequent.
             let key = (drawn >> 40) % (1 << (1 + (drawn >> 33) % 14));
             let key = key.to_string().into_bytes();
             sketch.add(&Target::new(NamespaceId(0), &key, partition), 1);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_are_cut_and_told_apart() {
+    fn long_keys_are_truncated_but_counted_separately() {
         let partition = crate::keyspace::partition(0).unwrap();
         let mut sketch = SpaceSaving::default();
         for end in ["a", "b"] {

@@ -86,7 +86,7 @@ const BEHIND_MS: u64 = 90_000;
 
 const _: () = assert!(
     BEHIND_MS > Options::DEFAULT.request_timeout_max_ms as u64,
-    "a member is not behind because its clients have patience"
+    "a long request timeout must not make a member look behind"
 );
 
 /// The state from which a node works out what it can forget.
@@ -112,12 +112,12 @@ impl Stability {
     /// Handles a co-owner's report that it is complete up to `until` in all its partitions.
     pub(crate) fn on_complete(&mut self, from: NodeId, until: Hlc, turn: &mut Turn) {
         if turn.peers.record_of(from) != turn.placement.version() {
-            // By another record, it speaks of other partitions.
+            // The peer has a different record, so its report is about other partitions.
             return;
         }
         let at = turn.clock.last();
         if !self.complete.entry(from).or_default().grow(at, until) {
-            // It had to begin again: it restarted, or has something to refill.
+            // The peer has started again from zero, because it restarted or is refilling.
             self.forget_completeness_of(from, turn);
         }
     }
@@ -180,7 +180,7 @@ impl Stability {
             if !owners.contains(&own) {
                 continue;
             }
-            // Nothing is forgotten of what moves, and what was known of it stays.
+            // Nothing is forgotten in a moving partition, and its progress stays as it is.
             if turn.placement.is_moving(partition) {
                 continue;
             }
@@ -199,14 +199,14 @@ impl Stability {
         low_watermark: Hlc,
         turn: &mut Turn,
     ) -> Hlc {
-        debug_assert!(!turn.placement.is_moving(partition), "nothing is forgotten of what moves");
+        debug_assert!(!turn.placement.is_moving(partition), "the partition is moving");
         debug_assert!(!others.contains(&turn.own()), "a node would wait to compare with itself");
         if !turn.copies.is_filled(partition) {
             turn.copies.progress.remove(&partition);
             return Hlc::ZERO;
         }
         let now = turn.clock.last();
-        // When the last comparison began after which this node and the other held the same.
+        // The start of the last comparison that found this node and the other equal.
         let equal_since = |&other: &NodeId| {
             turn.copies.comparisons.equal_since(other, partition).unwrap_or(Hlc::ZERO)
         };
@@ -247,7 +247,10 @@ impl Stability {
 
     fn tell_completeness(&self, turn: &mut Turn) {
         let until = self.own_complete;
-        debug_assert!(self.kept_batch <= turn.store.last_batch(), "the disk hears of it first");
+        debug_assert!(
+            self.kept_batch <= turn.store.last_batch(),
+            "the complete time was not written"
+        );
         for node in turn.placement.co_owners() {
             if turn.peers.is_connected(node) {
                 turn.send(node, self.kept_batch, Message::Complete { until });
@@ -294,11 +297,11 @@ fn members_low_watermark(pending: Hlc, turn: &Turn) -> Hlc {
     let others = turn.placement.co_owners();
     let heard = if others.is_empty() { pending } else { turn.gossip.low_watermark(others) };
     let least = pending.min(heard);
-    // A node that lost its disk has lost its clock's bound too: its stamps begin again at the wall clock, which may
-    // be behind hybrid time by as much as clocks may differ.
+    // A node that lost its disk has also lost its clock bound. Its timestamps restart at the wall
+    // clock, which may be behind hybrid time by the tolerated clock skew.
     let lost_bound_ms = 2 * turn.options.max_clock_skew_ms;
-    // What is kept for an owner counts by its stamp, and if it is a revision, it goes back to what its writer had read
-    // within the time of one request before that.
+    // A hint counts by its timestamp. If it is a revision, its base was read up to one request
+    // timeout earlier.
     let read_ms = u64::from(turn.options.request_timeout_ms);
     let millis = least.millis().saturating_sub(lost_bound_ms + read_ms);
     Hlc::from_millis(millis)

@@ -100,12 +100,12 @@ impl Stability {
 /// Returns the keys in a page that might be forgotten. The page may be older than the cache, so the caller must judge
 /// each key by its current state.
 pub(crate) fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<Target> {
-    // Damage is for others to report and repair.
+    // Reads and anti-entropy report and repair damage, so skip the page.
     let Ok(page) = page else { return Vec::new() };
     let is_candidate = |(_, encoded): &&(Bytes, Bytes)| may_be_forgotten(encoded, turn.now.wall_ms);
     let candidates = page.entries.iter().filter(is_candidate);
     let targets = candidates.filter_map(|(key, _)| turn.placement.target_of(key));
-    // A copy kept for others has a hint of its own, which says when it goes.
+    // Skip copies that this node holds as a fallback. They are removed with their hints.
     targets.filter(|target| turn.placement.owns(target)).collect()
 }
 

@@ -1,45 +1,48 @@
-//! Many short messages in one frame: the votes and digests of a turn, and the reads that ask for them. A frame of its own,
-//! with a length and a checksum, costs more than what they say.
+//! Packs many short messages into one frame, called a *bundle*. These are the write
+//! acknowledgements, read requests and digests of a turn, for which a separate frame with its
+//! length and checksum would cost more than the message.
 //!
-//! `kind (u8)`, then for each message its length (u16) and what it says, from its kind on. Peers of version 1.1 and later
-//! take them.
+//! A bundle is `kind (u8)` followed, for each message, by its length (u16) and its body, starting
+//! with its kind. Peers accept bundles from protocol version 1.1 on.
 
 use crate::membership::BUNDLES_SINCE;
 use crate::message::{Message, ReadResult};
 
 use super::{CHECKSUM_BYTES, DecodeError, LENGTH_BYTES, kind, put_message};
 
-/// A longer bundle is none: what a peer sends becomes many messages, each of which takes more than it says.
+/// The maximum size of a bundle. It is limited because the decoded messages take more memory than
+/// the frame.
 pub const BYTES_MAX: usize = 64 << 10;
 
-/// One that has so many bytes takes no more messages.
+/// A bundle of this size takes no further messages.
 const FULL_BYTES: usize = 32 << 10;
 
-/// Keys of reads in a bundle.
+/// The longest key that a bundled read may have.
 const KEY_BYTES_MAX: usize = 1 << 10;
 
 const SIZE_BYTES: usize = 2;
 
 const _: () =
-    assert!(FULL_BYTES + 2 * KEY_BYTES_MAX < BYTES_MAX, "a bundle that is not full takes one more");
+    assert!(FULL_BYTES + 2 * KEY_BYTES_MAX < BYTES_MAX, "one more message must always fit");
 
-/// The bundle that the end of a buffer of frames may be.
+/// Tracks the unfinished bundle at the end of a buffer of frames.
 #[derive(Debug)]
 pub struct Bundling {
-    /// Whether the peer takes them.
+    /// Whether the peer accepts bundles.
     is_known: bool,
-    /// Where the one begins that is not finished.
+    /// The offset of the unfinished bundle.
     open: Option<usize>,
 }
 
 impl Bundling {
-    /// For a peer that speaks this version of the protocol.
+    /// Creates the state for a peer that speaks this version of the protocol.
     pub fn new(protocol: u16) -> Self {
         Self { is_known: protocol >= BUNDLES_SINCE, open: None }
     }
 
-    /// Appends a message to the bundle at the end of `frames`, or begins one. Answers whether the message goes into
-    /// bundles; if not, it is for the caller to append, after [`Self::finish`].
+    /// Appends a message to the bundle at the end of `frames`, starting one if necessary. Returns
+    /// `false` if the message cannot be bundled. The caller must then call [`Self::finish`] and
+    /// append the message itself.
     pub fn push(&mut self, message: &Message, frames: &mut Vec<u8>) -> bool {
         if !self.is_known || !is_short(message) {
             return false;
@@ -55,21 +58,25 @@ impl Bundling {
         let start = frames.len() + SIZE_BYTES;
         frames.extend_from_slice(&[0; SIZE_BYTES]);
         put_message(frames, message);
-        let size = u16::try_from(frames.len() - start).expect("short messages are short");
+        let size = u16::try_from(frames.len() - start).expect("bundled messages are short");
         frames[start - SIZE_BYTES..start].copy_from_slice(&size.to_be_bytes());
         true
     }
 
-    /// Ends the bundle at the end of `frames`, if there is one. Before that the frames must not be sent.
+    /// Ends the bundle at the end of `frames`, if there is one. The frames must not be sent before
+    /// this.
     pub fn finish(&mut self, frames: &mut [u8]) {
         if let Some(start) = self.open.take() {
-            debug_assert!(frames.len() - start <= BYTES_MAX, "peers take no longer bundle");
+            debug_assert!(
+                frames.len() - start <= BYTES_MAX,
+                "bundle exceeds the length that peers accept"
+            );
             super::finish(frames, start, super::checksum);
         }
     }
 }
 
-/// Whether a message is worth a place in a bundle, and fits into one.
+/// Whether a message is short enough to be bundled.
 fn is_short(message: &Message) -> bool {
     match message {
         Message::WriteReply { .. } => true,
@@ -79,7 +86,7 @@ fn is_short(message: &Message) -> bool {
     }
 }
 
-/// What each message of a bundle says, if this is one.
+/// The bodies of the messages in a frame, if the frame is a bundle.
 pub fn messages(said: &[u8]) -> Option<Messages<'_>> {
     match said.split_first() {
         Some((&kind::BUNDLE, rest)) => Some(Messages(rest)),
@@ -87,7 +94,7 @@ pub fn messages(said: &[u8]) -> Option<Messages<'_>> {
     }
 }
 
-/// See [`messages`]. An error is the last.
+/// The iterator that [`messages`] returns. It ends after an error.
 #[derive(Clone, Debug)]
 pub struct Messages<'said>(&'said [u8]);
 
@@ -120,7 +127,7 @@ mod tests {
     use crate::wire::tests::messages as all_messages;
     use crate::wire::{checked, decode, decode_said, encode};
 
-    /// The messages of these frames, and in how many frames they were.
+    /// Decodes these frames. Returns their messages and the number of frames.
     fn taken(mut frames: &[u8]) -> (Vec<Message>, usize) {
         let (mut taken, mut count) = (Vec::new(), 0);
         while let Some((length, rest)) = frames.split_first_chunk::<LENGTH_BYTES>() {
@@ -155,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_in_their_order_and_most_short_ones_in_few_frames() {
+    fn bundling_keeps_the_order_and_saves_frames() {
         let long_key = Message::Read {
             op: crate::message::OpId(1),
             namespace: moim_core::NamespaceId(2),
@@ -187,7 +194,7 @@ mod tests {
     }
 
     proptest! {
-        /// No bundle that a peer may make up is more than an error.
+        /// A malformed bundle from a peer causes at most an error.
         #[test]
         fn arbitrary_bundles_never_panic(bytes in prop::collection::vec(0_u8..4, 0..60)) {
             let said = [&[kind::BUNDLE], &bytes[..]].concat();

@@ -1,4 +1,4 @@
-//! Bytes of how many values replicas hold.
+//! Encodes and decodes a replica's reply to a request for the number of its values.
 
 use bytes::BufMut;
 use moim_core::NamespaceId;
@@ -10,7 +10,7 @@ use super::{exchange, outcome};
 use crate::api::Why;
 use crate::message::ValueSums;
 
-/// Sums that one answer may bring: a partition more than a page has.
+/// The maximum number of sums in one reply. A page may exceed its nominal size by one partition.
 const SUMS_MAX: usize = 1 << 17;
 
 pub(super) fn put_question(
@@ -40,7 +40,7 @@ pub(super) fn put_result(out: &mut Vec<u8>, result: &Result<ValueSums, Why>) {
     out.put_u8(1);
     out.put_u8(u8::from(next.is_some()));
     out.put_u16(next.map_or(0, Partition::get));
-    debug_assert!(sums.len() <= SUMS_MAX, "peers take no longer list");
+    debug_assert!(sums.len() <= SUMS_MAX, "list exceeds the length that peers accept");
     out.put_varint(sums.len() as u64);
     for (partition, slice, cell) in sums {
         out.put_u16(partition.get());

@@ -1,4 +1,4 @@
-//! Bytes of anti-entropy: see [`crate::anti_entropy`].
+//! Encodes and decodes the questions and answers of anti-entropy ([`crate::anti_entropy`]).
 
 use bytes::{BufMut, Bytes};
 use moim_core::NamespaceId;
@@ -10,7 +10,7 @@ use moim_core::ring::Partition;
 use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
 use crate::keyspace;
 
-/// Anything that a peer may send in one list.
+/// The maximum length of any list from a peer.
 const LIST_MAX: usize = 1 << 17;
 
 pub(super) fn put_terms(out: &mut Vec<u8>, terms: &Terms) {
@@ -232,7 +232,8 @@ fn list<T>(
     Ok(items)
 }
 
-/// A key and its object, of a list. The object outlives the others that came with it, so it has an allocation of its own.
+/// Decodes a key and its object from a list. The object gets its own allocation, because it may
+/// outlive the rest of the frame.
 fn one_of_many(reader: &mut Reader) -> Result<(Bytes, Bytes), DecodeError> {
     Ok((reader.slice("key")?, Bytes::copy_from_slice(&reader.slice("object")?)))
 }
@@ -247,7 +248,8 @@ fn place(reader: &mut Reader) -> Result<Place, DecodeError> {
     Ok(Place { partition, namespace: NamespaceId(reader.u32("namespace")?) })
 }
 
-/// Any partition of any cluster: the node looks it up in its ring.
+/// Decodes a partition number that is valid in the largest cluster. The node checks it against its
+/// own ring.
 pub(super) fn partition(reader: &mut Reader) -> Result<Partition, DecodeError> {
     let number = reader.u16("partition")?;
     keyspace::partition(number).ok_or(DecodeError::Invalid("partition"))

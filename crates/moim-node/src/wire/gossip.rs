@@ -1,4 +1,4 @@
-//! Bytes of gossip lists.
+//! Encodes and decodes gossip lists.
 
 use bytes::BufMut;
 use moim_core::NodeId;
@@ -11,22 +11,24 @@ use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::membership::MemberInfo;
 use crate::options::Options;
 
-/// Entries in one message; more than a message of the largest sensible size holds.
+/// The maximum number of entries in one message. It exceeds what any sensible message size can
+/// hold.
 const ENTRIES_MAX: usize = 4_096;
 
-/// Suspicions in one state; above any `gossip_suspects_max`.
+/// The maximum number of suspicions in one state. It must exceed any `gossip_suspects_max`.
 const SUSPECTS_MAX: usize = 1_000;
 
-const _: () = assert!(Options::DEFAULT.gossip_suspects_max <= SUSPECTS_MAX, "peers take no more");
+const _: () =
+    assert!(Options::DEFAULT.gossip_suspects_max <= SUSPECTS_MAX, "peers would reject it");
 
-/// Bytes of all texts of a profile together.
+/// The maximum total size of the texts in a profile.
 const PROFILE_BYTES_MAX: usize = 8 * 1024;
 
 const STOPPING: u8 = 1;
 const PROFILE: u8 = 2;
 
 pub(super) fn put_entries(out: &mut Vec<u8>, entries: &[GossipEntry]) {
-    debug_assert!(entries.len() <= ENTRIES_MAX, "peers take no longer list");
+    debug_assert!(entries.len() <= ENTRIES_MAX, "list exceeds the length that peers accept");
     out.put_varint(entries.len() as u64);
     for entry in entries {
         put_entry(out, entry);

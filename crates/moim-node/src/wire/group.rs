@@ -1,4 +1,4 @@
-//! Bytes of a group of writes, and of the answer to it.
+//! Encodes and decodes a group of writes that a replica stores together, and the reply to it.
 
 use bytes::BufMut;
 use moim_core::codec::{DecodeError, Put, Reader};

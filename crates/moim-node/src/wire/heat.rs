@@ -1,4 +1,4 @@
-//! Bytes of how busy a node is.
+//! Encodes and decodes a node's load report, with its hottest keys and partitions.
 
 use bytes::BufMut;
 use moim_core::NamespaceId;
@@ -9,7 +9,7 @@ use crate::heat::{HeatReport, HotKey, KEY_BYTES_MAX, KEYS_MAX, PARTITIONS_MAX, U
 
 pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
     let HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions } = report;
-    // One more than the latency, and 0 for none.
+    // Encode the latency plus one, so that 0 can mean none.
     let p99_ms = p99_ms.map_or(0, |ms| u64::from(ms) + 1);
     let Usage { keys: held, data_bytes, disk_available_bytes, disk_size_bytes, busy_per_mille } =
         *usage;
@@ -27,7 +27,7 @@ pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
     for figure in figures {
         out.put_varint(figure);
     }
-    debug_assert!(keys.len() <= KEYS_MAX, "peers take no longer list");
+    debug_assert!(keys.len() <= KEYS_MAX, "list exceeds the length that peers accept");
     out.put_varint(keys.len() as u64);
     for HotKey { namespace, partition, fingerprint, key, key_bytes, rate } in keys {
         out.put_u32(namespace.0);
@@ -37,7 +37,7 @@ pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
         out.put_varint(*key_bytes);
         out.put_varint(*rate);
     }
-    debug_assert!(partitions.len() <= PARTITIONS_MAX, "peers take no longer list");
+    debug_assert!(partitions.len() <= PARTITIONS_MAX, "list exceeds the length that peers accept");
     out.put_varint(partitions.len() as u64);
     for (partition, rate) in partitions {
         out.put_u16(partition.get());

@@ -1,4 +1,5 @@
-//! Bytes of messages: each begins with its kind, and with the operation that it belongs to, if it does.
+//! Encodes and decodes the body of a peer message. A body starts with the message's kind, followed
+//! by its operation id if it has one.
 
 use bytes::{BufMut, Bytes};
 use moim_core::clock::Hlc;
@@ -85,18 +86,18 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
-/// What says nothing but its kind and the operation.
+/// Encodes a message that has no fields other than its operation id.
 fn put_bare(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Handover { op } => put_head(out, kind::HANDOVER, *op),
         Message::HandedOver { op } => put_head(out, kind::HANDED_OVER, *op),
         Message::Unsupported { op } => put_head(out, kind::UNSUPPORTED, *op),
         Message::Unknown { op } => put_head(out, kind::UNSUPPORTED, op.unwrap_or(OpId(0))),
-        _ => unreachable!("other messages say more"),
+        _ => unreachable!("other messages have fields"),
     }
 }
 
-/// What another node coordinates, and how it ended.
+/// Encodes a forwarded request or its reply.
 fn put_forward(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Forward { op, request, budget_ms, pair_bytes_max } => {
@@ -109,11 +110,11 @@ fn put_forward(out: &mut Vec<u8>, message: &Message) {
             put_head(out, kind::FORWARD_REPLY, *op);
             outcome::put(out, outcome);
         }
-        _ => unreachable!("other messages are no requests of clients"),
+        _ => unreachable!("other messages are not forwarded requests"),
     }
 }
 
-/// Questions about many keys, and their answers.
+/// Encodes a request about many keys, or its reply.
 fn put_of_keyspace(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
@@ -136,7 +137,7 @@ fn put_of_keyspace(out: &mut Vec<u8>, message: &Message) {
             put_head(out, kind::COUNT_REPLY, *op);
             count::put_result(out, result);
         }
-        _ => unreachable!("messages about one key are put with it"),
+        _ => unreachable!("messages about one key are encoded elsewhere"),
     }
 }
 
@@ -152,7 +153,7 @@ fn put_want(out: &mut Vec<u8>, want: Want, is_use: bool) {
     }
 }
 
-/// Messages that nobody answers by name.
+/// Encodes a message that has no operation id.
 fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Ping => out.put_u8(kind::PING),
@@ -204,12 +205,12 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
             out.put_u8(kind::VOTE);
             vote::put(out, *version, *ballot, vote);
         }
-        _ => unreachable!("messages with an operation are put with it"),
+        _ => unreachable!("messages with an operation are encoded elsewhere"),
     }
 }
 
-/// A message that carries an operation. Where a newer version says something in it that this one does not know, only the
-/// operation fails, not the connection.
+/// Decodes a message with an operation id. If a newer version uses a value that this version does
+/// not know, only the operation fails, not the connection.
 pub(super) fn operation(kind: u8, op: OpId, reader: Reader) -> Result<Message, DecodeError> {
     match fields(kind, op, reader) {
         Err(DecodeError::Invalid(_)) if is_reply(kind) => Ok(Message::Unsupported { op }),
@@ -261,7 +262,7 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
         kind::FORWARD => {
             let budget_ms = reader.u32("budget")?;
             let request = Box::new(request::take(&mut reader)?);
-            // The first version ends here.
+            // Messages from release 1 end here.
             let says_limit = reader.remaining() > 0;
             let pair_bytes_max = if says_limit { reader.u64("limit")? } else { 0 };
             Ok(Message::Forward { op, request, budget_ms, pair_bytes_max })
@@ -305,7 +306,7 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
 }
 
 pub(super) fn put_head(out: &mut Vec<u8>, kind: u8, op: OpId) {
-    assert!(kind < NO_OPERATION, "a message with an operation has a kind that says so");
+    assert!(kind < NO_OPERATION, "this kind of message has no operation id");
     out.put_u8(kind);
     out.put_u64(op.0);
 }
@@ -342,7 +343,7 @@ pub(super) fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeErr
         0 => Ok(WriteResult::Stored),
         1 => {
             let by = Hlc::from_u64(reader.u64("time")?);
-            // The first version ends here.
+            // Messages from release 1 end here.
             let says_since = reader.remaining() > 0;
             let held_ms = if says_since { reader.u32("time held")? } else { LONG_HELD };
             Ok(WriteResult::Superseded { by, held_ms })
@@ -352,7 +353,7 @@ pub(super) fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeErr
     }
 }
 
-/// In the first byte of a read's result: the replica had to wait for its disk.
+/// The flag in the first byte of a read result that says that the replica had to read its disk.
 const FROM_DISK: u8 = 0x80;
 
 fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool) {
@@ -379,7 +380,7 @@ fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool) {
     }
 }
 
-/// What a replica holds, and whether it had to wait for its disk.
+/// Decodes a read result, and whether the replica had to read its disk.
 fn read_result(mut reader: Reader) -> Result<(ReadResult, bool), DecodeError> {
     let first = reader.u8("read result")?;
     let result = match first & !FROM_DISK {
@@ -424,7 +425,7 @@ fn put_keys_result(out: &mut Vec<u8>, result: &Result<KeyEntries, Why>) {
             out.put_u8(1);
             out.put_u8(u8::from(complete_below.is_some()));
             out.put_u32(complete_below.unwrap_or(0));
-            debug_assert!(keys.len() <= PAGE_KEYS_MAX, "peers take no longer list");
+            debug_assert!(keys.len() <= PAGE_KEYS_MAX, "list exceeds the length that peers accept");
             out.put_varint(keys.len() as u64);
             for (key, written, live) in keys {
                 out.put_length_prefixed(key);

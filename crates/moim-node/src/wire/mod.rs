@@ -1,13 +1,16 @@
-//! The bytes of what nodes say: frames are built and taken apart here and nowhere else. `docs/peer-protocol.md`
-//! describes them.
+//! The binary encoding of peer messages. No other module builds or parses frames.
+//! `docs/peer-protocol.md` describes the format.
 //!
-//! A frame is `length (u32) | checksum (u32) | kind (u8) | fields`. The length counts what follows it; the checksum is
-//! CRC-32 of what follows *it* (TCP's own is too weak for a store to rely on; this one processors compute by themselves). Kinds below
-//! `NO_OPERATION` begin with an operation's id, so that a node can tell an older peer's unknown message back by name
-//! instead of closing the connection: mixed versions run side by side during an upgrade.
+//! A frame is `length (u32) | checksum (u32) | kind (u8) | fields`. The length counts the bytes
+//! after it. The checksum is the CRC-32 of the bytes after the checksum. TCP's own checksum is too
+//! weak for a store to rely on, and CPUs compute this one in hardware.
 //!
-//! Written by hand rather than derived: bodies are sliced out of the frame without a copy, and new fields go to the
-//! end, where older nodes do not look.
+//! A kind below `NO_OPERATION` is followed by an operation id. A node that does not know such a
+//! kind can still reply that this operation is unsupported, instead of closing the connection. That
+//! lets mixed versions run side by side during an upgrade.
+//!
+//! The codec is written by hand for two reasons. Values are sliced out of the frame without
+//! copying, and new fields go at the end, where older nodes ignore them.
 
 pub mod bundle;
 mod cluster;
@@ -40,35 +43,39 @@ use crate::membership::{Hello, Proof};
 use crate::message::{Message, OpId, ReadResult, WriteResult};
 use crate::status::MoveProgress;
 
-/// The largest frame, in bytes: an object of many siblings fits; a stranger's word for more is refused unread.
+/// The maximum size of a frame, in bytes. It fits an object with many siblings. A frame that
+/// declares a larger size is rejected without being read.
 pub const FRAME_BYTES_MAX: usize = 80 * 1024 * 1024;
 
-const _: () = assert!(OBJECT_BYTES_MAX < FRAME_BYTES_MAX, "what a replica may hold can be sent");
+const _: () = assert!(OBJECT_BYTES_MAX < FRAME_BYTES_MAX, "the largest object must fit in a frame");
 
-/// The largest first frame of a connection, in bytes, before anybody is known.
+/// The maximum size of a connection's first frame, in bytes. The sender is still unknown at that
+/// point.
 pub const HELLO_BYTES_MAX: usize = 16 * 1024;
 
-/// Bytes of the length that begins every frame; it counts what follows it.
+/// The size of the length field that begins every frame. The length counts the bytes after it.
 pub const LENGTH_BYTES: usize = 4;
 
 const CHECKSUM_BYTES: usize = 4;
 
-/// Bytes of a frame in front of what it says: its length and checksum.
+/// The size of a frame's length and checksum, which precede its body.
 pub const FRAME_FRONT_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 
-/// Values from here on are handed to the socket where they lie, and get an allocation of their own where they arrive; a
-/// smaller one costs less to copy than to name.
+/// A value of at least this size is written to the socket without copying, and gets its own
+/// allocation on the receiver. A smaller value is cheaper to copy than to reference.
 pub const SHARED_BYTES_MIN: usize = 1 << 10;
 
-/// Replies to reads up to here carry a digest or a reason, and if a value, one that costs nothing to copy once more.
+/// A read reply up to this size carries a digest, an error, or a value so small that copying it
+/// again is free.
 const PASSING_REPLY_BYTES_MAX: usize = 48;
 
-const _: () = assert!(PASSING_REPLY_BYTES_MAX > 1 + 8 + 1 + 16, "a digest keeps nothing alive");
+const _: () =
+    assert!(PASSING_REPLY_BYTES_MAX > 1 + 8 + 1 + 16, "a digest reply must count as small");
 
-/// Keys in one page that a peer may send.
+/// The maximum number of keys in a page from a peer.
 const PAGE_KEYS_MAX: usize = 1 << 17;
 
-/// Kinds from here on carry no operation.
+/// Kinds from this value on have no operation id.
 const NO_OPERATION: u8 = 0x80;
 
 mod kind {
@@ -111,8 +118,9 @@ mod kind {
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
 }
 
-/// Appends a whole frame; nothing if it would be longer than peers take. What a message carries has limits that add up to
-/// less, but for lists whose items all are as large as may be. Whoever waits for an answer copes with a lost message.
+/// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
+/// message's contents make that impossible, except for lists in which every item has its maximum
+/// size. Senders already cope with lost messages.
 pub fn encode(message: &Message, frame: &mut Vec<u8>) {
     let start = frame.len();
     frame.resize(start + FRAME_FRONT_BYTES, 0);
@@ -123,8 +131,9 @@ pub fn encode(message: &Message, frame: &mut Vec<u8>) {
     finish(frame, start, checksum);
 }
 
-/// Appends what goes in front of the object that the message carries: together they are what [`encode`] appends, and the
-/// object need not be copied. If it carries none that is worth it, appends nothing and says so.
+/// Appends the part of a frame that precedes the message's object, so that the object need not be
+/// copied. This part and the object together equal the output of [`encode`]. If the message has no
+/// large object, appends nothing and returns `false`.
 pub fn encode_front(message: &Message, head: &mut Vec<u8>) -> bool {
     let Message::Write { op, namespace, key, object, budget_ms } = message else { return false };
     if object.len() < SHARED_BYTES_MIN {
@@ -148,8 +157,8 @@ pub fn encode_front(message: &Message, head: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Whether of what a frame says nothing is kept once its message has been taken: many of them may share an allocation,
-/// which a kept value would keep alive as a whole.
+/// Whether nothing refers to this frame body after its message has been handled. Such frames may
+/// share an allocation, which a stored value would keep alive as a whole.
 pub fn is_passing(said: &[u8]) -> bool {
     match said.first() {
         Some(&(kind::READ | kind::WRITE_REPLY)) => true,
@@ -158,14 +167,14 @@ pub fn is_passing(said: &[u8]) -> bool {
     }
 }
 
-/// What a frame says, from its kind on, if what follows its length has the right checksum. For whoever is about to copy
-/// it, which is when its bytes are at hand.
+/// Verifies the checksum in the bytes after a frame's length, and returns the body, starting with
+/// its kind. Call it just before copying the body, while the bytes are in the CPU cache.
 pub fn checked(body: &[u8]) -> Result<&[u8], DecodeError> {
     checked_with(body, checksum)
 }
 
-/// The answers that a busy node hears most, if this is one of them: a write is stored, a digest. Nothing of them refers to
-/// the frame, which need not be copied. [`decode_said`] says the same.
+/// The fast path for the replies that a busy node receives most: a stored write and a digest. They
+/// do not refer to the frame, so it need not be copied. The result equals that of [`decode_said`].
 pub fn plain_answer(said: &[u8]) -> Option<Message> {
     let (&kind, rest) = said.split_first()?;
     let (op, result) = rest.split_first_chunk()?;
@@ -180,11 +189,11 @@ pub fn plain_answer(said: &[u8]) -> Option<Message> {
         _ => None,
     };
     let is_same = |it: &Message| decode_said(Bytes::copy_from_slice(said)).as_ref() == Ok(it);
-    debug_assert!(answer.as_ref().is_none_or(is_same), "a frame says one thing, read either way");
+    debug_assert!(answer.as_ref().is_none_or(is_same), "the fast path disagrees with the decoder");
     answer
 }
 
-/// A write of an object that is worth an allocation of its own, with key and object where they have arrived.
+/// A write of a large object whose key and object still point into the receive buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ArrivedWrite<'a> {
     op: OpId,
@@ -197,21 +206,21 @@ pub struct ArrivedWrite<'a> {
 }
 
 impl ArrivedWrite<'_> {
-    /// The message, with copies of both.
+    /// Builds the message from copies of the key and the object.
     pub fn message(&self, key: Bytes, object: Bytes) -> Message {
         let Self { op, namespace, budget_ms, .. } = *self;
         Message::Write { op, namespace, key, object, budget_ms }
     }
 }
 
-/// The write that a frame says, if it is one of a large object and well-formed. [`decode_said`] says the same of it, and
-/// what is wrong with others.
+/// The fast path for a well-formed write of a large object. [`decode_said`] gives the same result,
+/// and reports the errors in other frames.
 pub fn arrived_write(said: &[u8]) -> Option<ArrivedWrite<'_>> {
     let (&kind, rest) = said.split_first()?;
     let (op, rest) = rest.split_first_chunk()?;
     let (namespace, rest) = rest.split_first_chunk()?;
     let (budget_ms, rest) = rest.split_first_chunk()?;
-    // A key of 128 bytes and more has a longer length in front.
+    // A key of 128 bytes or more has a longer length prefix.
     let (&length, rest) = rest.split_first().filter(|(length, _)| **length < 0x80)?;
     let (key, object) = rest.split_at_checked(usize::from(length))?;
     let is_large_write = kind == kind::WRITE && object.len() >= SHARED_BYTES_MIN;
@@ -224,7 +233,7 @@ pub fn arrived_write(said: &[u8]) -> Option<ArrivedWrite<'_>> {
     })
 }
 
-/// Takes apart what a frame says, from its kind on. Values share its allocation.
+/// Decodes a frame body, starting with its kind. The values share the body's allocation.
 pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
     let mut reader = Reader::new(said);
     let kind = reader.u8("kind")?;
@@ -260,7 +269,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
     }
 }
 
-/// Checks what follows the length of a frame and takes it apart.
+/// Verifies and decodes the bytes after a frame's length.
 pub fn decode(body: &Bytes) -> Result<Message, DecodeError> {
     checked(body)?;
     decode_said(body.slice(CHECKSUM_BYTES..))
@@ -274,7 +283,7 @@ pub fn encode_hello(hello: &Hello, frame: &mut Vec<u8>) {
     });
 }
 
-/// Takes apart what follows the length of a hello frame.
+/// Decodes the bytes after the length of a hello frame.
 pub fn decode_hello(body: &Bytes) -> Result<Hello, DecodeError> {
     checked_with(body, hello_checksum)?;
     let mut reader = Reader::new(body.slice(CHECKSUM_BYTES..));
@@ -284,7 +293,7 @@ pub fn decode_hello(body: &Bytes) -> Result<Hello, DecodeError> {
     }
 }
 
-/// Appends the whole frame of a proof, which follows a hello and is no message for a node.
+/// Appends a whole proof frame. A proof follows the hello and is never passed to the node.
 pub fn encode_proof(proof: &Proof, frame: &mut Vec<u8>) {
     framed(frame, checksum, |out| {
         out.put_u8(kind::PROOF);
@@ -292,7 +301,7 @@ pub fn encode_proof(proof: &Proof, frame: &mut Vec<u8>) {
     });
 }
 
-/// Takes apart what follows the length of a proof's frame.
+/// Decodes the bytes after the length of a proof frame.
 pub fn decode_proof(body: &Bytes) -> Result<Proof, DecodeError> {
     let mut reader = Reader::new(Bytes::copy_from_slice(checked(body)?));
     match reader.u8("kind")? {
@@ -301,7 +310,7 @@ pub fn decode_proof(body: &Bytes) -> Result<Proof, DecodeError> {
     }
 }
 
-/// The bytes of a cluster record, as they are kept on disk.
+/// Encodes a cluster record as it is stored on disk.
 pub fn encode_record(record: &crate::membership::Record) -> Bytes {
     let mut bytes = Vec::new();
     cluster::put_record(&mut bytes, record);
@@ -321,7 +330,7 @@ fn framed(frame: &mut Vec<u8>, checksum: fn(&[u8]) -> u32, put_body: impl FnOnce
     finish(frame, start, checksum);
 }
 
-/// Ends the frame that begins at `start` and goes to the end.
+/// Fills in the header of the frame that extends from `start` to the end of the buffer.
 fn finish(frame: &mut [u8], start: usize, checksum: fn(&[u8]) -> u32) {
     let body_at = start + LENGTH_BYTES + CHECKSUM_BYTES;
     let checksum = checksum(&frame[body_at..]);
@@ -334,7 +343,7 @@ fn seal(frame: &mut [u8], start: usize, body_bytes: usize, checksum: u32) {
     let length = CHECKSUM_BYTES + body_bytes;
     assert!(
         length <= FRAME_BYTES_MAX,
-        "a message outgrew its frame: the limits of what it carries do not add up"
+        "a message exceeds the frame size although its contents are within their limits"
     );
     let length = u32::try_from(length).expect("FRAME_BYTES_MAX fits into 32 bits");
     let (length_at, checksum_at) = (start, start + LENGTH_BYTES);
@@ -353,8 +362,8 @@ fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// Hellos keep the checksum of the first version, the upper half of XXH3, so that nodes of all versions can tell each other
-/// why they do not go together.
+/// Hellos keep the checksum of release 1, the upper half of XXH3, so that nodes of any two versions
+/// can tell each other why they are incompatible.
 fn hello_checksum(bytes: &[u8]) -> u32 {
     let [a, b, c, d, ..] = moim_core::fingerprint(bytes).to_be_bytes();
     u32::from_be_bytes([a, b, c, d])

@@ -1,4 +1,4 @@
-//! Bytes of what members have agreed on about namespaces, as part of the cluster record.
+//! Encodes and decodes the namespace changes in the cluster record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use moim_core::ring::Copies;
 use super::request::{level, level_code};
 use crate::namespace::{Agreed, Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace};
 
-/// More than any record has: namespaces, and those that were deleted.
+/// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
 const AGREED_MAX: usize = 10_000;
 
 const _: () =
-    assert!(AGREED_MAX > 2 * NAMESPACES_MAX + DELETED_MAX, "or no node reads a full record");
+    assert!(AGREED_MAX > 2 * NAMESPACES_MAX + DELETED_MAX, "a full record could not be decoded");
 
 const DELETED: u8 = 0;
 const DEFINED: u8 = 1;
@@ -76,7 +76,7 @@ fn put_copies(out: &mut Vec<u8>, copies: &Copies) {
             out.put_u8(*n);
         }
         Copies::Within(centres) => {
-            out.put_u8(u8::try_from(centres.len()).expect("each holds one of COPIES_MAX copies"));
+            out.put_u8(u8::try_from(centres.len()).expect("data centres are at most COPIES_MAX"));
             for (centre, n) in centres {
                 out.put_length_prefixed(centre.as_bytes());
                 out.put_u8(*n);

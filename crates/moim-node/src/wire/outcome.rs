@@ -1,4 +1,4 @@
-//! Bytes of how a forwarded request ended.
+//! Encodes and decodes the outcome of a forwarded request.
 
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;
@@ -10,10 +10,11 @@ use super::request::{context, level, level_code, put_context};
 use crate::api::{Failure, Intent, NotReady, Outcome, Queue, Why};
 use crate::update::{Reply, UpdateError};
 
-/// Replicas that one failure can name. There may be more fallbacks that refuse.
+/// The maximum number of replicas that a failure lists. More fallbacks than this may have failed.
 const MISSING_MAX: usize = 64;
 
-const _: () = assert!(MISSING_MAX >= 3 * COPIES_MAX as usize, "owners, who comes, and fallbacks");
+const _: () =
+    assert!(MISSING_MAX >= 3 * COPIES_MAX as usize, "owners, next owners and fallbacks must fit");
 
 pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
     match outcome {
@@ -47,7 +48,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Keys(_)
         | Outcome::Counts(_)
         | Outcome::Heat(_) => {
-            unreachable!("only writes are forwarded, and they do not end like this")
+            unreachable!("forwarded requests do not have this outcome")
         }
     }
 }
@@ -259,7 +260,7 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
 
 fn timeout(reader: &mut Reader) -> Result<Failure, DecodeError> {
     let (node, waited_ms) = (NodeId(reader.u64("node")?), reader.u32("wait")?);
-    // The first version ends here, and knows timeouts only.
+    // Messages from release 1 end here, and it reports only timeouts.
     let is_outranked = reader.remaining() > 0 && reader.u8("outranked")? == 1;
     Ok(if is_outranked {
         Failure::Outranked { node, waited_ms }
@@ -314,7 +315,7 @@ pub(super) fn why(reader: &mut Reader) -> Result<Why, DecodeError> {
         9 => Why::HintsFull(detail),
         10 => Why::TooLarge,
         16 => Why::Forgotten,
-        // 7, and reasons of newer versions.
+        // Code 7, and reasons from newer versions.
         _ => Why::Unsupported,
     })
 }
@@ -324,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn to_the_first_version_an_outranked_change_is_a_timeout() {
+    fn release_1_decodes_an_outranked_update_as_a_timeout() {
         let (node, waited_ms) = (NodeId(7), 5);
         let first = Bytes::from_static(&[3, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 5]);
         let mut bytes = Vec::new();

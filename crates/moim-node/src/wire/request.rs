@@ -1,5 +1,5 @@
-//! Bytes of a client's request, as it is forwarded to the node that serialises its key. Listing keys and inspecting
-//! are never forwarded.
+//! Encodes and decodes a client's request that is forwarded to the node that serialises its key.
+//! Requests to list or inspect keys are never forwarded.
 
 use bytes::{BufMut, Bytes};
 use moim_commands::KEYS_MAX;
@@ -14,7 +14,8 @@ use crate::api::{Action, Expiry, Request};
 use crate::program::{Program, Watched};
 use crate::update::{Condition, ExpiryCondition, Update};
 
-/// Contexts between nodes are not bound to a key: the client's was, when it came in.
+/// A context sent between nodes is not bound to a key. That binding was checked when the client
+/// sent it.
 pub(super) const NO_KEY_TAG: u32 = 0;
 
 pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
@@ -145,7 +146,7 @@ fn put_level(out: &mut Vec<u8>, level: Option<Level>) {
     });
 }
 
-const _: () = assert!(COPIES_MAX < 0x81, "a number of copies has the code of no named level");
+const _: () = assert!(COPIES_MAX < 0x81, "a count must not collide with a named level");
 
 pub(super) fn level_code(level: Level) -> u8 {
     match level {

@@ -157,7 +157,8 @@ fn relay(op: OpId) -> Message {
     Message::Relay { op, write: Box::new(write) }
 }
 
-/// A record of two data centres in the middle of a change, with namespaces that members have agreed on.
+/// A record with two data centres, a ring change in progress, and namespaces that were changed at
+/// run time.
 fn changed(founded: &Record) -> Record {
     let mut far = founded.members[0].clone();
     (far.member.node, far.member.dc) = (NodeId(100), "oregon".to_owned());
@@ -179,10 +180,12 @@ fn changed(founded: &Record) -> Record {
     Record { version: 4, next, members, namespaces, level, ..founded.clone() }
 }
 
-/// A later record of a cluster and the first one, in each format.
+/// A cluster's first record and a later one, in each format.
 fn records() -> [Message; 4] {
     let mut founding = Founding::new(info(1), 1, PartitionCount::DEFAULT, 3);
-    let FoundingStep::Adopt(record) = founding.step() else { panic!("alone, so agreed") };
+    let FoundingStep::Adopt(record) = founding.step() else {
+        panic!("a lone founder agrees at once")
+    };
     let later = changed(&record);
     let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());
     let raised = Record { level: FeatureLevel::STEPS, one_slot, switching, ..later.clone() };
@@ -405,7 +408,7 @@ fn exchanges() -> Vec<Message> {
 }
 
 #[test]
-fn a_frame_that_shares_its_object_is_the_same_frame() {
+fn zero_copy_encoding_produces_the_same_frame() {
     for bytes in [SHARED_BYTES_MIN - 1, SHARED_BYTES_MIN, 100_000] {
         let (namespace, key) = (NamespaceId(3), Bytes::from_static(b"key"));
         let object = Bytes::from(vec![7; bytes]);
@@ -422,7 +425,7 @@ fn a_frame_that_shares_its_object_is_the_same_frame() {
 }
 
 #[test]
-fn a_message_that_no_peer_would_take_is_not_sent() {
+fn an_oversized_message_is_not_encoded() {
     // Checksum, kind, operation, namespace, budget, and an empty key.
     const BESIDE_BYTES: usize = 4 + 1 + 8 + 4 + 4 + 1;
     let write = |object_bytes| Message::Write {
@@ -445,7 +448,7 @@ fn a_message_that_no_peer_would_take_is_not_sent() {
 }
 
 #[test]
-fn plain_answers_are_what_they_are_otherwise() {
+fn the_fast_path_for_answers_matches_the_decoder() {
     let mut plain = 0;
     for message in messages() {
         let mut frame = Vec::new();
@@ -456,7 +459,7 @@ fn plain_answers_are_what_they_are_otherwise() {
             plain += 1;
             assert_eq!(Ok(answer), decode(&body));
         }
-        // Nothing shorter or longer is one.
+        // A shorter or longer body is not a plain answer.
         let longer = [said, &[0]].concat();
         assert!((0..said.len()).all(|end| plain_answer(&said[..end]).is_none()), "{message:?}");
         assert_eq!(plain_answer(&longer), None, "{message:?}");
@@ -465,7 +468,7 @@ fn plain_answers_are_what_they_are_otherwise() {
 }
 
 #[test]
-fn writes_of_large_objects_are_where_they_arrived_what_they_are_otherwise() {
+fn the_fast_path_for_large_writes_matches_the_decoder() {
     let large = |key_bytes: usize, object_bytes| Message::Write {
         op: OpId(1 << 40 | 3),
         namespace: NamespaceId(7),
@@ -476,7 +479,7 @@ fn writes_of_large_objects_are_where_they_arrived_what_they_are_otherwise() {
     let sizes = [(0, SHARED_BYTES_MIN), (1, 70_000), (127, SHARED_BYTES_MIN)];
     let mut messages = messages();
     messages.extend(sizes.map(|(key_bytes, object_bytes)| large(key_bytes, object_bytes)));
-    // A key whose length takes two bytes, an object too small.
+    // Add a key whose length takes two bytes, and an object that is too small.
     messages.extend([large(128, 5_000), large(1, SHARED_BYTES_MIN - 1)]);
     let mut found = 0;
     for message in messages {
@@ -484,7 +487,7 @@ fn writes_of_large_objects_are_where_they_arrived_what_they_are_otherwise() {
         encode(&message, &mut frame);
         let all = body(&frame).slice(CHECKSUM_BYTES..);
         for end in (0..all.len()).filter(|end| end % 97 == 0).chain([all.len()]) {
-            // A frame whose checksum is right may yet say something else than it should.
+            // A frame with a valid checksum may still be malformed.
             let said = all.slice(..end);
             if let Some(write) = arrived_write(&said) {
                 found += usize::from(end == all.len());
@@ -509,10 +512,10 @@ fn every_message_round_trips() {
 }
 
 #[test]
-fn a_record_that_no_member_writes_is_refused() {
+fn an_inconsistent_record_is_rejected() {
     let [changed, ..] = records();
     let Message::Record(changed) = changed else { panic!("it is a record") };
-    // The next ring is of version 4.
+    // The next ring has version 4.
     for (version, is_taken) in [(0, false), (3, false), (4, true), (5, true)] {
         let record = Record { version, ..(*changed).clone() };
         let mut frame = Vec::new();
@@ -522,7 +525,7 @@ fn a_record_that_no_member_writes_is_refused() {
 }
 
 #[test]
-fn a_failure_names_as_many_replicas_as_are_read() {
+fn a_failure_lists_no_more_replicas_than_the_decoder_accepts() {
     let missing = (0..1_000).map(|node| (NodeId(node), Why::HintsFull(1))).collect();
     let (intent, level) = (Intent::Write, Level::All);
     let failure = Failure::Unavailable { intent, level, needed: 3, got: 0, missing };
@@ -536,8 +539,8 @@ fn a_failure_names_as_many_replicas_as_are_read() {
 }
 
 #[test]
-fn hello_round_trips_and_is_told_from_other_frames() {
-    // The first version says nothing of what is agreed.
+fn a_hello_round_trips_and_differs_from_other_frames() {
+    // Release 1 does not send the `agreed` field.
     for (cluster, agreed) in [(None, None), (Some(5), None), (Some(5), Some(6)), (None, Some(7))] {
         let (record, joins) = match agreed {
             None => (u64::from(cluster.is_some()), false),
@@ -566,7 +569,7 @@ fn hello_round_trips_and_is_told_from_other_frames() {
 }
 
 #[test]
-fn proofs_round_trip_and_are_told_from_other_frames() {
+fn proofs_round_trip_and_differ_from_other_frames() {
     for proof in [Proof::Code([7; 32]), Proof::NoSecret, Proof::OtherSecret] {
         let mut frame = Vec::new();
         encode_proof(&proof, &mut frame);
@@ -579,7 +582,7 @@ fn proofs_round_trip_and_are_told_from_other_frames() {
 }
 
 #[test]
-fn a_gossip_entry_is_not_longer_than_it_says() {
+fn a_gossip_entry_fits_its_estimated_size() {
     for entry in gossip_entries() {
         let (bytes, mut frame) = (entry.bytes(), Vec::new());
         gossip::put_entries(&mut frame, &[entry]);
@@ -608,7 +611,7 @@ fn an_unknown_message_keeps_its_operation() {
 }
 
 #[test]
-fn what_a_newer_version_says_in_a_known_message_fails_the_operation_alone() {
+fn an_unknown_field_value_fails_only_its_operation() {
     let said = |kind: u8, fields: &[u8]| {
         let mut frame = Vec::new();
         framed(&mut frame, checksum, |out| {
@@ -622,7 +625,7 @@ fn what_a_newer_version_says_in_a_known_message_fails_the_operation_alone() {
     let result = WriteResult::Refused(Why::Unsupported);
     let refusal = Message::WriteReply { op: OpId(9), result };
     assert_eq!(said(kind::WRITE_REPLY, &[refused, new, 0]), Ok(refusal));
-    // Budget, namespace, levels, timeout and key in front of the action.
+    // The budget, namespace, levels, timeout and key precede the action.
     let request = [&[0; 14][..], &[1, b'k', new]].concat();
     assert_eq!(said(kind::FORWARD, &request), Ok(Message::Unknown { op: Some(OpId(9)) }));
 }
@@ -640,7 +643,7 @@ proptest! {
 }
 
 #[test]
-fn a_read_that_is_no_use_ends_in_a_byte_that_older_nodes_ignore() {
+fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
     let frames = [true, false].map(|is_use| {
         let (op, namespace, key) = (OpId(1), NamespaceId(2), Bytes::from_static(b"key"));
         let read = Message::Read { op, namespace, key, want: Want::Idle, is_use, budget_ms: 2 };

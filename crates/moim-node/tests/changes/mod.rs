@@ -1,4 +1,4 @@
-//! Commands that change the cluster record: its ring and its namespaces.
+//! The script commands that change the cluster record: its ring and its namespaces.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use moim_node::namespace::{Namespace, Slots};
 use crate::World;
 
 impl World {
-    /// Asks a node for a change of the record; false if the command is none.
+    /// Asks a node to change the record. Returns `false` if the command is not such a change.
     pub(crate) fn change_record(&mut self, words: &[&str]) -> bool {
         let node = |at: usize| words[at].parse::<u64>().expect("a node");
         let change = match words[0] {
@@ -29,7 +29,8 @@ impl World {
         true
     }
 
-    /// The id of a namespace by what a node knows: names of those that are deleted may be used again.
+    /// The id of a namespace according to one node. A deleted namespace's name may be reused with a
+    /// new id.
     pub(crate) fn namespace(&self, node: u64, name: &str) -> NamespaceId {
         let known =
             self.machines[&node].node.as_ref().and_then(|node| node.namespaces().by_name(name));
@@ -88,7 +89,7 @@ impl World {
         format!("{}{}", policy.slots, if is_switching { ", switching" } else { "" })
     }
 
-    /// Who owns how much of the ring that a node knows.
+    /// Each member's share of the ring, according to one node.
     pub(crate) fn ring(&self, node: u64) -> String {
         let Some(record) = self.machines[&node].node.as_ref().and_then(Node::record) else {
             return "none".to_owned();
