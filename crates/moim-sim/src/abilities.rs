@@ -1,4 +1,5 @@
-//! What nodes can do by now. What they cannot do yet is neither asked of them nor promised.
+//! Switches for the node features that the simulator relies on. If a switch is off, the simulator
+//! neither exercises that feature nor checks its guarantees. All of them are on.
 
 /// Stand-ins take writes for owners that cannot be reached, and hand them over (sloppy quorums, hinted handoff).
 pub(crate) const STAND_INS: bool = true;

@@ -1,5 +1,5 @@
-//! What is looked at after everything has healed: what is left is the same everywhere, and what was acknowledged is in
-//! it; every request succeeds again.
+//! The final checks of a run, after all faults have healed. All owners must hold the same data,
+//! that data must include every acknowledged write, and every request must succeed again.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +93,7 @@ impl Stage {
         let end_us = self.world.now_us() + CONVERGENCE_US_MAX;
         while let Some(what) = self.world.tree_difference() {
             if self.world.now_us() >= end_us || self.world.broken.is_some() {
-                self.fail(Property::TreesAgree, format!("owners' sums differ: {what}"));
+                self.fail(Property::TreesAgree, format!("the owners' Merkle trees differ: {what}"));
                 return None;
             }
             self.world.run_until(500_000, |_| false);
@@ -175,7 +175,7 @@ impl Stage {
                     break;
                 }
                 if self.world.now_us() >= end_us || self.world.broken.is_some() {
-                    let what = format!("the owners of {key} hold different things: {copies:?}");
+                    let what = format!("the owners of {key} hold different data: {copies:?}");
                     self.fail(Property::CopiesConverge, what);
                     return None;
                 }
@@ -227,7 +227,7 @@ impl Stage {
                 ReplicaCopy::Unknown(_) => true,
             };
             if let Some((owner, copy)) = inspection.copies.iter().find(|(_, copy)| !has(copy)) {
-                let what = format!("owner {owner} never got it: {copy:?}");
+                let what = format!("owner {owner} never received the write: {copy:?}");
                 self.findings.add(true, Property::CopiesArrive, what, &[&write]);
                 return None;
             }

@@ -1,9 +1,11 @@
-//! How often a reader meets one version, and how often several: the measurement of Dynamo's section 6.3, in simulation.
+//! Measures how often a read finds one version of a key, and how often it finds several siblings.
+//! This repeats the measurement in section 6.3 of the Dynamo paper.
 //!
-//! Carts are read and written back by *humans*, one to a cart, and by *robots*, several to a cart; with failures and
-//! without. A human's cart has several versions only if a write went another way than the read before it, or if a
-//! request had no answer and was repeated. The paper counted 99.94 % of requests that saw one version, and says that the
-//! others came from concurrent writers rather than from failures.
+//! Clients read a shopping cart and write it back. A cart has either one *human* or several
+//! *robots*, and each case runs with and without failures. A human's cart gets siblings only if a
+//! write reaches different replicas than the read before it, or if an unanswered request is
+//! repeated. The paper reports that 99.94 % of requests saw one version, and that concurrent
+//! writers rather than failures caused the rest.
 
 use crate::check::Violation;
 use crate::history::{AUDITOR, Answer, Key, Operation, Use};

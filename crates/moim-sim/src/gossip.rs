@@ -1,8 +1,10 @@
-//! Gossip alone, at sizes that whole nodes do not reach in one thread: how long news takes, how long a death takes until
-//! all agree, and what it costs.
+//! Simulates gossip alone, at cluster sizes that are too large for whole nodes in one thread. It
+//! measures how fast news spreads, how long it takes until all members agree on a death, and how
+//! much traffic that costs.
 //!
-//! [`moim_node::gossip::Gossip`] is the code that ships. Left out are connections: who is dead is known to be silent
-//! (its pings go unanswered after `silence_ms`), or lost at once, as the measurement wants it.
+//! It runs the real [`moim_node::gossip::Gossip`], but does not model connections. Depending on the
+//! measurement, a dead member either looks silent after `silence_ms`, or loses its connections at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -248,7 +250,7 @@ impl<'a> Club<'a> {
         match event {
             Event::Hear(entries) => {
                 let news = self.members[node].hear(&entries, now_ms);
-                assert!(!news.raised && news.moved.is_empty(), "nobody moves or is here twice");
+                assert!(!news.raised && news.moved.is_empty(), "no member moves or is duplicated");
                 self.note_verdicts(node);
             }
             Event::Beat => {

@@ -1,8 +1,9 @@
-//! What clients asked and what they were told: the only thing that most checkers look at.
+//! The history of a run: every client request with its reply. Most checkers look at nothing else.
 //!
-//! Times are *true* times, which no node knows. A request ends when its client learns the outcome; one that never
-//! learns it has no end, and may take effect at any time after it began. So "A before B" means that A's client had its
-//! answer before B's client asked, whatever the machines' clocks said.
+//! Times are *true* simulated times, which no node knows. A request ends when its client learns the
+//! outcome. A request whose outcome stays unknown has no end, and may take effect at any time after
+//! it began. "A before B" therefore means that A's client had its reply before B's client sent its
+//! request, regardless of the machines' clocks.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,27 +1,31 @@
-//! A whole cluster of real nodes in one thread, from one seed.
+//! A deterministic simulator that runs a whole cluster of real nodes in one thread, from one seed.
 //!
-//! [`run::run`] founds a cluster, lets clients work while things go wrong, heals everything, and judges what clients
-//! were told. The nodes are [`moim_node::Node`] as it ships; time, chance, network and disks are ours. A run depends on
-//! its [`plan::Settings`] alone, so whatever it finds is found again: two runs of one seed tell the same story, byte for
-//! byte ([`trace`]).
+//! [`run::run`] founds a cluster, injects faults while clients send requests, heals all faults, and
+//! checks the replies that the clients got. The nodes are the real [`moim_node::Node`]. Time,
+//! randomness, the network and the disks are simulated. A run depends only on its
+//! [`plan::Settings`], so every failure can be reproduced: two runs of one seed produce the same
+//! [`trace`], byte for byte.
 //!
-//! | module | concept |
+//! | module | contents |
 //! |---|---|
-//! | [`profile`], [`plan`], [`nemesis`] | kinds of runs, what one of them is like, what goes wrong in it |
-//! | `world` | machines, network, clients and faults, moved by one queue of events |
-//! | `workload` | what clients do |
+//! | [`profile`], [`plan`], [`nemesis`] | the kinds of runs, the parameters of one run, and its faults |
+//! | `world` | machines, network, clients and faults, driven by one event queue |
+//! | `workload` | the requests that clients send |
 //! | [`step`] | programs on several keys of one slot |
-//! | [`history`] | what clients asked and were told |
-//! | [`check`] | what must hold, and who says so |
-//! | [`freshness`] | how often readers meet several versions |
-//! | [`run`], `audit` | the acts of a run; what is looked at after everything has healed |
-//! | [`sessions`] | sessions that expire, for hours |
-//! | [`gossip`] | gossip alone, at a thousand members |
-//! | [`random`] | chance, from the seed |
+//! | [`history`] | the requests and replies of a run |
+//! | [`check`] | the guarantees and their checkers |
+//! | [`freshness`] | measuring how often reads find siblings |
+//! | [`run`], `audit` | the phases of a run, and the final checks after healing |
+//! | [`sessions`] | simulating hours of expiring sessions |
+//! | [`gossip`] | simulating gossip alone, with up to a thousand members |
+//! | [`random`] | seeded random numbers |
 //!
-//! Invariants: checkers look at the history alone (two of them also at disks: `world/holders.rs`, `world/bundles.rs`); they never ask a node what
-//! it meant to do; every promise is judged by the levels of the requests involved; a checker has a test in which it
-//! fails.
+//! Invariants:
+//!
+//! - Checkers look only at the history, and never ask a node what it meant to do. Two of them also
+//!   look at the disks: `world/holders.rs` and `world/bundles.rs`.
+//! - Every guarantee is judged by the levels of the requests involved.
+//! - Every checker has a test in which it reports a violation.
 
 mod abilities;
 mod audit;

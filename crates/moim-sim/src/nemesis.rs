@@ -1,11 +1,13 @@
-//! What goes wrong in a run: which kinds of trouble, how often, and for how long.
+//! Chooses the faults of a run: their kinds, their frequency and their duration.
 //!
-//! Most profiles name their faults. The *nemesis* profile draws them: each seed gets some of all kinds, at weights and a
-//! pace of its own (swarm testing; Groce et al., 2012). Runs in which everything fails all the time acknowledge little
-//! and find little; runs that each leave something out reach states that no fixed mixture does.
+//! Most profiles list their faults. The *nemesis* profile instead gives each seed a random subset
+//! of all kinds, with its own weights and pace (swarm testing; Groce et al., 2012). A run in which
+//! everything fails all the time acknowledges few requests and finds few bugs. Runs that each leave
+//! some faults out reach states that no fixed mix does.
 //!
-//! The pace matters as much as the kinds. Nodes notice silence within a second, agree on who is down within some ten,
-//! and repair on schedules: trouble of a hundred milliseconds meets the first, trouble of half a minute the others.
+//! The pace matters as much as the kinds. Nodes notice silence within a second, agree within about
+//! ten seconds that a member is down, and repair on a schedule. A fault of a hundred milliseconds
+//! tests the first mechanism, and a fault of half a minute tests the others.
 
 use crate::abilities;
 use crate::profile::{Profile, Shape};

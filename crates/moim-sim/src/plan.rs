@@ -1,4 +1,5 @@
-//! What a run will be like: drawn from the seed, within what the profile allows.
+//! The parameters of one run, such as its nodes, clients, clocks and latencies. They are drawn from
+//! the seed, within the limits of the run's profile.
 
 use std::fmt;
 use std::str::FromStr;
@@ -102,7 +103,7 @@ impl FromStr for Workload {
     fn from_str(name: &str) -> Result<Self, String> {
         let found =
             [Self::Usual, Self::Rivals, Self::Steps].into_iter().find(|of| of.name() == name);
-        found.ok_or_else(|| format!("'{name}' is no workload: use usual, rivals or steps"))
+        found.ok_or_else(|| format!("unknown workload '{name}': use usual, rivals or steps"))
     }
 }
 

@@ -1,7 +1,8 @@
-//! Kinds of runs: which faults there are, how many nodes, and which levels requests use.
+//! Profiles: the kinds of runs. A profile sets the faults, the number of nodes, and the read and
+//! write levels.
 //!
-//! A profile per kind of trouble rather than all trouble in every run: a run in which everything fails all the time
-//! acknowledges little, and so promises little that could be broken.
+//! Each profile concentrates on one kind of trouble. A run in which everything fails all the time
+//! acknowledges few requests, so it has few guarantees to check.
 
 use std::fmt;
 use std::str::FromStr;
@@ -423,7 +424,7 @@ impl FromStr for Profile {
     fn from_str(name: &str) -> Result<Self, String> {
         PROFILES.into_iter().find(|profile| profile.name() == name).ok_or_else(|| {
             let names = PROFILES.map(Self::name).join(", ");
-            format!("'{name}' is no profile: use one of {names}")
+            format!("unknown profile '{name}': use one of {names}")
         })
     }
 }

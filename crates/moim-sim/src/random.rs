@@ -1,8 +1,9 @@
-//! Chance, from a seed: every choice that the simulation makes comes out of one of these.
+//! Seeded random numbers, from which the simulation makes every choice.
 //!
-//! One stream per concern (network, disks, clients, faults), forked by name, so that a change to what one of them draws
-//! leaves the others as they were. The generator is `SplitMix64` (Steele, Lea and Flood, 2014): three lines, no state to
-//! set up wrongly, and good enough to choose delays with.
+//! Each concern (network, disks, clients, faults) has its own stream, forked by name, so that a
+//! change in what one of them draws does not affect the others. The generator is `SplitMix64`
+//! (Steele, Lea and Flood, 2014). It is tiny, accepts any seed, and is good enough for choosing
+//! delays.
 
 /// A stream of numbers that looks random and depends on its seed alone.
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ impl Random {
 
     /// A number from `low` to `high`, both included.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an empty range has no member: {low}..={high}");
+        assert!(low <= high, "the range is empty: {low}..={high}");
         let span = u128::from(high - low) + 1;
         // The upper half of a product of 64 bits by the span: below the span, so it fits.
         low + u64::try_from((u128::from(self.bits()) * span) >> 64).unwrap_or(0)
@@ -67,7 +68,7 @@ impl Random {
     /// One of these, in proportion to the weights.
     pub fn weighted<T: Copy>(&mut self, among: &[(u32, T)]) -> T {
         let total: u64 = among.iter().map(|&(weight, _)| u64::from(weight)).sum();
-        assert!(total > 0, "weights choose nothing");
+        assert!(total > 0, "all weights are zero");
         let mut at = self.between(0, total - 1);
         for &(weight, choice) in among {
             match at.checked_sub(u64::from(weight)) {

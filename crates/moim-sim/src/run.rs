@@ -1,8 +1,9 @@
-//! A whole run: a cluster is founded, clients work while things go wrong, everything heals, and what is left is
-//! looked at from every node.
+//! The phases of one run. The nodes found a cluster, clients send requests while faults occur, all
+//! faults heal, and the final data is checked from every node.
 //!
-//! Safety and liveness are judged apart: during the work no request has to succeed, but what was acknowledged holds;
-//! after healing every request has to succeed, and all copies become equal within a bounded time.
+//! Safety and liveness are checked separately. While faults occur, requests may fail, but
+//! acknowledged ones must keep their guarantees. After healing, every request must succeed and all
+//! copies must become equal within a time limit.
 
 use std::collections::BTreeMap;
 
@@ -155,7 +156,7 @@ impl Stage {
         if let Some(why) = self.world.broken.take() {
             self.fail(Property::NodesRun, why);
         } else if !played {
-            assert!(!self.findings.violations.is_empty(), "an act failed without saying why");
+            assert!(!self.findings.violations.is_empty(), "a phase failed without a violation");
         }
         self.world.date_unended_writes();
         let findings = judge(&self.world.history, self.conditions());
@@ -220,13 +221,13 @@ impl Stage {
         self.world.begin_work();
         let done = self.world.run_until(WORK_US_MAX, World::is_work_done);
         if !done {
-            self.fail(Property::RequestsSucceed, "clients never came to an end".to_owned());
+            self.fail(Property::RequestsSucceed, "the clients did not finish".to_owned());
         }
         if self.world.plan.profile == Profile::Calm {
             let failed =
                 self.world.history.iter().find(|operation| operation.has_failed()).cloned();
             if let Some(operation) = failed {
-                let what = "a request failed although nothing else did".to_owned();
+                let what = "a request failed in a run without faults".to_owned();
                 self.findings.add(true, Property::RequestsSucceed, what, &[&operation]);
             }
         }
@@ -258,8 +259,10 @@ impl Stage {
         let is_restored = |world: &World| world.is_ready() && world.has_namespaces();
         let ready = self.world.run_until(SETTLING_US_MAX, is_restored);
         if !ready && self.world.broken.is_none() {
-            let what =
-                format!("not all nodes serve and are connected again: {}", self.world.unready());
+            let what = format!(
+                "not all nodes are ready and connected after healing: {}",
+                self.world.unready()
+            );
             self.fail(Property::NodesRun, what);
         }
         for key in &mut self.keys {
@@ -273,8 +276,10 @@ impl Stage {
     fn hand_over(&mut self) -> Option<()> {
         let nothing_owed = self.world.run_until_nodes(SETTLING_US_MAX, |world| world.owed() == 0);
         if !nothing_owed && self.world.broken.is_none() {
-            let what =
-                format!("{} copies were still owed after everything had healed", self.world.owed());
+            let what = format!(
+                "{} writes were still undelivered after everything had healed",
+                self.world.owed()
+            );
             self.fail(Property::CopiesConverge, what);
         }
         nothing_owed.then_some(())?;

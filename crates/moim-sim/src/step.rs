@@ -1,7 +1,9 @@
-//! Programs on several keys of one slot: what clients ask for, and the commands that do it.
+//! The programs on several keys of one slot that simulated clients run, and the Redis commands that
+//! they consist of.
 //!
-//! A *bundle* is a few keys that nothing else writes, so their final state shows which programs took effect. A *bank* is a
-//! few accounts whose sum is zero, and a serial number that counts the transfers.
+//! A *bundle* is a few keys that nothing else writes, so their final state shows which programs
+//! took effect. A *bank* is a few accounts whose sum is zero, and a serial number that counts the
+//! transfers.
 
 use bytes::Bytes;
 use moim_commands::program::{Code, ScriptCall, ScriptEngine};

@@ -1,4 +1,5 @@
-//! The story of a run, a line an event. Two runs of one seed must tell the same story, byte for byte.
+//! The trace of a run, with one line per event. Two runs of one seed must produce the same trace,
+//! byte for byte.
 
 use std::fmt::{self, Write};
 
@@ -24,7 +25,7 @@ impl Trace {
         if let Some(text) = &mut self.text {
             let (seconds, micros) = (at_us / 1_000_000, at_us % 1_000_000);
             writeln!(text, "{seconds:>4}.{micros:06} {what}")
-                .expect("a string takes what it is given");
+                .expect("writing to a string cannot fail");
         }
     }
 

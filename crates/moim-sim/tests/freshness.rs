@@ -1,7 +1,9 @@
-//! Whether the measured share of stale reads is the true one: three nodes with slow, uneven links, clients that write
-//! and read at weak levels, and a bookkeeper who knows what was acknowledged when. At strict levels both are 0.
+//! Tests that the share of stale reads that a node reports matches the true share. Three nodes have
+//! slow, uneven links, and clients read and write at weak levels. The test records when each write
+//! was acknowledged. At strict levels, both shares must be 0.
 //!
-//! A world of its own rather than the simulator's, because the bookkeeper must know the truth of each single read.
+//! The test has its own small world instead of the simulator's, because it must know for every
+//! single read whether it was stale.
 
 #![expect(clippy::unwrap_used, reason = "a test world whose every failure is the test's")]
 #![expect(clippy::cast_precision_loss, reason = "counts of a few thousand")]

@@ -1,4 +1,5 @@
-//! What the simulator itself promises: a seed is a run, faults happen, and rules that are switched off are noticed.
+//! Tests of the simulator itself: a seed always produces the same run, every kind of fault occurs,
+//! and the checkers catch each deliberate bug.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! Runs that once found something. Each fails again when its fix is taken back, as long as the simulator draws as it
-//! does now; when that changes, look for new ones: `moim-sim sweep` with the fix taken back.
+//! Regression tests: the seeds that once found a bug. Each fails again if its fix is reverted, as
+//! long as the simulator draws the same random numbers. If the draws change, find new seeds by
+//! running `moim-sim sweep` with the fix reverted.
 //!
-//! Since the nemesis draws power cuts as well, its seeds below tell other stories than those that found something. What
-//! they found is held by tests of their own where there is one: pruned pairs by `check/cart.rs` and by the scenario of many
-//! coordinators.
+//! The seeds of the nemesis profile no longer reproduce their original runs, because that profile
+//! now draws power cuts too. Some of their bugs have dedicated tests: pruned pairs are covered by
+//! `check/cart.rs` and by the scenario with many coordinators.
 
 use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::Profile;

@@ -1,8 +1,10 @@
-//! Banks: programs see each other whole and in order ([`crate::step`]).
+//! Checks that programs are isolated from each other and run in order, using the accounts of a
+//! *bank* ([`crate::step`]).
 //!
-//! The programs of one pipeline always take effect in their order. The rest is promised while all nodes agree on who serves the
-//! slot, and until a request ends with an unknown outcome, because its step may then be on too few replicas. Until then the
-//! accounts add up to zero, and the serial number counts exactly the transfers that ran.
+//! The programs of one pipeline must always take effect in order. Isolation means that the accounts
+//! add up to zero, and that the serial number counts exactly the transfers that ran. It is promised
+//! only while all nodes agree on which node serves the slot. It also ends once a request has an
+//! unknown outcome, because that request's step may be on too few replicas.
 
 use super::{Findings, Property};
 use crate::history::{Answer, Operation};
@@ -34,7 +36,7 @@ pub fn check(operations: &[&Operation], is_ordered: bool, findings: &mut Finding
             }
             let own = i64::from(task != Task::Audit);
             if last.replace(serial).is_some_and(|last| serial != last + own) {
-                let what = format!("{task:?} came to the serial number {serial}");
+                let what = format!("{task:?} returned the serial number {serial}");
                 findings.add(true, Property::PipelinesKeepOrder, what, &[operation]);
             }
         }

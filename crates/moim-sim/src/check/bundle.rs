@@ -1,8 +1,10 @@
-//! Bundles after healing: the keys that a program wrote are all there, or none is ([`crate::step`]).
+//! Checks that programs are atomic. After all faults have healed, either all keys that a program
+//! wrote exist, or none does. Each program writes its own *bundle* of keys ([`crate::step`]).
 //!
-//! An acknowledged program has written all of its keys, and a refused program has written none. There is one excuse for a
-//! missing write: the only copy of that very key was on a disk that was lost or rolled back. For an acknowledged program this
-//! counts only if the program asked for no more copies than disks may be lost at once.
+//! An acknowledged program must have written all its keys, and a rejected program none. A missing
+//! write is allowed in one case: the only copy of that key was on a disk that was lost or rolled
+//! back. For an acknowledged program, this applies only if the program asked for no more copies
+//! than the number of disks that may be lost at once.
 
 use super::{Findings, Levels, Property};
 use crate::history::{Answer, Operation};
@@ -33,7 +35,7 @@ pub fn check(
             || matches!(operation.answer, Answer::Refused(_))
             || operation.replies().any(|(_, reply)| reply.is_none());
         if is_refused && (is_shown || is_acknowledged) {
-            let what = format!("a program that had to be undone was not: {writes:?}");
+            let what = format!("a rejected program left writes: {writes:?}");
             findings.add(true, Property::RefusedLeavesNothing, what, &[operation]);
         }
         let missing: Vec<&Write> = writes.iter().filter(|write| write.is_missing).collect();
@@ -90,7 +92,7 @@ fn writes_of(
             MARKED.into_iter().map(set).chain(renaming).collect()
         }
         Task::Overstep => FILLED.into_iter().chain(ACCOUNTS).map(set).collect(),
-        Task::Transfer { .. } | Task::Audit => unreachable!("a bundle is no bank"),
+        Task::Transfer { .. } | Task::Audit => unreachable!("a bundle has no bank tasks"),
     }
 }
 

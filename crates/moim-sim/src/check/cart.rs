@@ -1,19 +1,20 @@
-//! Keys with siblings: none lost, none false.
+//! Checks keys with siblings, called *carts*: no sibling is lost, and no false sibling appears.
 //!
-//! The checker has its own idea of causality, from what clients did and not from what nodes say: a write or delete knows
-//! of the values that its client had seen when it took the context, and of no others. Promises, for requests whose
-//! levels meet ([`Levels`](super::Levels)):
+//! The checker derives causality from what clients did, not from what nodes report. A write or
+//! delete *knows* exactly the values that its client had seen when it got its context. For requests
+//! whose levels overlap ([`Levels`](super::Levels)), the checker requires:
 //!
-//! - an acknowledged value is read until a write or delete that knew of it may have taken effect (INV-4, and INV-3: a dot
-//!   issued twice makes `join` swallow a value);
-//! - a value that an acknowledged write or delete knew of is not read any more, and none is read twice: each would be a
-//!   sibling that nobody made;
-//! - what a read or an acknowledged write knows, by its context, a later read knows as well, but for pairs that may have
-//!   been pruned by then (`are_old`).
+//! - An acknowledged value is returned until a write or delete that knew it may have taken effect
+//!   (INV-4). This also checks INV-3, because a dot that is issued twice makes `join` drop a value.
+//! - A value that an acknowledged write or delete knew is never returned again, and no value is
+//!   returned twice. Either would be a false sibling.
+//! - The context of a later read covers the context of every earlier read and acknowledged write,
+//!   except for pairs that may have been pruned by then (`are_old`).
 //!
-//! A value with a deadline is hidden by a node whose clock is ahead, so a context may stand for it without its having
-//! been seen: any context may. A delete without a context knows of what a read would see: certainly of what was acknowledged before it began, perhaps
-//! of anything that began before it ended.
+//! A node whose clock is ahead hides a value with a deadline, so any context may cover such a value
+//! although its client never saw it. A delete without a context knows the values that a read would
+//! see. Those certainly include the values acknowledged before it began, and may include any write
+//! that began before it ended.
 
 use super::deadline::{is_past, may_be_past};
 use super::register::writer;
@@ -86,17 +87,16 @@ fn check_values(
     for (at, one) in seen.iter().enumerate() {
         let write = one.value.and_then(|value| writer(operations, value));
         let (property, what) = match write {
-            None => (Property::OnlyWrittenValues, format!("nobody wrote {:?}", one.bytes)),
+            None => (Property::OnlyWrittenValues, format!("no client wrote {:?}", one.bytes)),
             Some(write) if write.is_void() => {
                 (Property::OnlyWrittenValues, format!("the write of {:?} was refused", one.bytes))
             }
             Some(write) if is_past(write, read) => {
                 (Property::ExpiredIsGone, format!("{:?} was served after its deadline", one.bytes))
             }
-            Some(write) if one.expires_ms != write.expires_ms() => (
-                Property::OnlyWrittenValues,
-                format!("{:?} has another deadline than it was given", one.bytes),
-            ),
+            Some(write) if one.expires_ms != write.expires_ms() => {
+                (Property::OnlyWrittenValues, format!("{:?} has the wrong deadline", one.bytes))
+            }
             Some(_) if seen[..at].iter().any(|other| other.value == one.value) => {
                 (Property::NoFalseSiblings, format!("{:?} was read twice", one.bytes))
             }
@@ -126,7 +126,7 @@ fn check_kept(
     let promised = |write: &&Operation| conditions.levels.reads(read, write);
     if let Some(write) = lost.max_by_key(|write| (promised(write), write.start)) {
         let what =
-            "an acknowledged sibling is missing, and nobody who wrote since knew of it".to_owned();
+            "an acknowledged sibling is missing, although no later write had seen it".to_owned();
         findings.add(promised(&write), Property::SiblingsAreKept, what, &[write, read]);
     }
 }
@@ -219,7 +219,7 @@ fn check_context(
             known.retain(|actor| later.get(actor) > 0);
         }
         if !later.descends(&known) {
-            let what = "a read knows less than a request before it".to_owned();
+            let what = "a read's context does not cover an earlier request".to_owned();
             return findings.add(promised, property, what, &[earlier, read]);
         }
     }

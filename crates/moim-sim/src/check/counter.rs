@@ -1,9 +1,12 @@
-//! Counters: what they come to.
+//! Checks the sums of counters.
 //!
-//! Promises: while nothing fails, and while nodes are stopped properly and started again, additions are atomic: no two come
-//! to the same sum, a read is at least what was acknowledged before it, and never more than clients tried to add so far.
-//! What a failure can do to additions in an available namespace is documented, not promised: two owners may serialise a key
-//! for a moment, and an addition that the other one overtakes is done again, although the other may have built on it.
+//! Increments must be atomic as long as nothing fails, including during graceful restarts. No two
+//! increments return the same sum. A read returns at least the total that was acknowledged before
+//! it, and never more than clients have tried to add.
+//!
+//! The effect of failures is documented but not promised. Two owners may briefly serialise the same
+//! key. An increment that the other owner supersedes then runs again, although that owner may
+//! already have built on it.
 
 use super::{Findings, Property};
 use crate::history::{Answer, Call, Operation};
@@ -40,7 +43,7 @@ pub fn check(operations: &[&Operation], undisturbed: bool, findings: &mut Findin
             .filter(|_| later.call != Call::Read)
             .filter(|other| other.call != Call::Read);
         if let Some(twin) = { twin }.find(same) {
-            wrong(undisturbed, format!("two additions came to {sum}"), &[twin, later]);
+            wrong(undisturbed, format!("two increments returned {sum}"), &[twin, later]);
         }
     }
 }

@@ -1,17 +1,22 @@
-//! Values with a deadline, and values that are not there.
+//! Checks that values expire at their deadline, and that no value disappears without a reason.
 //!
-//! Promises:
+//! The checker requires:
 //!
-//! - a value whose deadline has passed by the clock of whoever serves the read is not served, then or ever again (INV-7);
-//! - an acknowledged value is there until something may have removed it: a delete, or an expiring write, that was not
-//!   certainly over before the value was written; or its own deadline;
-//! - a read that reports the very version of an acknowledged value reports the value too, if it is not due.
+//! - A value is never served after its deadline has passed on the clock of the node that serves the
+//!   read, and it never comes back (INV-7).
+//! - An acknowledged value stays until something may have removed it. That is its own deadline, or
+//!   a delete or expiring write that did not certainly end before the value was written.
+//! - A read that reports the exact version of an acknowledged value also returns the value, unless
+//!   it has expired.
 //!
-//! Deadlines are in Unix time and clocks differ, so a read is judged by the span that its coordinator's clock covered,
-//! and an update, which another node may have served, by that of all clocks. Two things excuse a missing value early:
-//! it was past its deadline on some clock when it was written, which makes the write a deletion; and compaction, which
-//! waits a grace period, gave it back on a node whose clock is ahead. A write whose client never learnt the outcome
-//! may be written at any time after it began: a node that hangs takes it when it goes on.
+//! Deadlines are in Unix time, and clocks differ. A read is therefore judged by the range of times
+//! that its coordinator's clock showed. An update may be served by another node, so it is judged by
+//! the range of all clocks.
+//!
+//! A value may be missing early in two cases. Its deadline may have passed on some clock when it
+//! was written, which turns the write into a deletion. Or compaction may have reclaimed it, after
+//! the grace period, on a node whose clock is ahead. A write with an unknown outcome may take
+//! effect at any time after it began, because a hanging node handles it when it resumes.
 
 use super::register::{Observed, writer};
 use super::{Findings, Levels, Property};
@@ -85,7 +90,7 @@ fn check_missing(
     let lost = kept.filter(|write| !others().any(|other| may_remove(other, write, read, levels)));
     let promised = |write: &&Operation| levels.reads(read, write);
     if let Some(write) = lost.max_by_key(|write| (promised(write), write.start)) {
-        let what = "nothing was read, and nothing can have removed this value".to_owned();
+        let what = "the read found nothing, but nothing can have removed this value".to_owned();
         findings.add(promised(&write), Property::NothingVanishes, what, &[write, read]);
     }
     check_same_version(operations, read, levels, findings);
@@ -130,7 +135,7 @@ fn check_same_version(
         && write.is_acknowledged_write()
         && !may_be_past(write, read)
     {
-        let what = "this very version was read, but without its value".to_owned();
+        let what = "the read reported this version without its value".to_owned();
         findings.add(true, Property::NothingVanishes, what, &[write, read]);
     }
 }

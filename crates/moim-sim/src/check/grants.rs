@@ -1,8 +1,8 @@
-//! Writes on condition that there is no value, which clients use as locks.
+//! Checks writes that apply only if the key is missing, which clients use as locks.
 //!
-//! Promise: while nothing fails but nodes that are stopped properly and started again, two of them are granted only where
-//! something between them may have removed the value: a delete, or a write that expires. What other failures can do to
-//! them in an available namespace is documented, not promised.
+//! As long as nothing fails, including during graceful restarts, two such writes may both succeed
+//! only if something between them may have removed the value: a delete, or a write that expires.
+//! The effect of failures is documented but not promised.
 
 use super::{Findings, Levels, Property};
 use crate::history::{Answer, Call, Operation};
@@ -27,7 +27,8 @@ pub fn check(
         };
         if let Some(&first) = granted[..at].iter().find(|first| !frees(first)) {
             let meet = levels.reads(first, second) && levels.reads(second, first);
-            let what = "both were granted, and nothing removed the value of either".to_owned();
+            let what =
+                "both conditional writes succeeded, and nothing removed either value".to_owned();
             findings.add(undisturbed && meet, Property::GrantsExclude, what, &[first, second]);
         }
     }

@@ -1,4 +1,5 @@
-//! What requests promise each other.
+//! Decides which guarantees hold between two requests, given their read and write levels and the
+//! faults of the run. For example, a read must see an earlier write only if their quorums overlap.
 
 use crate::history::{CENTRES, Needed, Operation};
 

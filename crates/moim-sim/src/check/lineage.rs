@@ -1,12 +1,14 @@
-//! What a text goes back to, whatever failed and whoever serialised the key meanwhile.
+//! Checks that no acknowledged blind write is undone, whatever failed and whichever node serialised
+//! the key.
 //!
-//! Promise: an acknowledged write that asked for nothing (SET, DEL, put, delete) gives way to no older one, and to nothing
-//! that was made of an older one. So what is read later goes back to the last such write, or to one that is not certainly
-//! older; and what was deleted stays away. That holds for reads that meet the write in a replica, and for all once everything
-//! has healed.
+//! A *blind write* does not depend on the previous value: `SET`, `DEL`, put or delete. Once
+//! acknowledged, it must never lose against an older write, or against a value derived from an
+//! older write. A later read must therefore return a value derived from the last blind write, or
+//! from one that is not certainly older. A deleted value must not come back. This holds for reads
+//! whose quorum overlaps the write's, and for all reads once every fault has healed.
 //!
-//! What a text goes back to is told by its mark and by what the commands that made it were answered. Where they do not
-//! say, it may be anything.
+//! The checker traces a text to its origin by the unique mark at its start, and by the replies to
+//! the commands that changed it. If those do not reveal the origin, any origin is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub fn check(operations: &[&Operation], levels: Levels, findings: &mut Findings)
         let property = if has_healed { Property::WritesStand } else { Property::ReadsSeeWrites };
         // One finding of a kind is enough: whoever reads after it sees the same.
         if told.insert((property, promised(write))) {
-            let what = "this write has given way to an older one, or to what was made of one";
+            let what = "this write was undone by an older write, or by a revision of one";
             let maker = key.marked(text);
             let shown: Vec<&Operation> = maker.into_iter().chain([write, read]).collect();
             findings.add(REVISIONS && promised(write), property, what.to_owned(), &shown);

@@ -1,20 +1,21 @@
-//! What is judged: each checker looks at the history of one key and says which promises it breaks.
+//! The checkers. Each one examines the history of one key and reports the guarantees that it
+//! violates.
 //!
-//! | checker | judges |
+//! | checker | checks |
 //! |---|---|
-//! | [`register`] | keys with one value: reads and writes in real time, and by the versions that nodes report |
-//! | [`deadline`] | values with a deadline, and values that vanish |
-//! | [`cart`] | keys with siblings: none lost, none false |
-//! | [`counter`] | sums |
-//! | [`grants`] | writes on condition that there is no value |
-//! | [`text`] | keys that every command changes: answers have an order (`order`) |
-//! | [`lineage`] | the same keys when everything has healed: what their texts go back to |
-//! | [`bundle`] | keys that one program wrote, when everything has healed: all or none |
+//! | [`register`] | keys with one value: the order of reads and writes, by real time and by version |
+//! | [`deadline`] | expiry, and values that disappear |
+//! | [`cart`] | keys with siblings: none is lost, and none is false |
+//! | [`counter`] | the sums of increments |
+//! | [`grants`] | writes that apply only if the key is missing |
+//! | [`text`] | keys that all commands change: the replies are linearizable (`order`) |
+//! | [`lineage`] | the same keys: no acknowledged blind write is undone |
+//! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //!
-//! What is promised depends on the levels of the very requests involved ([`Levels`]): a read and a write that meet in
-//! no replica promise each other nothing. What breaks without having been promised is counted, not reported: the
-//! `levels` command shows it.
+//! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
+//! read and a write do not overlap, nothing is promised about them. An exception to a property that
+//! was not promised is counted rather than reported, and the `levels` command shows those counts.
 
 pub mod bank;
 pub mod bundle;
@@ -115,9 +116,9 @@ impl Property {
             Self::NoFalseSiblings => "no false siblings",
             Self::SumsAreRight => "sums are right",
             Self::GrantsExclude => "a key is granted once",
-            Self::AnswersHaveAnOrder => "answers have an order",
-            Self::WritesStand => "acknowledged writes stand",
-            Self::StepsAreWhole => "steps are whole",
+            Self::AnswersHaveAnOrder => "replies are linearizable",
+            Self::WritesStand => "acknowledged writes are not undone",
+            Self::StepsAreWhole => "steps are atomic",
             Self::ProgramsAreIsolated => "programs are isolated",
             Self::PipelinesKeepOrder => "pipelines keep their order",
             Self::RefusedLeavesNothing => "refused programs leave nothing",
@@ -125,12 +126,12 @@ impl Property {
             Self::CopiesConverge => "copies converge",
             Self::TreesAgree => "trees agree",
             Self::ClocksAreSmall => "clocks are small",
-            Self::TheHeardAreNotDown => "members that are heard are not down",
+            Self::TheHeardAreNotDown => "members with heartbeats are not declared down",
             Self::CopiesArrive => "copies arrive everywhere",
             Self::HintsAreHandedOver => "hints are handed over",
             Self::RepairsEnd => "repairs end",
             Self::DeletedIsGone => "deleted namespaces are gone",
-            Self::AcknowledgedIsHeld => "what is acknowledged is held",
+            Self::AcknowledgedIsHeld => "acknowledged writes are durable",
             Self::ListingsAreRight => "listings are right",
             Self::NodesRun => "nodes run",
         }

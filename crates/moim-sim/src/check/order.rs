@@ -1,13 +1,16 @@
-//! Is there an order of requests, one after the other, that agrees with real time and with every answer?
+//! A linearizability checker. It searches for a sequential order of the requests that agrees with
+//! real time and with every reply.
 //!
-//! The search of Wing and Gong (1993) as Lowe (2017) keeps it quick: requests are put in order no sooner than an answer
-//! needs it, and all ways to get as far as that answer are kept side by side, each once. So the first answer that no order
-//! explains is found, and named. Three things keep the ways few:
+//! It uses the search of Wing and Gong (1993), with the optimisations of Lowe (2017). A request is
+//! placed in the order only when a reply requires it. All distinct partial orders that explain the
+//! replies so far are kept side by side, so the search finds the first reply that no order
+//! explains. Three rules keep the partial orders few:
 //!
-//! - what has changed nothing is put in order as soon as its answer is right: that takes nothing from any other;
-//! - a request without an outcome need never take place, so of two ways to the same state the one that used fewer of them
-//!   stands for both;
-//! - what two ways have in common, all that was answered before, is not remembered.
+//! - A request that changed nothing is placed as soon as its reply fits, because that cannot rule
+//!   out any other order.
+//! - A request with an unknown outcome need never take effect. Of two partial orders that reach the
+//!   same state, only the one that used fewer such requests is kept.
+//! - Requests that were answered earlier are common to all partial orders and are not stored.
 
 use std::collections::{BTreeMap, VecDeque};
 

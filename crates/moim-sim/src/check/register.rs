@@ -1,16 +1,19 @@
-//! Keys with one value: reads and writes in real time.
+//! Checks the order of reads and writes on keys with a single value, called *registers*.
 //!
-//! Promises, each for requests whose levels meet ([`Levels`]):
+//! For requests whose levels overlap ([`Levels`]), the checker requires:
 //!
-//! - a read that starts after an acknowledged write sees it or something newer;
-//! - a read that starts after another sees the same or something newer: what a read returns is held by a quorum;
-//! - a write that starts after another was acknowledged, or read, outranks it, whatever the clocks say;
-//! - a read returns what somebody wrote, and nothing that was refused.
+//! - A read that starts after an acknowledged write returns that write or a newer one.
+//! - A read that starts after another read returns the same version or a newer one, because a
+//!   quorum holds the version that a read returns.
+//! - A write that starts after another write was acknowledged or read supersedes it, regardless of
+//!   clock skew.
+//! - A read returns only a value that some client wrote, and never one whose write was rejected.
 //!
-//! "Newer" is judged twice: by the versions that nodes report, and by real time alone, which does not trust them. The
-//! second judges only what is certain: a value is overwritten when an acknowledged write started after its own write
-//! was acknowledged and ended before the read started. A request without an outcome may have taken effect at any
-//! time since it began, or never.
+//! "Newer" is checked twice: by the versions that nodes report, and by real time alone, without
+//! trusting those versions. The second check reports only certain violations. It considers a value
+//! overwritten if another acknowledged write started after the value's write was acknowledged, and
+//! ended before the read started. A request with an unknown outcome may take effect at any time
+//! after it began, or never.
 
 use moim_core::clock::Hlc;
 
@@ -51,7 +54,8 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
             }
         }
         if let Some((promised, property, earlier)) = broken {
-            let what = format!("{} was first, and the other is older by its version", say(earlier));
+            let what =
+                format!("{} came first, but the later request has an older version", say(earlier));
             findings.add(promised, property, what, &[earlier, later]);
         }
     }
@@ -118,15 +122,15 @@ pub(super) fn check_values(operations: &[&Operation], levels: Levels, findings: 
     for &read in operations {
         if let Answer::Read { seen, .. } = &read.answer {
             if seen.len() > 1 {
-                wrong(true, format!("{} values where one is kept", seen.len()), &[read]);
+                wrong(true, format!("a key without siblings has {} values", seen.len()), &[read]);
             }
             if let Some(torn) = seen.iter().find(|seen| seen.value.is_none()) {
-                wrong(true, format!("nobody wrote {:?}", torn.bytes), &[read]);
+                wrong(true, format!("no client wrote {:?}", torn.bytes), &[read]);
             }
         }
         let Observed::Value(value) = Observed::by(read) else { continue };
         match writer(operations, value) {
-            None => wrong(true, format!("nobody wrote {value} to this key"), &[read]),
+            None => wrong(true, format!("no client wrote {value} to this key"), &[read]),
             Some(write) if write.is_void() => {
                 let what = format!("the write of {value} was refused");
                 wrong(must_not_see(write, read, levels), what, &[write, read]);
@@ -138,7 +142,7 @@ pub(super) fn check_values(operations: &[&Operation], levels: Levels, findings: 
                 if let Some(what) = altered(write, read) {
                     wrong(true, format!("{value} {what}"), &[write, read]);
                 } else if is_stamped_anew(write, read) {
-                    let what = format!("{value} was read, and then stamped anew");
+                    let what = format!("{value} was restamped after it had been read");
                     let is_final =
                         levels.rereads(read, read) && read.r.all > 1 && !write.by_fallbacks;
                     wrong(is_final && levels.asks_all_of(read, write), what, &[write, read]);
@@ -169,9 +173,7 @@ pub(super) fn altered(write: &Operation, read: &Operation) -> Option<&'static st
     let Answer::Read { seen, .. } = &read.answer else { return None };
     let seen = seen.iter().find(|seen| seen.value == write.written())?;
     match write.answer {
-        _ if seen.expires_ms != write.expires_ms() => {
-            Some("has another deadline than it was given")
-        }
+        _ if seen.expires_ms != write.expires_ms() => Some("has the wrong deadline"),
         Answer::Written { version, .. } if seen.version > version => {
             Some("has a later version than it was given")
         }
@@ -185,7 +187,7 @@ fn check_contexts(operations: &[&Operation], findings: &mut Findings) {
         if let Answer::Written { version, .. } = write.answer
             && version <= write.above
         {
-            let what = format!("it was to be above {:?}", write.above);
+            let what = format!("the write's version is not above {:?}", write.above);
             findings.add(true, Property::LaterWritesWin, what, &[write]);
         }
     }

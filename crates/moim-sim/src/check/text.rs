@@ -1,9 +1,11 @@
-//! Texts that several clients change at once, by commands that depend on what is there and by others.
+//! Checks *texts*: string keys that several clients change at once, with both blind writes and
+//! read-modify-write commands.
 //!
-//! Promise: while all agree on who serialises the key, each answer is what one copy would have said, the requests one after
-//! the other in an order that agrees with real time (`order`). The one exception is the count that a DEL answers.
+//! While all nodes agree on which node serialises the key, the replies must be linearizable
+//! (`order`). That means they match those of a single copy that runs the requests in some order
+//! that agrees with real time. The only exception is the count that `DEL` returns.
 //!
-//! What one copy would say is written here once more, and not asked of the node.
+//! The behaviour of the single copy is implemented here again, independently of the node.
 
 use bytes::Bytes;
 use moim_node::api::Expiry;
@@ -29,7 +31,7 @@ pub fn check(operations: &[&Operation], findings: &mut Findings) {
     match explain(&spans, Held::default(), &|held, at| take_place(held, requests[at])) {
         Verdict::Explained => {}
         Verdict::TooMany => {
-            let what = "too many orders to look at".to_owned();
+            let what = "too many orders to search".to_owned();
             findings.add(false, Property::AnswersHaveAnOrder, what, &[]);
         }
         Verdict::Unexplained(at) => {

@@ -1,6 +1,7 @@
-//! Three nodes with right clocks and a quick network, ten milliseconds a step, and what they send each other in bytes.
+//! The cluster for the session simulation: three nodes with correct clocks and a fast network,
+//! advanced in steps of ten milliseconds. It counts the bytes that the nodes send each other.
 //!
-//! A world of its own rather than `world`, which writes down every request and every event: this one runs for hours.
+//! It is separate from `world`, which records every request and event and so cannot simulate hours.
 
 use std::collections::BTreeMap;
 

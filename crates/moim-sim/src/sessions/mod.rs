@@ -1,14 +1,16 @@
-//! Sessions for hours: some are begun and as many end every second, many more are touched, and one replica is away for
-//! twice their life. Nothing that ended comes back, and what ended costs nothing to repair: an expiry sends no message and
-//! leaves no tombstone.
+//! Simulates a session store for hours, to show that ended sessions never come back and that expiry
+//! causes almost no repair traffic. An expiry sends no message and leaves no tombstone.
 //!
-//! What it is compared with is a store that makes a tombstone of each session that expired, as it has to where a deadline
-//! is no part of what replicas compare: each pair of owners tells it once, at what the smallest such entry costs in our
-//! own exchange ([`tombstone_bytes`]). What is counted against that is every byte about a session that has expired by
-//! then: copies in exchanges, and copies that are sent more than two seconds after they were written.
+//! Every second, some sessions begin, as many end, and many more are refreshed. One replica is away
+//! for twice the session lifetime. Sessions end in three ways. Most are no longer refreshed and
+//! expire. Some get a shorter TTL, so the replica that was away holds an older version with a later
+//! deadline. Some are deleted.
 //!
-//! Sessions end in three ways: most are touched no more and expire; some are cut short, so that an older version with a
-//! later deadline is on the replica that was away; some are deleted.
+//! The baseline is a store that writes a tombstone for each expired session, as it must if replicas
+//! do not compare deadlines. Each pair of owners would exchange that tombstone once, at the
+//! smallest size that it has in Moim's own protocol ([`tombstone_bytes`]). Moim is charged for
+//! every byte that it sends about a session that has already expired: copies in exchanges, and
+//! copies sent more than two seconds after they were written.
 
 mod cluster;
 

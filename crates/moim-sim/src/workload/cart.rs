@@ -1,4 +1,5 @@
-//! Keys with siblings: read, and written with what was read, with the context of one's own last write, or without any.
+//! A client that reads and writes keys with siblings. It writes with the context of its last read,
+//! with that of its own last write, or without a context.
 
 use std::collections::{BTreeMap, BTreeSet};
 

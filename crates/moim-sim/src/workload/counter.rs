@@ -1,4 +1,4 @@
-//! A number that several clients add to.
+//! A client that increments a shared counter and occasionally reads it.
 
 use super::{Intention, View};
 use crate::history::{Call, Key, Use};

@@ -1,6 +1,7 @@
-//! What clients do: each makes one request at a time, thinks, and makes the next.
+//! The simulated clients. Each sends one request, waits for the reply, pauses, and sends the next.
 //!
-//! Keys are few, so that requests meet; every value is written once, so that a reader knows whose it is.
+//! There are few keys, so that requests often conflict. Every value is written only once, so that a
+//! checker can tell which write a read returned.
 
 mod cart;
 mod counter;
@@ -255,7 +256,11 @@ impl Client {
 
     /// Its request has ended.
     pub(crate) fn learns(&mut self, operation: &Operation) {
-        assert_eq!(self.waits_for.take(), Some(operation.id), "an answer to somebody else");
+        assert_eq!(
+            self.waits_for.take(),
+            Some(operation.id),
+            "the reply belongs to another client"
+        );
         match &mut self.habit {
             Habit::Cart(cart) => cart.learns(operation),
             Habit::Sequence(sequence) => sequence.learns(operation),

@@ -1,4 +1,5 @@
-//! Keys with one value: read, written, deleted, written if missing, and left to expire.
+//! Clients that use keys with a single value. They read, write and delete them, write them only if
+//! missing, and let them expire.
 
 use std::collections::BTreeMap;
 

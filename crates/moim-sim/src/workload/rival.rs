@@ -1,8 +1,9 @@
-//! Texts that several clients change at once, by every command there is for them.
+//! *Rivals*: clients that all change the same string key at once, using every string command.
 //!
-//! All work on one key, and sometimes still on the one before; after a number of requests they go on to the next. So
-//! requests overlap, and what faults leave behind is looked at while others strike. Where keys are few they come back to them
-//! when deletions have been forgotten.
+//! All rivals work on one key, and occasionally still on the previous one. After a number of
+//! requests they move on to the next key. Requests therefore overlap, and the effects of one fault
+//! are observed while further faults occur. If there are few keys, the rivals return to them after
+//! their deletions have been forgotten.
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;

@@ -1,5 +1,6 @@
-//! One writer that goes from node to node: writes through one, waits for the acknowledgement, writes again through
-//! one whose clock is behind, and reads. Time stamps from the clocks alone would make the first value win.
+//! A client that tests clock skew. It writes through one node, waits for the acknowledgement,
+//! writes again through a node whose clock is behind, and then reads. If timestamps came from the
+//! clocks alone, the first value would win.
 
 use super::register::put;
 use super::{Intention, View};

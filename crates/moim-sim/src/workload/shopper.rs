@@ -1,5 +1,6 @@
-//! Somebody with a cart: looks at it, thinks, puts it back with one thing more, and looks again. Carts with several of
-//! them at once are robots' (Dynamo, section 6.3: they, and not failures, made most of the versions that readers met).
+//! A client that reads a shopping cart, pauses, writes the cart back with one more item, and
+//! repeats. Several shoppers on one cart model the robots in section 6.3 of the Dynamo paper, which
+//! caused more siblings than failures did.
 
 use moim_core::object::Context;
 

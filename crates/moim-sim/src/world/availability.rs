@@ -1,8 +1,9 @@
-//! Whether a request that failed had to succeed.
+//! Checks availability: decides whether a request that failed should have succeeded.
 //!
-//! Nodes that are away are noticed within a moment; from then on whoever reaches enough owners of a key serves it, until something
-//! else happens. That is judged where it is certain: everybody runs as it should or is away altogether, all that the coordinator
-//! reaches reach each other, and no copies move.
+//! Nodes soon notice that a peer is away. From then until the next fault, a coordinator that
+//! reaches enough owners of a key must serve it. The check applies only when that is certain: every
+//! node is either healthy or completely away, all nodes that the coordinator reaches also reach
+//! each other, and no partitions are moving.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! What the disks hold of bundles ([`crate::step`]), and which of their keys were lost with a disk.
+//! Looks up the keys of bundles ([`crate::step`]) on the simulated disks, and tracks which of them
+//! were lost with a disk.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Requests on their way to a coordinator, and what comes back.
+//! Sends the clients' requests to their coordinators, and records each request and its reply in the
+//! history.
 
 use bytes::Bytes;
 use moim_commands::OwnedArguments;
@@ -193,7 +194,7 @@ impl World {
 
     pub(super) fn reply(&mut self, node: usize, request: RequestId, outcome: Outcome) {
         let expected = self.entry(request.0).is_none_or(|entry| entry.coordinator == node);
-        assert!(expected, "n{node} answered a request that it was not asked");
+        assert!(expected, "n{node} answered a request that it did not receive");
         self.check_held(request.0, &outcome);
         if matches!(&outcome, Outcome::Failed(failure) if failure.is_for_want_of_room()) {
             self.count("writes refused for want of room");

@@ -1,4 +1,4 @@
-//! A machine's clock against true time: it is off, gains or loses, and may be set.
+//! A simulated machine's wall clock. It has an offset from true time, drifts, and can be set.
 
 /// Unix milliseconds at which every simulation begins.
 const BEGIN_MS: i64 = 1_750_000_000_000;

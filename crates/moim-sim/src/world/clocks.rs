@@ -1,4 +1,4 @@
-//! Whether owners' version vectors are small.
+//! Checks that the version vectors on the owners' disks have been pruned to their limit.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,8 @@
-//! Requests as programs of Redis commands, and the replies of those programs as answers.
+//! Translates simulated requests into programs of Redis commands, and the programs' replies back
+//! into answers for the history.
 //!
-//! Most updates of one key travel as commands. Some stay [`Action::Update`], which nodes of older releases send.
+//! Most updates of one key are sent as commands. Some are sent as [`Action::Update`], as nodes of
+//! older releases do.
 
 use bytes::Bytes;
 use moim_commands::program::Code;

@@ -1,4 +1,5 @@
-//! From an event to the node's turn, and from the node's effects to events.
+//! Connects nodes to the event queue. It turns events into a node's inputs, runs the node's turn,
+//! and turns the resulting effects into new events.
 
 use bytes::Bytes;
 use moim_node::api::ReadId;

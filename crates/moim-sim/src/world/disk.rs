@@ -1,5 +1,6 @@
-//! A disk that loses what was not synced: batches are atomic and kept in order, and a crash keeps a random number of
-//! the unsynced ones, as a page cache may or may not have been written back.
+//! A simulated disk that can lose unsynced writes. Batches are atomic and stay in order. A crash
+//! keeps a random prefix of the unsynced batches, just as a page cache may or may not have been
+//! written back.
 
 use std::collections::{BTreeMap, VecDeque};
 

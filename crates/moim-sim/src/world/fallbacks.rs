@@ -1,5 +1,7 @@
-//! Requests of sloppy namespaces in which fallbacks may have counted: by nodes' own figures, as people are told to look at them
-//! (`moim_sloppy_writes_total`, `moim_sloppy_reads_total`). All others promise what they would in a strict namespace.
+//! Finds the requests whose quorum may have included fallbacks, which have weaker guarantees. It
+//! uses the same counters that operators are told to watch (`moim_sloppy_writes_total`,
+//! `moim_sloppy_reads_total`). All other requests in a sloppy namespace must keep the guarantees of
+//! a strict one.
 
 use super::World;
 use crate::history::{Call, Operation};

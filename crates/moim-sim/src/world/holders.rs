@@ -1,7 +1,8 @@
-//! Who holds a write at the moment of its acknowledgement (INV-2, INV-5).
+//! Checks that a write is on the synced disks of W owners at the moment of its acknowledgement
+//! (INV-2, INV-5).
 //!
-//! The only check that looks into disks rather than at what clients see: it notices an acknowledgement that came too
-//! early even when nothing happens to fail afterwards.
+//! This check looks at the disks rather than at the clients' replies. It therefore catches a
+//! premature acknowledgement even if no crash follows.
 
 use bytes::Bytes;
 use moim_core::NodeId;

@@ -1,10 +1,13 @@
-//! The storage engine that ships, log and tables, run beside a simulated disk on files that a crash tears.
+//! Runs the real storage engine alongside a simulated disk, on in-memory files that a crash can
+//! tear.
 //!
-//! The disk decides how many batches a crash leaves; the engine is given all of them, and its files then lose the first
-//! sector of the first record that must be lost, and of what follows whatever chance takes. What the engine recovers from
-//! that must be the disk's state, batch for batch. So a run is the same with and without, but for the time it takes.
+//! The simulated disk decides how many batches survive a crash. The engine is given all batches.
+//! Its files then lose the first sector of the first record that must not survive, and a random
+//! part of everything after it. The state that the engine recovers must equal that of the simulated
+//! disk. A run therefore behaves the same with and without the engine, and only takes longer.
 //!
-//! Left out: flipped bits, which end in damage rather than in a state (the engine's own tests have them).
+//! Bit flips are not simulated, because they cause errors rather than a recoverable state. The
+//! engine's own tests cover them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -155,9 +158,9 @@ impl Logged {
             super::disk::compact(&mut wanted, wall_ms, grace_ms);
         }
         let differs = held.iter().find(|(key, value)| wanted.get(*key) != Some(value));
-        assert!(differs.is_none(), "the engine brings back {differs:?}");
+        assert!(differs.is_none(), "the engine recovered the wrong entry {differs:?}");
         let missing = wanted.keys().find(|key| !held.contains_key(*key));
-        assert!(missing.is_none(), "the engine does not bring back {missing:?}");
+        assert!(missing.is_none(), "the engine did not recover {missing:?}");
     }
 
     /// What a scan has found is found as a server reads: many keys together from memory, and the others from the disk.
@@ -191,5 +194,5 @@ fn open(files: &MemoryFiles, reclaimed: &Reclaimed) -> Result<Subject, StorageEr
 }
 
 fn expect<O>(outcome: Result<O, StorageError>) -> O {
-    outcome.unwrap_or_else(|error| panic!("files that only crash, and yet: {error}"))
+    outcome.unwrap_or_else(|error| panic!("the engine failed on undamaged files: {error}"))
 }

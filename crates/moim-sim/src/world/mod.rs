@@ -1,24 +1,28 @@
-//! The simulated world: machines, network, clients and faults, moved by one queue of events in one thread.
+//! The simulated world: machines, network, clients and faults, driven by one event queue in one
+//! thread.
 //!
-//! Nothing here knows what a node should do. The world hands a real [`moim_node::Node`] what arrives, carries out the
-//! effects, and writes down what clients asked and were told; `check` judges that afterwards.
+//! The world knows nothing about how a node should behave. It passes inputs to a real
+//! [`moim_node::Node`], performs the node's effects, and records the clients' requests and replies.
+//! `check` examines that history afterwards.
 //!
-//! | module | concept |
+//! | module | contents |
 //! |---|---|
-//! | `queue` | what happens next |
-//! | `server` | a machine and the node on it |
-//! | `disk`, `clock`, `network` | what machines have, and how it fails |
-//! | `delivery` | from an event to the node's turn, and from its effects to events |
-//! | `clients` | requests on their way, and what comes back |
-//! | `commands` | requests as programs of Redis commands |
-//! | `faults` | what goes wrong, and when it is mended |
-//! | `availability` | whether a request that failed had to succeed |
-//! | `holders` | who holds what is being acknowledged |
-//! | `bundles` | what disks hold of keys that were written together |
-//! | `fallbacks` | in which requests others than owners may have counted |
-//! | `clocks` | whether owners' version vectors are small |
-//! | `trees` | whether owners' Merkle trees are equal |
-//! | `watch` | whether members that are heard are held down |
+//! | `queue` | the event queue |
+//! | `server` | a machine and its node |
+//! | `disk`, `clock`, `network` | the simulated hardware and its failures |
+//! | `logged` | running the real storage engine alongside a disk |
+//! | `delivery` | turning events into inputs, and effects into events |
+//! | `clients` | sending requests and recording replies |
+//! | `commands` | translating requests into programs of Redis commands |
+//! | `faults` | injecting and healing faults |
+//! | `availability` | checking whether a failed request should have succeeded |
+//! | `holders` | checking that acknowledged writes are on enough disks |
+//! | `bundles` | looking up keys that were written together |
+//! | `fallbacks` | finding the requests that fallbacks took part in |
+//! | `old_disks` | tracking nodes that serve from an outdated disk |
+//! | `clocks` | checking that version vectors are pruned |
+//! | `trees` | checking that the owners' Merkle trees are equal |
+//! | `watch` | checking that live members are not declared down |
 
 mod availability;
 mod bundles;
@@ -312,7 +316,7 @@ impl World {
         self.steps += 1;
         self.look_around();
         if self.steps > EVENTS_MAX {
-            self.broken = Some(format!("more than {EVENTS_MAX} events: something never rests"));
+            self.broken = Some(format!("more than {EVENTS_MAX} events: probably an endless loop"));
         }
         self.happen(event);
     }

@@ -1,8 +1,8 @@
-//! Connections between nodes, and what becomes of a message on its way.
+//! The simulated network: connections between nodes, and the delays and losses of their messages.
 //!
-//! A connection is what TCP gives: in order, and whole or broken. Faults beyond that (loss, repetition, overtaking while
-//! the connection stands) are harsher than TCP, but a node must not mind: a proxy between data centres may well do so,
-//! and [`moim_node::message`] promises it.
+//! Like TCP, a connection normally delivers every message in order until it breaks. Faults can also
+//! lose, duplicate or reorder messages on an open connection. TCP does not do that, but a proxy
+//! between data centres might, and [`moim_node::message`] promises that nodes tolerate it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

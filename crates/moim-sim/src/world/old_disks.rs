@@ -1,10 +1,13 @@
-//! Old copies of disks whose nodes serve from them and do not know it.
+//! Tracks nodes that serve from an old copy of their disk without knowing it, so that the checkers
+//! can allow for them.
 //!
-//! A node cannot tell by itself that its disk is an old copy. The others remember how far it had been, in memory, and it
-//! waits a second for those that it cannot reach. If all who remember are away for longer, or have restarted since, it
-//! serves what it has, and a request that needs it to meet an acknowledged write may miss that write: a quorum in which
-//! one owner has silently forgotten is one owner short. So such requests are judged as if that owner had not taken part,
-//! and the copy counts as gone until its node is filled, or to the end.
+//! A node cannot tell by itself that its disk is outdated. Its peers remember its last durable
+//! batch, but only in memory, and the node waits just one second for peers that it cannot reach. If
+//! all peers that remember are away for longer, or have restarted, the node serves its old data. A
+//! quorum that includes it is then one owner short, and may miss an acknowledged write.
+//!
+//! Such requests are therefore judged as if that owner had not taken part. Its copy counts as lost
+//! until the node is refilled, or until the end of the run.
 
 use std::collections::BTreeMap;
 

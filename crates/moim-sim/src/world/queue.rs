@@ -1,4 +1,5 @@
-//! What will happen, in the order of time; things of the same microsecond in the order in which they were planned.
+//! The event queue, ordered by simulated time. Events in the same microsecond keep the order in
+//! which they were scheduled.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

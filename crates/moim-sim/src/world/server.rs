@@ -1,4 +1,4 @@
-//! One simulated machine: a disk, a clock, and while it runs, the real node.
+//! One simulated machine, with its disk, its clock and, while it is running, a real node.
 
 use std::collections::BTreeMap;
 

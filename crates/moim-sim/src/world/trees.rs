@@ -1,4 +1,5 @@
-//! Whether owners' Merkle trees are equal: the end of all repair.
+//! Checks that the owners' Merkle trees are equal, which means that anti-entropy has nothing left
+//! to repair.
 
 use std::collections::BTreeMap;
 

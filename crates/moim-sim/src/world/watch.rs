@@ -1,7 +1,8 @@
-//! Whether members hold down whom they hear.
+//! Checks that nodes do not declare a member down while they keep receiving its heartbeats.
 //!
-//! A verdict may be wrong for a moment: two that have both lost sight of a member may agree before its next heartbeat
-//! comes to them another way. It may not last while the heartbeats come.
+//! A verdict may be wrong briefly. Two nodes that both cannot reach a member may agree that it is
+//! down before its next heartbeat arrives through another node. The verdict must not last while
+//! heartbeats keep arriving.
 
 use std::collections::BTreeMap;
 
@@ -55,8 +56,8 @@ impl World {
             if held_down > DOWN_LOOKS_MAX && self.watch.found.is_none() {
                 let (hearer, member) = pair;
                 let what = format!(
-                    "n{hearer} held n{member} down at {held_down} of {of} looks, up to {} us, although it and others \
-                     heard it all the time",
+                    "n{hearer} considered n{member} down in {held_down} of {of} checks up to {} us, although it and others \
+                     kept receiving its heartbeats",
                     self.now_us
                 );
                 self.watch.found = Some(what);

@@ -1,4 +1,5 @@
-//! What the command line asks for, taken apart by hand: a dozen flags need no library in this crate's tree.
+//! Parses the command line. The parser is written by hand, because a dozen flags do not justify a
+//! dependency.
 
 use moim_core::ring::MEMBERS_MAX;
 use moim_node::options::{MUTATIONS, Mutation};
@@ -8,34 +9,37 @@ use moim_sim::run::mutation_name;
 
 /// What `--help` says.
 pub(crate) const HELP: &str = "\
-Runs a whole cluster of real nodes in one thread, from one seed, and checks what clients were told.
+Simulates a cluster of real nodes in one thread, injects faults, and checks the replies that
+clients got. A seed determines the whole run.
 
 Usage:
-  moim-sim --seed S               one run
-  moim-sim sweep                  many seeds, until one fails
-  moim-sim twice --seed S         the same seed twice: the traces must be equal, byte for byte
-  moim-sim mutations              switches rules off, one at a time, to see each noticed
-  moim-sim levels                 what N=5 promises at which levels, and what it does not
-  moim-sim freshness              how often a read meets one version, and how often several
-  moim-sim sessions               sessions that expire, for two hours: none comes back, and it costs next to nothing
-  moim-sim gossip                 how fast gossip is, and what it costs
+  moim-sim --seed S         Run one seed.
+  moim-sim sweep            Run many seeds, and stop at the first failure.
+  moim-sim twice --seed S   Run one seed twice, and check that the traces are identical.
+  moim-sim mutations        Enable each deliberate bug in turn, and check that it is caught.
+  moim-sim levels           Show which guarantees hold at each read and write level with N=5.
+  moim-sim freshness        Measure how often a read finds one version, and how often several.
+  moim-sim sessions         Simulate expiring sessions for two hours. Check that none comes back,
+                            and measure the repair traffic that expiry causes.
+  moim-sim gossip           Measure the speed and the traffic of gossip.
 
 Options:
-  --seed S          the seed of one run
-  --seeds COUNT     how many seeds a sweep tries [200; mutations: 500 at the most; levels and freshness: 40 each]
-  --from S          the first seed of a sweep [1]
-  --nodes N,N,…     sizes at which gossip is measured [3,30,100]
-  --operations N    how many requests clients make [2000]
-  --plot FILE       where gossip writes a plot (SVG)
-  --profile NAME    the kind of run; otherwise drawn from the seed
-  --workload NAME   what clients do: usual, rivals (all change the same key at once) or steps (programs on several keys);
-                    otherwise drawn from the seed
-  --ring KIND       whether nodes come and go, changes or fixed; otherwise drawn from the seed
-  --mutation NAME   a rule of the node to switch off
-  --keep-going      a sweep goes on after a failure
-  --jobs COUNT      how many seeds run at once [as many as there are cores]
-  --resume FILE     a sweep keeps its sums in this file, and goes on where it ended there
-  --trace           prints every event of one run";
+  --seed S          The seed of a single run.
+  --seeds COUNT     The number of seeds to run [default: 200; mutations: at most 500 each;
+                    levels and freshness: 40 each].
+  --from S          The first seed of a sweep [default: 1].
+  --nodes N,N,…     The cluster sizes that gossip measures [default: 3,30,100].
+  --operations N    The number of client requests in a run [default: 2000].
+  --plot FILE       The SVG file to which gossip writes its plot.
+  --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
+  --workload NAME   What clients do: usual, rivals (all change the same key at once) or steps
+                    (programs on several keys) [default: chosen by the seed].
+  --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
+  --mutation NAME   A deliberate bug to enable in the nodes.
+  --keep-going      Continue a sweep after a failure.
+  --jobs COUNT      The number of seeds to run in parallel [default: one per core].
+  --resume FILE     Save a sweep's progress in this file, and continue from it if it exists.
+  --trace           Print every event of a single run.";
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +109,7 @@ impl Arguments {
         }
         let needs_seed = matches!(arguments.command, Command::One | Command::Twice);
         match (needs_seed, arguments.seed) {
-            (true, None) => Err("which seed? (--seed S)".to_owned()),
+            (true, None) => Err("a seed is required: add --seed S".to_owned()),
             _ => Ok(arguments),
         }
     }
@@ -138,7 +142,7 @@ impl Arguments {
             "--resume" => self.resume = Some(value()?),
             "--keep-going" => self.keep_going = true,
             "--trace" => self.trace = true,
-            _ => return Err(format!("'{word}' is not understood")),
+            _ => return Err(format!("unknown command or option '{word}'")),
         }
         Ok(())
     }
@@ -175,7 +179,7 @@ fn ring(kind: &str) -> Result<bool, String> {
 fn mutation(name: &str) -> Result<Mutation, String> {
     MUTATIONS.into_iter().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
         let names = MUTATIONS.map(mutation_name).join(", ");
-        format!("'{name}' is no mutation: use one of {names}")
+        format!("unknown mutation '{name}': use one of {names}")
     })
 }
 
@@ -203,12 +207,12 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (line, told) in [
-            ("", "which seed"),
+            ("", "a seed is required"),
             ("--seed", "needs a value"),
             ("--seed x", "takes a number"),
-            ("--seed 1 --profile wet", "no profile"),
-            ("sweep --mutation none", "no mutation"),
-            ("sweep --fast", "not understood"),
+            ("--seed 1 --profile wet", "unknown profile"),
+            ("sweep --mutation none", "unknown mutation"),
+            ("sweep --fast", "unknown command or option"),
             ("gossip --nodes 3,x", "takes a number"),
             ("gossip --nodes 3,1", "takes sizes"),
         ] {

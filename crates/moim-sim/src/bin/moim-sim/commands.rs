@@ -1,4 +1,4 @@
-//! What each command does.
+//! Runs each subcommand of `moim-sim` and prints its results. The sweep is in its own module.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -42,7 +42,7 @@ pub(crate) fn one(arguments: &Arguments) -> bool {
         say!("  {count:>8} {what}");
     }
     for (property, count) in &report.unpromised {
-        say!("  {count:>8} times not promised and not so: {property}");
+        say!("  {count:>8} exceptions to a property that was not promised: {property}");
     }
     tell_violations(&report);
     report.violations.is_empty()
@@ -76,7 +76,7 @@ pub(crate) fn twice(arguments: &Arguments) -> bool {
     let settings = Settings { trace: true, ..arguments.settings(arguments.seed.unwrap_or(0)) };
     let (first, second) = (run(settings).trace, run(settings).trace);
     if first == second {
-        say!("seed {}: both traces are the same {} bytes", settings.seed, first.len());
+        say!("seed {}: the traces are identical ({} bytes)", settings.seed, first.len());
         return true;
     }
     let lines = first.lines().zip(second.lines());
@@ -141,7 +141,7 @@ fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
     say!("{name}: caught at seed {seed} ({})", report.profile);
     say!("    {}: {}", violation.property, violation.what);
     if let Some(seed) = on_disk {
-        say!("    {}: not so from seed {seed} on", Property::AcknowledgedIsHeld);
+        say!("    {}: first violated at seed {seed}", Property::AcknowledgedIsHeld);
     }
     true
 }
@@ -149,7 +149,7 @@ fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
 /// The table of levels for five copies, and what each is promised.
 pub(crate) fn levels(arguments: &Arguments) -> bool {
     let seeds = arguments.seeds.unwrap_or(40);
-    say!("N=5, {seeds} seeds each: what was promised held; what was not failed so often:");
+    say!("N=5, {seeds} seeds each: the guarantees that held, and the exceptions to the others:");
     let rows =
         [Profile::N5W3R3, Profile::N5W2R4, Profile::N5W1R5, Profile::N5W5R1, Profile::N5W1R1];
     rows.into_iter().fold(true, |held, profile| held & level(arguments, profile, seeds))
@@ -270,14 +270,14 @@ pub(crate) fn gossip(arguments: &Arguments) -> bool {
         sent.push((size, plain(measured.sent_bytes_per_second) / 1_000.0));
         if measured.false_suspicions + measured.false_verdicts > 0 {
             say!(
-                "while all lived: {} suspicions in {} intervals judged, {} members held down",
+                "while all members were alive: {} suspicions in {} intervals, {} members declared down",
                 measured.false_suspicions,
                 measured.judged,
                 measured.false_verdicts
             );
         }
         if !measured.is_frugal() {
-            say!("that is more than {SENT_BYTES_PER_SECOND_MAX} bytes a second");
+            say!("that exceeds the limit of {SENT_BYTES_PER_SECOND_MAX} bytes per second");
         }
         calm &= measured.is_quiet() && measured.is_frugal();
     }
@@ -294,7 +294,7 @@ fn plot_gossip(path: &str, rounds: Vec<(f64, f64)>, sent: Vec<(f64, f64)>) -> bo
     let sent = Curve { title: "KB/s that a node sends", points: sent, compared: None };
     let written = std::fs::write(path, svg(&[rounds, sent]));
     if let Err(error) = &written {
-        say!("{path} cannot be written: {error}");
+        say!("cannot write {path}: {error}");
     }
     written.is_ok()
 }
@@ -323,7 +323,7 @@ pub(crate) fn sessions(arguments: &Arguments) -> bool {
         "| | ended | comparing | live copies | copies of deletions | copies of expired sessions |"
     );
     say!("|---|---|---|---|---|---|");
-    let parts = ["all are there", "one is away", "it is back"];
+    let parts = ["all nodes up", "one node away", "after its return"];
     for (part, (repair, ended)) in parts.into_iter().zip(measured.repair.iter().zip(measured.ended))
     {
         let sessions::Repair { compared_bytes, live_bytes, deleted_bytes, expired_bytes } = *repair;
@@ -338,9 +338,9 @@ pub(crate) fn sessions(arguments: &Arguments) -> bool {
         sessions::tombstone_bytes(),
         percent(spent, tombstones)
     );
-    say!("{} live at the end, on disks: {:?} entries", measured.live, measured.stored);
+    say!("{} live sessions at the end; entries on each disk: {:?}", measured.live, measured.stored);
     say!(
-        "{judged} reads judged: {} resurrected, {} lost",
+        "{judged} reads checked: {} resurrected, {} lost",
         measured.resurrected.len(),
         measured.lost.len()
     );

@@ -1,4 +1,4 @@
-//! `moim-sim`: runs simulations and says what they found.
+//! The `moim-sim` command, which runs simulations and prints their results.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,

@@ -1,4 +1,5 @@
-//! A small plot: two curves over the number of nodes, as SVG. Written by hand, because a page of text needs no library.
+//! Draws the gossip measurements as an SVG plot of two curves over the number of nodes. The output
+//! is simple enough to need no library.
 
 use std::fmt::Write;
 

@@ -1,4 +1,5 @@
-//! Many seeds, on every core, and what they came to; a long sweep keeps its sums in a file and goes on from there.
+//! Runs many seeds in parallel and sums up their results. A long sweep can save its progress in a
+//! file and resume from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,7 +28,7 @@ pub(crate) fn sweep(arguments: &Arguments) -> bool {
     };
     let resumed = sums.next.saturating_sub(arguments.from);
     if resumed > 0 {
-        say!("{resumed} seeds were done before, {} failed", sums.failed.len());
+        say!("resuming after {resumed} seeds, {} failed", sums.failed.len());
     }
     let before_s = sums.seconds;
     let mut progress = Progress::new(seeds);
@@ -195,10 +196,10 @@ impl Sums {
         match std::fs::read_to_string(path) {
             Ok(text) => {
                 let sums = Self::of_text(&text);
-                sums.ok_or_else(|| format!("{path} does not hold the sums of a sweep: remove it"))
+                sums.ok_or_else(|| format!("{path} is not a sweep's progress file: remove it"))
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(begun),
-            Err(error) => Err(format!("{path} cannot be read: {error}")),
+            Err(error) => Err(format!("cannot read {path}: {error}")),
         }
     }
 
@@ -209,7 +210,7 @@ impl Sums {
         let written =
             std::fs::write(&new, self.text()).and_then(|()| std::fs::rename(&new, Path::new(path)));
         if let Err(error) = written {
-            say!("{path} cannot be written: {error}");
+            say!("cannot write {path}: {error}");
         }
     }
 }

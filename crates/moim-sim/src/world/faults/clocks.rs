@@ -1,4 +1,4 @@
-//! Clocks that are set, or go at a wrong speed.
+//! Injects clock faults: clocks that jump or run at the wrong speed.
 
 use super::Sequel;
 use crate::world::World;

@@ -1,4 +1,5 @@
-//! Disks that are slow, full, unreadable, failed, lost, or replaced by old copies.
+//! Injects disk faults: disks that are slow, full, unreadable, failed, lost, or replaced by an old
+//! copy.
 
 use moim_node::Input;
 

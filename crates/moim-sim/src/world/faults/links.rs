@@ -1,4 +1,4 @@
-//! Links that are cut, slow or unreliable.
+//! Injects network faults: links that are cut, slow or unreliable.
 
 use super::Sequel;
 use crate::world::network::{Cut, Link};

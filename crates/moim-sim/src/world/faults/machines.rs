@@ -1,4 +1,4 @@
-//! Nodes that crash, stand still or are restarted.
+//! Injects machine faults: nodes that crash, pause or restart.
 
 use moim_node::Input;
 

@@ -1,18 +1,19 @@
-//! What goes wrong, and when it is mended.
+//! Injects faults and schedules their recovery. Operator actions, such as adding a node, are
+//! injected in the same way.
 //!
-//! Faults overlap as chance has it, but each one is mended after a while, so that a run sees many and the cluster works
-//! in between.
+//! Faults may overlap at random, but each one heals after a while. A run therefore sees many
+//! faults, and the cluster makes progress between them.
 //!
-//! | module | what fails |
+//! | module | injects |
 //! |---|---|
-//! | `links` | links between nodes |
-//! | `machines` | nodes and the machines under them |
-//! | `disks` | disks |
-//! | `clocks` | clocks |
-//! | `ring` | nothing: nodes come, go, and weigh more or less |
-//! | `namespaces` | nothing: they come, go, and have other copies and levels |
-//! | `repairs` | nothing: people have nodes compare what they hold |
-//! | `upgrade` | nothing: founders restart with a later version, and the feature level is raised |
+//! | `links` | cut, slow and unreliable links |
+//! | `machines` | crashes, pauses and restarts |
+//! | `disks` | slow, full, failed and lost disks |
+//! | `clocks` | clock jumps and drift |
+//! | `ring` | nodes that join, leave or change their weight |
+//! | `namespaces` | namespaces that are created, deleted or changed |
+//! | `repairs` | repairs on demand |
+//! | `upgrade` | a rolling upgrade, and raising the feature level |
 
 mod clocks;
 mod disks;

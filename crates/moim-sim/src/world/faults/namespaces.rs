@@ -1,4 +1,5 @@
-//! Namespaces that are deleted and made anew, and those that are to have other copies, other levels, or one slot.
+//! Changes namespaces during a run. It deletes and recreates them, changes their replica counts and
+//! levels, and switches them to one slot.
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;

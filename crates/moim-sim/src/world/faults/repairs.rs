@@ -1,4 +1,4 @@
-//! People who have nodes compare what they hold (`moim repair`).
+//! Starts repairs on demand, as an operator does with `moim repair`.
 
 use moim_node::exchange::Repair;
 use moim_node::{Input, Node};
@@ -22,7 +22,7 @@ impl World {
         self.servers.iter().enumerate().find_map(|(at, server)| {
             let (_, repairs) = server.node.as_ref()?.repairs();
             let unended = repairs.into_iter().find(|repair| repair.ended_mono_ms.is_none())?;
-            Some(format!("n{at} goes on with {unended:?}"))
+            Some(format!("n{at} has not finished {unended:?}"))
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Nodes that join and leave, and members that are to own more or less. Founders stay: somebody has to be asked at the end.
+//! Changes the ring during a run: nodes join, leave, are removed, or change their weight. The
+//! founders always stay, so that the final checks have nodes to ask.
 
 use moim_core::NodeId;
 use moim_node::Input;

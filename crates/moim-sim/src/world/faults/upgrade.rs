@@ -1,6 +1,8 @@
-//! A rolling upgrade: the cluster is founded at the lowest feature level, its founders restart one by one, and the level is raised.
+//! Simulates a rolling upgrade. The cluster is founded at the lowest feature level, its founders
+//! restart one by one, and then the level is raised.
 //!
-//! Every node runs the same code. An older one only says an older protocol in its hello.
+//! Every node runs the same code. An "older" node only reports an older protocol version in its
+//! hello.
 
 use moim_node::membership::{Change, FeatureLevel, Hello};
 

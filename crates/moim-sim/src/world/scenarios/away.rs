@@ -1,4 +1,5 @@
-//! Whether the rest serves while some are away, and that a failure would be noticed.
+//! Tests that the cluster serves while some nodes are away, and that the availability check would
+//! notice if it did not.
 
 use super::{SECOND_US, founded_as, wait};
 use crate::history::{Answer, Call, Key, Use};

@@ -1,4 +1,4 @@
-//! Single stories, told with the world's own means instead of chance.
+//! Tests that drive the simulated world through a fixed sequence of faults instead of random ones.
 
 mod away;
 mod named;

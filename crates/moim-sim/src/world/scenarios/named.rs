@@ -1,4 +1,4 @@
-//! Histories that other stores have tripped over.
+//! Tests of scenarios that have caused bugs in other distributed stores.
 
 use std::collections::BTreeSet;
 
