@@ -1,20 +1,25 @@
-//! The allocator of the program: mimalloc in the place of the C library's, for Rust and C alike.
+//! The program's memory allocator: mimalloc replaces the C library's allocator, for both Rust and C
+//! code.
 //!
-//! A request makes some ten small allocations on each replica, and what threads hand each other is freed by another than
-//! allocated it, though most comes back to the loop: that is what mimalloc is good at. It is linked as `malloc` and `free`
-//! and reached through Rust's own [`std::alloc::System`]. Through the usual adapter every allocation would name its alignment, and those of more than a
-//! kilobyte, values, would be taken from a larger block and aligned by hand.
+//! A request makes about ten small allocations on each replica. Memory that threads pass to each
+//! other is often freed by a different thread than the one that allocated it, although most returns
+//! to the node's loop. mimalloc handles this pattern well.
+//!
+//! It is linked as `malloc` and `free`, and Rust reaches it through [`std::alloc::System`]. The
+//! usual adapter would pass an alignment with every allocation. Allocations above a kilobyte, such
+//! as values, would then be cut from a larger block and aligned manually.
 
 use std::time::Duration;
 
-/// Where mimalloc keeps the option *`purge_delay`*: `mi_option_purge_delay` of its `mimalloc.h`, which the binding leaves
-/// out.
+/// The number of mimalloc's *`purge_delay`* option. It is `mi_option_purge_delay` in `mimalloc.h`,
+/// which the binding omits.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
-/// Keeps memory that was freed for this long before it is given back to the operating system.
+/// Sets how long freed memory is kept before it is returned to the operating system.
 ///
-/// The default of a second is about what a busy node takes to need it again: each value was then written to pages that
-/// the kernel had just taken away, and had to find and clear anew (0.6 faults a write, a fifth of its time).
+/// The default is one second, which is about when a busy node needs the memory again. With that
+/// default, values are written to pages that the kernel has just taken back and must map and clear
+/// again. That costs 0.6 page faults per write, a fifth of its time.
 pub fn keep_freed_for(delay: Duration) {
     let delay_ms = delay.as_millis().try_into().unwrap_or(std::ffi::c_long::MAX);
     // SAFETY: sets a number in a table of mimalloc's; the option is one that the linked version has (see the test).
@@ -37,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rust_allocates_is_mimallocs() {
+    fn rust_allocates_from_mimalloc() {
         let value = vec![7_u8; 2_048];
         // SAFETY: asks whose memory an address is in, without touching it.
         #[expect(unsafe_code, reason = "a foreign function")]
@@ -46,8 +51,8 @@ mod tests {
     }
 
     #[test]
-    fn the_option_is_where_it_is_believed_to_be() {
-        // Its default, which none of its neighbours has.
+    fn the_purge_delay_option_has_the_expected_number() {
+        // No neighbouring option has this default.
         assert_eq!(option(PURGE_DELAY), 1_000);
         keep_freed_for(Duration::from_secs(10));
         assert_eq!(option(PURGE_DELAY), 10_000);

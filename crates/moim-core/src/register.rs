@@ -80,7 +80,7 @@ impl<V: Clone> Proposer<V> {
     /// Starts an attempt. The caller must then ask all acceptors for their promise.
     pub fn new(ballot: Ballot, acceptors: impl IntoIterator<Item = NodeId>, value: V) -> Self {
         let acceptors: BTreeSet<_> = acceptors.into_iter().collect();
-        assert!(!acceptors.is_empty(), "nobody could decide");
+        assert!(!acceptors.is_empty(), "a register needs at least one acceptor");
         Self { ballot, acceptors, value, promises: BTreeMap::new(), accepted: BTreeSet::new() }
     }
 
@@ -105,7 +105,7 @@ impl<V: Clone> Proposer<V> {
             return None;
         }
         let latest = self.promises.values().flatten().max().copied();
-        // Enough have promised already: the value stands.
+        // A majority has already promised, so the value is fixed.
         if self.is_majority(self.promises.len()) {
             return None;
         }
@@ -200,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_value_is_chosen_at_the_most(
+        fn at_most_one_value_is_chosen(
             count in 1_u64..6,
             steps in proptest::collection::vec(any::<(u8, u16)>(), 0..600),
         ) {
@@ -209,13 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_chosen_where_nothing_is_lost() {
+    fn a_value_is_chosen_if_no_message_is_lost() {
         let steps = std::iter::once((0, 7)).chain(std::iter::repeat_n((100, 0), 40));
         assert_eq!(run(5, steps.collect()), BTreeSet::from([7]));
     }
 
     #[test]
-    fn what_may_have_been_chosen_is_proposed_again() {
+    fn a_possibly_chosen_value_is_proposed_again() {
         let ballot = |round| Ballot { round, node: NodeId(1), run: 1 };
         let mut proposer = Proposer::new(ballot(9), [1, 2, 3].map(NodeId), "new");
         assert_eq!(proposer.accepted(NodeId(1)), None, "it was not asked yet");

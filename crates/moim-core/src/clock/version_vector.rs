@@ -43,7 +43,7 @@ impl VersionVector {
     /// Marks `dot` and all earlier writes of its actor as seen.
     pub fn insert(&mut self, dot: Dot) {
         debug_assert!(dot.counter > 0, "writes are counted from 1");
-        // Decoders and joins come in order.
+        // Decoders and joins insert actors in order, so check the end first.
         if self.entries.last().is_none_or(|&(last, _)| last < dot.actor) {
             return self.entries.push((dot.actor, dot.counter));
         }
@@ -67,8 +67,8 @@ impl VersionVector {
         }
         both.extend(ours);
         both.extend(theirs);
-        debug_assert!(both.descends(self), "a merged vector forgot what was seen here");
-        debug_assert!(both.is_in_order(), "an actor is found where the order has it");
+        debug_assert!(both.descends(self), "a merge lost this vector's history");
+        debug_assert!(both.is_in_order(), "the actors are out of order");
         *self = both;
         debug_assert!(self.descends(other), "a merged vector lost history");
     }

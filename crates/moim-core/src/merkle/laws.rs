@@ -70,7 +70,7 @@ fn play(trees: &mut Trees, held: &mut Held, (at, step): (usize, &Step)) {
 
 proptest! {
     #[test]
-    fn kept_up_to_date_equals_built_anew(history in steps(), passed_s in 0_u64..700) {
+    fn incremental_sums_equal_rebuilt_sums(history in steps(), passed_s in 0_u64..700) {
         let (mut trees, mut held) = (Trees::new(0), Held::new());
         for step in history.iter().enumerate() {
             play(&mut trees, &mut held, step);
@@ -83,7 +83,7 @@ proptest! {
     }
 
     #[test]
-    fn slices_fall_out_alike_whenever_each_replica_notices(
+    fn replicas_agree_whenever_each_drops_a_slice(
         history in steps(),
         early in 0_usize..60,
         passed_s in 0_u64..700,
@@ -99,7 +99,7 @@ proptest! {
             }
         }
         prompt.pass(passed_ms);
-        // What has not fallen out yet is left out of the comparison by its horizon.
+        // The horizon excludes the slices that a replica has not dropped yet.
         prop_assert_eq!(prompt.root(place(), passed_ms), late.root(place(), passed_ms));
         late.pass(passed_ms);
         prop_assert_eq!(prompt, late);
@@ -121,7 +121,7 @@ proptest! {
     }
 
     #[test]
-    fn what_expiry_drops_after_its_slice_changes_nothing(history in steps(), passed_s in 0_u64..700) {
+    fn reclaiming_values_of_a_passed_slice_changes_no_sum(history in steps(), passed_s in 0_u64..700) {
         let passed_ms = 1_000_000 + 1_000 * passed_s;
         let (mut trees, mut held) = (Trees::new(0), Held::new());
         for step in history.iter().enumerate() {
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn changes_restore_what_they_were_taken_from(history in steps(), between in 0_usize..60) {
+    fn persisted_changes_restore_the_trees(history in steps(), between in 0_usize..60) {
         let (mut trees, mut held) = (Trees::new(0), Held::new());
         let mut stored: BTreeMap<CellId, Cell> = BTreeMap::new();
         for (at, step) in history.iter().enumerate() {
@@ -153,7 +153,7 @@ proptest! {
     }
 
     #[test]
-    fn what_had_passed_stays_left_out_after_a_restart(
+    fn passed_slices_stay_dropped_after_a_restart(
         history in steps(), passed_s in 0_u64..700, passes in 0_usize..60, restarts in 0_usize..60,
     ) {
         let (mut trees, mut held) = (Trees::new(0), Held::new());
@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn a_run_of_partitions_that_ends_before_it_begins_has_no_trees() {
+fn an_inverted_partition_range_has_no_trees() {
     let version = Version::of_value(
         Hlc::from_millis(1),
         Dot { actor: Actor { node: NodeId(1), epoch: Epoch { run: 1, serial: 1 } }, counter: 1 },

@@ -51,7 +51,7 @@ pub fn entry_hash(namespace: NamespaceId, key: &[u8], Stamp { written, dot }: St
     fields.put_u64(dot.actor.epoch.run);
     fields.put_u32(dot.actor.epoch.serial);
     fields.put_u64(dot.counter);
-    debug_assert!(fields.is_empty(), "replicas hash the same bytes of an identity");
+    debug_assert!(fields.is_empty(), "the identity did not fill its buffer");
     let seed = xxhash_rust::xxh3::xxh3_64(&identity);
     xxhash_rust::xxh3::xxh3_64_with_seed(key, seed)
 }

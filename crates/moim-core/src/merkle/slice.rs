@@ -46,7 +46,7 @@ impl Slice {
         let end_ms = ((expires_ms >> class) + 1).checked_mul(1 << class);
         let class = u8::try_from(class).expect("a logarithm of 64 bits is below 64");
         let slice = Self { end_ms: end_ms.unwrap_or(u64::MAX), class };
-        debug_assert!(slice.end_ms >= expires_ms, "a slice passes when all of it has expired");
+        debug_assert!(slice.end_ms >= expires_ms, "a slice ends before its version expires");
         slice
     }
 
@@ -120,7 +120,7 @@ mod tests {
         ) {
             let slice = Slice::of(&version(written_ms, written_ms + life_ms));
             let late_ms = slice.end_ms() - (written_ms + life_ms);
-            prop_assert!(late_ms > 0, "nothing falls out before its deadline");
+            prop_assert!(late_ms > 0, "a slice passed before its version's deadline");
             prop_assert!(late_ms <= (life_ms / SLICES_PER_LIFE).max(WIDTH_MS_MIN));
             prop_assert!(slice.begin_ms() <= written_ms + life_ms);
             prop_assert!(!slice.has_passed(slice.end_ms() - 1));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_expires_never_passes() {
+    fn the_slice_of_values_without_expiry_never_passes() {
         assert_eq!(Slice::of(&version(5, 0)), Slice::NEVER);
         assert!(!Slice::NEVER.has_passed(u64::MAX));
         assert_eq!(Slice::from_parts(u64::MAX, CLASS_NEVER), Some(Slice::NEVER));

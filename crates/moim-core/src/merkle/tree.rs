@@ -84,7 +84,7 @@ impl Leaves {
             Err(at) => self.cells.insert(at, (leaf, cell)),
         }
         let is_known = !self.cells.is_empty() || self.total.is_empty();
-        debug_assert!(is_known, "a slice sums up to what is in its cells");
+        debug_assert!(is_known, "a slice's sum differs from its cells");
     }
 
     fn cell(&self, leaf: u8) -> Option<Cell> {
@@ -163,12 +163,13 @@ impl Trees {
         old: Option<&Object<V>>,
         new: Option<&Object<V>>,
     ) {
-        let entry = |counted: Counted| entry(place, (key, key_hash), counted);
+        let entry = |counted: CountedVersion| entry(place, (key, key_hash), counted);
         if let (Some(Object::Lww(from)), Some(Object::Lww(to))) = (old, new)
             && let (Some(from), Some(to)) = (counted(from), counted(to))
             && from != to
         {
-            // The usual write replaces one version, often within its cell: one walk instead of two.
+            // A typical write replaces one version, often in the same cell. That needs only one
+            // walk.
             let (from_id, from) = entry(from);
             let (id, mut cell) = entry(to);
             if from_id == id {
@@ -243,7 +244,7 @@ impl Trees {
 
     /// Returns each cell that has changed since the last call once, with its current contents.
     pub fn take_changes(&mut self) -> Vec<(CellId, Cell)> {
-        // By what tells most of them apart at the first look.
+        // Sort first by the fields that differ most often.
         self.changed.sort_unstable_by_key(|id| (id.place, id.leaf, id.slice));
         self.changed.dedup();
         let changes = self.changed.iter().map(|&id| (id, self.cell(id))).collect();
@@ -318,13 +319,13 @@ impl Trees {
 
     /// Loads the cells for these key hashes into the CPU cache in one batch, before they are updated.
     pub fn prefetch(&self, keys: impl Iterator<Item = (Place, Slice, u32)>) {
-        // Steps that do not depend on each other, so that their waits for memory are one.
+        // The lookups are independent of each other, so their cache misses overlap.
         let find = |(place, slice, key_hash): (Place, Slice, u32)| {
             Some((self.leaves.get(&(place, slice))?, slice.leaf(key_hash)))
         };
         let leaves: Vec<_> = keys.filter_map(find).collect();
         for (leaves, leaf) in leaves {
-            // It lies a few cells from its likely place, in the cache line before or behind.
+            // The leaf is a few cells from its likely position, possibly in an adjacent cache line.
             let likely = leaves.likely(leaf);
             let read = |at: usize| leaves.cells.get(at).map_or(0, |(leaf, _)| *leaf);
             std::hint::black_box(read(likely.saturating_sub(2)) ^ read(likely) ^ read(likely + 2));
@@ -362,8 +363,8 @@ impl Trees {
     /// Asserts that the index and the cell counts are empty exactly when the trees are.
     fn check(&self) {
         let is_empty = self.leaves.is_empty();
-        debug_assert_eq!(self.index.is_empty(), is_empty, "the index has what trees have");
-        debug_assert_eq!(self.slices.is_empty(), is_empty, "cells are counted while they are");
+        debug_assert_eq!(self.index.is_empty(), is_empty, "the index differs from the trees");
+        debug_assert_eq!(self.slices.is_empty(), is_empty, "the cell counts differ from the trees");
     }
 
     /// Removes a slice of a tree after its last cell is gone.
@@ -382,7 +383,7 @@ impl Trees {
             return;
         }
         let cells = self.slices.entry(slice).or_default();
-        debug_assert!(*cells + after >= before, "no more cells go than there are");
+        debug_assert!(*cells + after >= before, "more cells were removed than exist");
         *cells = (*cells + after).saturating_sub(before);
         if *cells == 0 {
             self.slices.remove(&slice);
@@ -399,23 +400,23 @@ impl PartialEq for Trees {
 
 /// A version that the trees count, which is any version with a value.
 #[derive(Clone, Copy, Debug)]
-struct Counted {
+struct CountedVersion {
     stamp: Stamp,
     slice: Slice,
 }
 
 /// Compares stamps only, because a stamp identifies a version.
-impl PartialEq for Counted {
+impl PartialEq for CountedVersion {
     fn eq(&self, other: &Self) -> bool {
         self.stamp == other.stamp
     }
 }
 
-fn counted<V>(version: &Version<V>) -> Option<Counted> {
-    version.value().map(|_| Counted { stamp: version.stamp(), slice: Slice::of(version) })
+fn counted<V>(version: &Version<V>) -> Option<CountedVersion> {
+    version.value().map(|_| CountedVersion { stamp: version.stamp(), slice: Slice::of(version) })
 }
 
-fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = Counted> + Clone {
+fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVersion> + Clone {
     let (one, several) = match object {
         None => (None, &[][..]),
         Some(Object::Lww(version)) => (counted(version), &[][..]),
@@ -424,8 +425,8 @@ fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = Counted> +
     one.into_iter().chain(several.iter().filter_map(counted))
 }
 
-fn entry(place: Place, (key, key_hash): (&[u8], u32), counted: Counted) -> (CellId, Cell) {
-    let Counted { stamp, slice } = counted;
+fn entry(place: Place, (key, key_hash): (&[u8], u32), counted: CountedVersion) -> (CellId, Cell) {
+    let CountedVersion { stamp, slice } = counted;
     let id = CellId { slice, place, leaf: slice.leaf(key_hash) };
     (id, Cell { sum: entry_hash(place.namespace, key, stamp), count: 1 })
 }

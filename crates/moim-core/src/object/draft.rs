@@ -21,7 +21,7 @@ impl Draft {
     /// Copies a value into `buffer`, which lets callers reuse memory. The buffer must be empty, and grows if its
     /// capacity is less than [`Self::bytes_for`].
     pub fn new_in(mut buffer: BytesMut, value: &[u8]) -> Self {
-        assert!(buffer.is_empty(), "the header begins at the beginning");
+        assert!(buffer.is_empty(), "the buffer must be empty");
         buffer.reserve(Self::bytes_for(value));
         buffer.resize(LWW_HEADER_BYTES, 0);
         buffer.extend_from_slice(value);
@@ -46,7 +46,7 @@ impl Draft {
     /// Encodes `version` with this value as its content, and returns the object's header and bytes. The version's own
     /// content is ignored. It must not be a revision, because revisions have a longer header.
     pub fn into_object(self, mut version: Version<()>) -> (Header, Bytes) {
-        assert!(!version.is_revision(), "a draft has room for an independent write");
+        assert!(!version.is_revision(), "a draft has no room for a revision's base");
         let Self(mut bytes) = self;
         version.content = Content::Value(());
         put_lww_header(&mut &mut bytes[..LWW_HEADER_BYTES], &version);
@@ -81,7 +81,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_draft_becomes_the_object_that_its_value_would(
+        fn a_draft_encodes_like_an_ordinary_value(
             value in proptest::collection::vec(any::<u8>(), 0..100),
             (written, counter, created_ms, expires_ms) in (any::<u64>(), 1_u64..1 << 53, any::<u64>(), any::<u64>()),
         ) {

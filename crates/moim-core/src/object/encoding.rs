@@ -71,7 +71,11 @@ impl Object {
             Self::Lww(version) => encode_lww(version),
             Self::Siblings(siblings) => encode_siblings(siblings),
         };
-        debug_assert_eq!(hlc_of(&encoded), self.written(), "the time stands at its fixed place");
+        debug_assert_eq!(
+            hlc_of(&encoded),
+            self.written(),
+            "the timestamp is not at its fixed offset"
+        );
         encoded
     }
 
@@ -120,7 +124,7 @@ impl Version<()> {
         debug_assert_eq!(
             Object::decode(encoded.clone()).as_ref(),
             Ok(&Object::Lww(whole.clone())),
-            "the bytes are another's"
+            "the bytes encode a different object"
         );
         whole
     }
@@ -218,7 +222,7 @@ pub(super) fn put_lww_header<V>(bytes: &mut impl BufMut, version: &Version<V>) {
 
 fn encode_siblings(siblings: &Siblings) -> Bytes {
     let (pairs, ages) = (siblings.context().len(), siblings.ages().len());
-    assert_eq!(pairs, ages, "the number of ages is not written, it is that of the pairs");
+    assert_eq!(pairs, ages, "every pair must have exactly one age");
     let values: usize = siblings.versions().iter().filter_map(Version::value).map(Bytes::len).sum();
     let mut bytes = Vec::with_capacity(64 + 64 * siblings.versions().len() + values);
     bytes.put_u8(FORMAT);
@@ -326,7 +330,7 @@ pub(super) fn vector(reader: &mut Reader) -> Result<VersionVector, DecodeError> 
     let mut vector = VersionVector::new();
     for _ in 0..count {
         let actor = actor(reader)?;
-        // Vectors are written in the order of actors. Out of it, each would be inserted in front of many others.
+        // Actors are encoded in order. Unsorted input would make each insertion shift many entries.
         if vector.entries().last().is_some_and(|&(last, _)| last >= actor) {
             return Err(DecodeError::Invalid("context (actors out of order)"));
         }

@@ -198,7 +198,7 @@ fn check_laws(a: &Object, b: &Object, c: &Object) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn siblings_join_keeps_the_laws(steps in steps(), picks: [prop::sample::Index; 3]) {
+    fn siblings_join_obeys_the_laws(steps in steps(), picks: [prop::sample::Index; 3]) {
         let held = siblings_history(&steps);
         let [a, b, c] = picks.map(|pick| pick.get(&held).clone());
         check_laws(&a, &b, &c)?;
@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn lww_join_keeps_the_laws(picks: [(u8, u8, u8, u8); 3]) {
+    fn lww_join_obeys_the_laws(picks: [(u8, u8, u8, u8); 3]) {
         let [a, b, c] = picks.map(lww);
         check_laws(&a, &b, &c)?;
     }
@@ -334,7 +334,7 @@ fn no_dot_is_beyond_the_last_counter() {
 /// One replica drops an expired version, while another with a longer history still holds it. The version must stay
 /// dropped in every order of joining. If the longer history simply won, the result would depend on the order.
 #[test]
-fn what_expiry_dropped_stays_dropped_in_any_order_of_joining() {
+fn reclaimed_values_stay_reclaimed_in_any_join_order() {
     let nothing = VersionVector::new();
     let put = |base: &Siblings, node, expires_ms| {
         let mut version = Version::of_value(Hlc::from_millis(node), dot(node, 1), value("v"));
@@ -355,7 +355,7 @@ fn what_expiry_dropped_stays_dropped_in_any_order_of_joining() {
 /// The example from the Dynamo paper, section 4.4: Sx writes D1 and D2, Sy and Sz derive D3 and D4 from D2, and Sx
 /// finally writes D5 from both.
 #[test]
-fn the_textbook_history() {
+fn the_example_from_the_dynamo_paper() {
     const SX: u64 = 1;
     const SY: u64 = 2;
     const SZ: u64 = 3;

@@ -156,7 +156,7 @@ impl Cluster {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
     #[test]
-    fn pruning_what_is_stable_makes_no_false_sibling_and_loses_none(steps in steps()) {
+    fn pruning_stable_pairs_neither_adds_nor_loses_siblings(steps in steps()) {
         let (mut pruned, mut whole) = (Cluster::new(true), Cluster::new(false));
         for (time, step) in steps.iter().enumerate() {
             let written = Hlc::from_millis(time as u64 + 1);
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn replicas_that_know_the_same_prune_the_same(steps in steps()) {
+    fn equal_replicas_prune_the_same_pairs(steps in steps()) {
         let mut cluster = Cluster::new(true);
         for (time, step) in steps.iter().chain([&Step::Settle]).enumerate() {
             cluster.step(Hlc::from_millis(time as u64 + 1), step);
@@ -244,7 +244,7 @@ fn an_object_without_ages_is_pruned_late() {
 
 /// An unknown version that is old enough to have been seen must have been removed and forgotten. A newer one is kept.
 #[test]
-fn forgotten_versions_are_told_from_new_ones() {
+fn forgotten_versions_are_distinguished_from_new_ones() {
     let mut sent = Siblings::new();
     let nothing = VersionVector::new();
     for node in 1..=3 {
@@ -257,5 +257,5 @@ fn forgotten_versions_are_told_from_new_ones() {
     assert!(any);
     let dots: Vec<_> = kept.versions().iter().map(|version| version.dot).collect();
     assert_eq!(dots, [dot(1, 1), dot(3, 1)], "known, and newer than what is complete");
-    assert_eq!(kept.context(), sent.context(), "whoever held the other learns that it is gone");
+    assert_eq!(kept.context(), sent.context(), "the context still covers the removed version");
 }

@@ -126,7 +126,7 @@ impl Siblings {
         self.forget(seen, version.dot, version.written);
         let at = self.versions.partition_point(|held| held.dot < version.dot);
         self.versions.insert(at, version);
-        debug_assert!(self.is_sound(), "a put left siblings that no decoder takes");
+        debug_assert!(self.is_sound(), "a put produced invalid siblings");
     }
 
     /// Removes exactly the versions that the deleting client had `seen`. The deletion gets its own dot, so that equal
@@ -150,9 +150,9 @@ impl Siblings {
             return Joined::Incoming;
         }
         let both = self.merged(incoming);
-        debug_assert!(both.is_sound(), "a join left siblings that no decoder takes");
-        debug_assert!(both.context.descends(&self.context), "a join lost what was known here");
-        debug_assert!(both.context.descends(&incoming.context), "a join ignored what came in");
+        debug_assert!(both.is_sound(), "a join produced invalid siblings");
+        debug_assert!(both.context.descends(&self.context), "a join lost the local context");
+        debug_assert!(both.context.descends(&incoming.context), "a join lost the incoming context");
         Joined::Merged(Object::Siblings(both))
     }
 

@@ -25,7 +25,7 @@ pub enum Level {
 /// The text is not a valid consistency level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "'{0}' is no consistency level: use ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM \
+    "'{0}' is not a consistency level: use ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM \
      or a number from 1 to {COPIES_MAX}"
 )]
 pub struct LevelError(String);
@@ -125,7 +125,7 @@ mod tests {
         }
         for bad in ["", "0", "17", "256", "-1", "MOST", "quorum "] {
             assert!(
-                bad.parse::<Level>().unwrap_err().to_string().contains("no consistency level"),
+                bad.parse::<Level>().unwrap_err().to_string().contains("not a consistency level"),
                 "{bad}"
             );
         }

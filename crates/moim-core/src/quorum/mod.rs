@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_outside_n_are_refused_with_words() {
+    fn quorums_outside_n_are_rejected_with_a_clear_error() {
         assert_eq!(Quorum::new(0, 1, 1), Err(QuorumError::Copies(0)));
         assert_eq!(
             Quorum::new(3, 4, 1).unwrap_err().to_string(),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_is_pigeonhole() {
+    fn overlap_follows_the_pigeonhole_principle() {
         assert!(Quorum::new(3, 2, 2).unwrap().overlaps());
         assert!(!Quorum::new(3, 1, 2).unwrap().overlaps());
         assert!(Quorum::new(3, 1, 3).unwrap().overlaps());

@@ -15,7 +15,7 @@ impl Verdict {
     /// Returns the state of a vote. `no` includes the voters that can no longer reply. If `needed` exceeds `voters`,
     /// the vote is impossible from the start.
     pub fn of(voters: u8, needed: u8, yes: u8, no: u8) -> Self {
-        assert!(needed > 0, "a vote on nothing is over before it begins");
+        assert!(needed > 0, "a quorum needs at least one vote");
         assert!(yes + no <= voters, "more votes than voters");
         match () {
             () if yes >= needed => Self::Reached,

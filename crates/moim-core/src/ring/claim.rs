@@ -13,7 +13,7 @@ use super::{Member, PartitionCount};
 /// member with the most credit takes the partition and pays the total weight. A member is skipped if its machine or
 /// zone received one of the last `copies - 1` partitions.
 pub fn claim(partitions: PartitionCount, members: &[Member], copies: u8) -> Vec<u16> {
-    assert!(!members.is_empty(), "somebody must own the partitions");
+    assert!(!members.is_empty(), "a ring needs at least one member");
     let reach = usize::from(copies.max(1)) - 1;
     let count = usize::from(partitions.get());
     let total: i64 = members.iter().map(|member| i64::from(member.weight.max(1))).sum();
@@ -28,7 +28,7 @@ pub fn claim(partitions: PartitionCount, members: &[Member], copies: u8) -> Vec<
         credit[chosen] -= total;
         owners.push(u16::try_from(chosen).expect("a ring holds at most MEMBERS_MAX members"));
     }
-    debug_assert_eq!(credit.iter().sum::<i64>(), 0, "what one member pays the others have gained");
+    debug_assert_eq!(credit.iter().sum::<i64>(), 0, "the credits must add up to zero");
     owners
 }
 

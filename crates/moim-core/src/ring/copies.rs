@@ -54,7 +54,7 @@ impl fmt::Display for Copies {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopiesError {
     /// The text is neither a number nor a list of data centres.
-    #[error("a number is expected, as 3, or copies by data centre, as seoul:3,oregon:2")]
+    #[error("expected a number such as 3, or copies per data centre such as seoul:3,oregon:2")]
     Form,
     /// A data centre is named twice.
     #[error("data centre '{0}' is named twice")]
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_said_and_understood() {
+    fn copies_are_printed_and_parsed() {
         for text in ["3", "oregon:2,seoul:3"] {
             assert_eq!(text.parse::<Copies>().unwrap().to_string(), text);
         }

@@ -363,7 +363,8 @@ fn preferences(places: &Places, owners: &[u16]) -> Vec<u16> {
     let enough = places.machines.min(2 * usize::from(COPIES_MAX));
     let mut lists = vec![0; enough * owners.len()];
     let mut nearest = Vec::with_capacity(enough + 1);
-    // Counter-clockwise, each partition has what the one behind it has, after its own owner. Once around, and they are known.
+    // Walk counter-clockwise. Each partition's list is its own owner followed by the next
+    // partition's list, so one full round primes the list.
     let around = || (0..owners.len()).rev();
     for &owner in around().map(|at| &owners[at]) {
         put_first(&mut nearest, owner, enough, places);

@@ -28,7 +28,8 @@ pub(super) fn rebalance(
     let machines = machines(members);
     let kept: Vec<Member> =
         before.iter().flatten().map(|&at| members[usize::from(at)].clone()).collect();
-    // Where every machine holds everything, or did, no order of virtual nodes moves more than another.
+    // If every machine holds all data before or after the change, every assignment moves the same
+    // amount.
     if machines <= usize::from(copies) || self::machines(&kept) <= usize::from(copies) {
         return claim(partitions, members, copies);
     }
@@ -40,14 +41,15 @@ pub(super) fn rebalance(
     for rule in [Table::is_apart_by_zone, Table::is_apart_by_machine] {
         table.level(rule, |_, has| has < 0);
     }
-    // All those with too many may stand beside the one that is short. Then others give it some, and get them from those.
+    // All members with a surplus may be adjacent to the one with a deficit. Other members then give
+    // it virtual nodes, and take replacements from those with a surplus.
     for _ in 0..ROUNDS {
         for rule in [Table::is_apart_by_zone, Table::is_apart_by_machine] {
             table.level(rule, |wants, has| wants - has >= 2);
         }
     }
     let short: i64 = table.short.iter().sum();
-    debug_assert_eq!(short, 0, "what some members are short of others have too much");
+    debug_assert_eq!(short, 0, "surpluses and deficits must cancel");
     table.owners.into_iter().map(|owner| owner.expect("all vacant places were filled")).collect()
 }
 

@@ -80,7 +80,7 @@ impl PartitionCount {
 
     /// Returns the first and last slot of a partition.
     pub fn slots(self, partition: Partition) -> (Slot, Slot) {
-        debug_assert!(partition.0 < self.0, "a partition of a cluster that has more of them");
+        debug_assert!(partition.0 < self.0, "the partition is out of range");
         let width = SLOTS / self.0;
         let first = partition.0 * width;
         (Slot(first), Slot(first + width - 1))
@@ -90,7 +90,7 @@ impl PartitionCount {
 /// Returns the part of a key that is hashed: the bytes between the first `{` and the next `}` if there are any, and
 /// otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    // Most keys have none, which many bytes at once tell.
+    // Most keys have no tag, and `contains` checks many bytes at once.
     if !key.contains(&b'{') {
         return key;
     }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn four_bytes_at_once_are_as_good_as_bit_by_bit() {
+    fn the_table_driven_crc_matches_the_bitwise_one() {
         let by_bit = |bytes: &[u8]| {
             let bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1));
             bits.fold(0_u16, |crc, bit| {

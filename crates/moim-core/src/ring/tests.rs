@@ -117,7 +117,7 @@ fn the_same_members_in_any_order_give_the_same_ring() {
 }
 
 #[test]
-fn parts_that_make_no_ring_are_refused() {
+fn invalid_ring_parts_are_rejected() {
     let partitions = PartitionCount::new(256).unwrap();
     assert_eq!(Ring::found(partitions, Vec::new(), 3), Err(RingError::Members(0)));
     let twice = [members(2, 1, |_| 1), members(1, 1, |_| 1)].concat();
@@ -127,7 +127,7 @@ fn parts_that_make_no_ring_are_refused() {
 }
 
 #[test]
-fn members_of_hardly_any_weight_hold_copies_where_others_are_too_few() {
+fn light_members_hold_copies_if_the_others_are_too_few() {
     let weight = |index: u64| [1, 48, 39, 7, 49][usize::try_from(index).unwrap()];
     let ring = Ring::found(PartitionCount::new(256).unwrap(), members(5, 4, weight), 3).unwrap();
     for partition in ring.partitions().all() {
@@ -196,14 +196,14 @@ fn a_ring_that_grows_and_shrinks_stays_balanced_and_moves_little() {
 }
 
 #[test]
-fn a_member_takes_and_gives_as_its_weight_says() {
+fn a_members_share_follows_changes_of_its_weight() {
     let mut ring = Ring::found(PartitionCount::DEFAULT, members(8, 1, |_| 10), 3).unwrap();
     for weight in [15, 20, 5, 10] {
         let changed = members(8, 1, |index| if index == 3 { weight } else { 10 });
         let next = ring.with_members(ring.version() + 1, changed, 3).unwrap();
         let (moved, least) = moved(&ring, &next, 3);
-        // In a ring as it was founded the same stand beside each other everywhere: what one may not take from its neighbours goes
-        // by way of others.
+        // In a newly founded ring, each member has the same neighbours everywhere. Virtual nodes
+        // that it cannot take from a neighbour have to move through other members.
         assert!(moved < 2 * least, "{moved} copies moved, not {least}");
         let hottest = hottest_over_mean(&next, 3);
         assert!(hottest <= 1.02, "weight {weight}: hottest {hottest:.3} x mean");
@@ -298,7 +298,7 @@ fn walked(ring: &Ring, start: usize) -> Vec<NodeId> {
 
 proptest! {
     #[test]
-    fn preference_lists_are_what_a_walk_finds(
+    fn preference_lists_match_a_walk_around_the_ring(
         kinds in prop::collection::vec((0_u64..20, 0_u64..4, 0_u64..2), 1..24),
         seed in any::<u64>(),
     ) {

@@ -230,7 +230,7 @@ fn namespaces_of_flags_are_those_of_files() {
         (":n=1", "'' is no name for a namespace: use 1 to 64 letters, digits, '_', '-' and '.'"),
         (
             "a:n=x",
-            "namespace 'a': n = 'x': a number is expected, as 3, or copies by data centre, as seoul:3,oregon:2",
+            "namespace 'a': n = 'x': expected a number such as 3, or copies per data centre such as seoul:3,oregon:2",
         ),
         ("a:m=1", "namespace 'a': there is no setting 'm'; the nearest is 'n'"),
     ] {

@@ -136,7 +136,7 @@ mod tests {
         assert!(refusal("r=%f").contains("hexadecimal"));
         let query =
             Query::parse(Some("r=most&timeout=2m&limit=0"), &["r", "timeout", "limit"]).unwrap();
-        assert!(query.level("r").unwrap_err().detail.contains("'most' is no consistency level"));
+        assert!(query.level("r").unwrap_err().detail.contains("'most' is not a consistency level"));
         assert!(query.timeout_ms().unwrap_err().detail.contains("60000ms"));
         assert!(query.count("limit", 10).unwrap_err().detail.contains("1 to 10"));
     }

@@ -64,7 +64,7 @@ impl<F: File> Blocks<F> {
         }
         let stored = Parser(&block[split..]).u32();
         if stored != Some(checksum(&block[..split], self.seal, offset)) {
-            return Err(broken("does not fit its checksum"));
+            return Err(broken("does not match its checksum"));
         }
         block.truncate(split);
         match block.pop() {

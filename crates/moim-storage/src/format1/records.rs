@@ -94,7 +94,7 @@ impl<F: File> Records<F> {
             return Ok(None);
         }
         if !head.fits(payload) {
-            return Err(self.damaged(at, "does not fit its checksum"));
+            return Err(self.damaged(at, "does not match its checksum"));
         }
         self.at += HEADER_BYTES + head.length;
         Ok(Some((head.kind, at + HEADER_BYTES)))

@@ -179,7 +179,7 @@ fn footer<F: File>(
             let blocks = Blocks { name, file, bytes: offset, seal };
             Ok((blocks, Handle { offset: start, bytes: parts }))
         }
-        None => Err(damage(&name, "its end does not fit its checksum")),
+        None => Err(damage(&name, "its end does not match its checksum")),
     }
 }
 

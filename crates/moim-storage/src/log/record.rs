@@ -207,7 +207,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Batch, StorageError> {
     let mut rest = payload;
     while !rest.is_empty() {
         let write = decode_write(&mut rest).ok_or_else(|| {
-            StorageError::Corruption("a record of the commit log has no known form".to_owned())
+            StorageError::Corruption("a record of the commit log is malformed".to_owned())
         })?;
         writes.push(write);
     }

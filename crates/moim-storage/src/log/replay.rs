@@ -134,7 +134,7 @@ impl<F: File> LogDirectory<F> {
             Some(control) => Ok(control),
             // A segment is made only when the control file is durable.
             None if self.lives.is_empty() => Control::create(files),
-            None => Err(damage("segments are there, and the control file says nothing")),
+            None => Err(damage("segments exist, but the control file is missing or unreadable")),
         }
     }
 }
@@ -171,7 +171,10 @@ fn refuse_records_after<F: File>(
 ) -> Result<(), StorageError> {
     for (header, segment) in lives.range(newest + 1..).map(|(_, known)| known) {
         if matches!(Reader::new(segment)?.next(header.first), NextRecord::Record(..)) {
-            return Err(damage(&format!("{} has records, and is not named", segment.name)));
+            return Err(damage(&format!(
+                "{} has records, but the control file does not list it",
+                segment.name
+            )));
         }
     }
     Ok(())

@@ -106,7 +106,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
     fn append_again(&self, writer: &mut Writer<F>, stale: &Stale) -> Result<(), StorageError> {
         let batches = std::slice::from_ref(&stale.batch);
         if writer.log.make_room(batches)? == Room::Capped {
-            return Err(StorageError::Full("the log is at its bound".to_owned()));
+            return Err(StorageError::Full("the commit log has reached its size limit".to_owned()));
         }
         writer.log.append(batches, Durability::Synced)?;
         Arc::make_mut(&mut self.memtables.write().active).refresh(stale);

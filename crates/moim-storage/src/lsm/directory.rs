@@ -26,7 +26,7 @@ impl DiskLsm {
     ) -> Result<Self, StorageError> {
         if format1::is_in(directory) {
             return Err(StorageError::Io(format!(
-                "{} holds tables of disk format 1, which are to be written anew first",
+                "{} holds tables of disk format 1, which must be converted first",
                 directory.display()
             )));
         }

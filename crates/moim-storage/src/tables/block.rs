@@ -52,7 +52,7 @@ impl Block {
             unpack_exactly(packed, &mut content, origin)?;
             content.into()
         };
-        Self::of(content).ok_or_else(|| damaged(origin, "a block is none"))
+        Self::of(content).ok_or_else(|| damaged(origin, "a block is malformed"))
     }
 }
 
@@ -71,7 +71,7 @@ impl<'content> Block<&'content [u8]> {
             unpack_exactly(packed, content, origin)?;
             content
         };
-        Self::of(content).ok_or_else(|| damaged(origin, "a block is none"))
+        Self::of(content).ok_or_else(|| damaged(origin, "a block is malformed"))
     }
 
     /// The same, to be kept.
@@ -106,7 +106,7 @@ fn checked(stored: &[u8], origin: Origin) -> Result<(&[u8], usize), StorageError
         return Err(damaged(origin, "a block is cut off"));
     };
     if checksum(origin, &stored[4..]) != sum && !Mutation::BlockUnchecked.is_on() {
-        return Err(damaged(origin, "a block does not fit its checksum"));
+        return Err(damaged(origin, "a block does not match its checksum"));
     }
     Ok((fields.0, bytes as usize))
 }

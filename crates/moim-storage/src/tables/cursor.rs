@@ -109,7 +109,7 @@ impl<F: Files> Cursor<F> {
 }
 
 fn contradicts() -> StorageError {
-    StorageError::Corruption("a block of a table contradicts itself".to_owned())
+    StorageError::Corruption("a block of a table is inconsistent".to_owned())
 }
 
 /// Several cursors as one: each key once, as the newest has it.

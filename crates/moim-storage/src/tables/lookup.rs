@@ -169,7 +169,7 @@ fn look_up<C: AsRef<[u8]>>(
     table: u64,
 ) -> Result<TableLookup, StorageError> {
     let contradicts =
-        || StorageError::Corruption(format!("{} contradicts itself", table::name(table)));
+        || StorageError::Corruption(format!("{} is inconsistent", table::name(table)));
     let at = block.seek(key).ok_or_else(contradicts)?;
     if at == block.count() {
         return Ok(TableLookup::Nothing);

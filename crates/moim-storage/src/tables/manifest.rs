@@ -127,7 +127,7 @@ pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageErr
     let copies = [check(first), check(second)];
     let is_whole = copies.iter().all(Option::is_some);
     let whole = copies.into_iter().flatten().next();
-    let whole = whole.ok_or_else(|| damaged("neither of its copies fits its checksum"))?;
+    let whole = whole.ok_or_else(|| damaged("neither of its copies matches its checksum"))?;
     let mut fields = Fields(whole);
     let about = read_about(&mut fields).ok_or_else(contradicts)?;
     let mut version = Version::default();
@@ -142,7 +142,7 @@ fn damaged(what: &str) -> StorageError {
 }
 
 fn contradicts() -> StorageError {
-    damaged("it contradicts itself")
+    damaged("it is inconsistent")
 }
 
 fn read_levels<F: Files>(

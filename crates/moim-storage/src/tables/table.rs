@@ -73,10 +73,10 @@ impl<F: Files> Table<F> {
         let about_at = about_at.ok_or_else(|| damaged("its end is damaged"))?;
         let about = file.read(about_at, about_bytes as usize)?;
         if checksum(number, &about) != sum {
-            return Err(damaged("its index does not fit its checksum"));
+            return Err(damaged("its index does not match its checksum"));
         }
         let table = Self::read(&about, (number, bytes), file);
-        table.ok_or_else(|| damaged("its index is none"))
+        table.ok_or_else(|| damaged("its index is malformed"))
     }
 
     fn read(about: &[u8], (number, bytes): (u64, u64), file: Arc<F::File>) -> Option<Self> {
@@ -189,7 +189,7 @@ impl<F: Files> Table<F> {
 
     fn place(&self, number: usize) -> Result<(u64, usize), StorageError> {
         self.index.block(number).ok_or_else(|| {
-            StorageError::Corruption(format!("{}: its index contradicts itself", name(self.number)))
+            StorageError::Corruption(format!("{}: its index is inconsistent", name(self.number)))
         })
     }
 

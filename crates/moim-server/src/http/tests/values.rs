@@ -174,7 +174,7 @@ fn a_level_that_cannot_be_reached_says_so() {
         let unread = server.get("/v1/kv/0/a?r=2").await.problem(503, "unavailable");
         assert_eq!((&unread["needed"], unread.get("maybe_applied")), (&2.into(), None));
         let unknown = server.get("/v1/kv/0/a?r=most").await.problem(400, "bad-request");
-        assert!(unknown["detail"].as_str().unwrap().contains("'most' is no consistency level"));
+        assert!(unknown["detail"].as_str().unwrap().contains("'most' is not a consistency level"));
     });
 }
 
