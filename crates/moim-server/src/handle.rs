@@ -1,18 +1,18 @@
 //! [`NodeHandle`]: how everything on the node's thread (connections, HTTP, links) reaches the node.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::api::{Failure, NotReady};
 use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
+use moim_script::ScriptRunner;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::inbox::{Inbox, Mailbox};
 use crate::links::{Links, Trust};
-use crate::program::{Limits, ScriptRunner};
 use crate::stats::LoopStats;
 
 /// What is called with the outcome of a request.
@@ -32,9 +32,7 @@ pub(crate) struct HandleState {
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
     pub(crate) stats: LoopStats,
-    scripts: OnceCell<ScriptRunner>,
-    /// What a script may take.
-    script_limits: Cell<Limits>,
+    scripts: ScriptRunner,
     /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
     pub(crate) leaving: Cell<bool>,
     /// Who asks whether it is ready.
@@ -72,11 +70,10 @@ impl ReadinessAsked {
 }
 
 impl NodeHandle {
-    pub(crate) fn new(node: Node, clock: Clock, inbox: Rc<Inbox>) -> Self {
+    pub(crate) fn new(node: Node, clock: Clock, inbox: Rc<Inbox>, scripts: ScriptRunner) -> Self {
         let (node, waiting) = (RefCell::new(node), RefCell::default());
         let stats = LoopStats::default();
         let (leaving, halted, left) = (Cell::default(), Notify::new(), Notify::new());
-        let (scripts, script_limits) = (OnceCell::new(), Cell::default());
         let readiness = ReadinessAsked::default();
         let shared = HandleState {
             node,
@@ -85,7 +82,6 @@ impl NodeHandle {
             waiting,
             stats,
             scripts,
-            script_limits,
             leaving,
             readiness,
             halted,
@@ -138,14 +134,9 @@ impl NodeHandle {
         look(&self.shared.node.borrow())
     }
 
-    /// How many steps a script may take. Must be set before the node's first turn.
-    pub(crate) fn limit_scripts(&self, steps_max: u64) {
-        self.shared.script_limits.set(Limits::with_steps(steps_max));
-    }
-
     /// The engine for scripts.
     pub(crate) fn scripts(&self) -> &ScriptRunner {
-        self.shared.scripts.get_or_init(|| ScriptRunner::new(self.shared.script_limits.get()))
+        &self.shared.scripts
     }
 
     /// Reads both clocks.

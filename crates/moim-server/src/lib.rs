@@ -15,12 +15,12 @@
 //! | [`config`] | what a server is told |
 //! | [`http`] | values, state, metrics and dashboard over HTTP |
 //! | [`context_text`] | the causal context as clients carry it |
-//! | `program` | transactions and scripts, worked out on the values at hand |
 //! | `buffer_pool` | memory of values that were overwritten |
 //! | `memory` | what the parts hold, beside the budget |
 //! | `stats` | counters of the loop, the disk and the links |
 //! | `clock` | the time that a node is given in each turn |
 
+mod alone;
 mod buffer_pool;
 mod clock;
 pub mod config;
@@ -34,14 +34,13 @@ mod links;
 mod memory;
 mod one_slot;
 mod out;
-mod program;
 pub mod resp;
 pub mod server;
 mod shards;
 mod stats;
 mod turn;
 
+pub use alone::alone;
 pub use handle::NodeHandle;
 pub use moim_node::membership::PROTOCOL as PEER_PROTOCOL;
 pub use server::DISK_FORMAT;
-pub use turn::alone;

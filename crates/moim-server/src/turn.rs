@@ -6,21 +6,16 @@
 //!
 //! Invariants: effects are done in the order in which the node gave them; callbacks run outside of any borrow.
 
-use std::future::Future;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use moim_node::membership::FeatureLevel;
-use moim_node::{Boot, BootError, Effect, Input, Node, Now, Outcome};
-use moim_storage::Engine;
+use moim_node::{Effect, Input, Node, Now, Outcome};
 use tokio::time::Instant;
 use tracing::error;
 
-use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::handle::{NodeHandle, ReplyCallback};
-use crate::inbox::Inbox;
-use crate::links::{Links, Trust};
+use crate::links::Links;
 
 /// Turns in one pass, when effects are answered at once (a read that needs no disk, a memory engine). Beyond it the
 /// rest waits for the next pass, so that no chain of answers keeps connections from being read.
@@ -85,21 +80,6 @@ impl std::fmt::Debug for Ended {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.1.fmt(f)
     }
-}
-
-/// A node without peers on the current thread: for tests of what stands on a [`NodeHandle`], and embedding. The future
-/// is its loop; spawn it on the `LocalSet` of the thread.
-pub fn alone(
-    boot: Boot,
-    engine: Arc<dyn Engine>,
-) -> Result<(NodeHandle, impl Future<Output = ()> + 'static), BootError> {
-    let clock = Clock::start();
-    let node = Node::new(clock.now(), boot)?;
-    let inbox = Rc::<Inbox>::default();
-    let disk = Disk::inline(engine, Rc::clone(&inbox));
-    let handle = NodeHandle::new(node, clock, inbox);
-    let links = handle.links(Trust::in_anybody());
-    Ok((handle.clone(), TurnTask::new(handle, disk, links).run()))
 }
 
 impl TurnTask {
@@ -242,7 +222,12 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::task::LocalSet;
 
+    use std::sync::Arc;
+
+    use moim_node::Boot;
+
     use super::*;
+    use crate::alone;
     use crate::disk::Syncing;
 
     fn boot() -> Boot {

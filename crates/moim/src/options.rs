@@ -65,7 +65,7 @@ pub(crate) struct Patience {
 
 /// Checks a duration here, so that a mistyped one is a usage error; the server reads it.
 pub(crate) fn duration(text: &str) -> Result<String, String> {
-    moim_server::http::duration::parse_ms(text).map(|_ms| text.to_owned())
+    moim_api::duration::parse_ms(text).map(|_ms| text.to_owned())
 }
 
 /// As [`duration`], or `never`.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use moim_server::http::document::{Addresses, KeysPage, Node, Nodes, Repair, Repairs};
+use moim_api::document::{Addresses, KeysPage, Node, Nodes, Repair, Repairs};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A server that ends with the test.

@@ -12,7 +12,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use moim_server::http::document::{Nodes, RingChange};
+use moim_api::document::{Nodes, RingChange};
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 

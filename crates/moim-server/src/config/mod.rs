@@ -181,7 +181,7 @@ impl Default for NodeConfig {
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
             pipeline_order: crate::resp::PipelineOrder::Slot,
-            script_steps_max: crate::program::Limits::STEPS_DEFAULT,
+            script_steps_max: moim_script::Limits::STEPS_DEFAULT,
             request_timeout_ms: options.request_timeout_ms,
             stand_in_after_ms: options.stand_in_after_ms,
             read_retry_ms: options.read_retry_ms,

@@ -10,8 +10,7 @@
 //! | `neighbours` | what only the other nodes of this server know |
 //! | [`metrics`], `health`, `dashboard` | for machines and people who watch |
 //! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
-//! | [`document`] | the JSON that travels; the command line reads the same types |
-//! | `percent`, `query`, [`duration`], `body`, `reply`, `patience`, [`Settings`] | the parts that requests are made of |
+//! | `query`, `body`, `reply`, `patience`, [`Settings`] | the parts that requests are made of |
 //!
 //! Everything runs on the loop's own thread beside its node. Invariants: what is not understood is refused, never
 //! ignored; every size, count and wait has a limit in [`Settings`] or beside its use; no key or value reaches a log.
@@ -22,8 +21,6 @@ mod body;
 mod cluster;
 mod dashboard;
 mod dispatch;
-pub mod document;
-pub mod duration;
 mod failure;
 mod guard;
 mod health;
@@ -35,7 +32,6 @@ mod namespaces;
 mod neighbours;
 mod operation;
 mod patience;
-mod percent;
 mod problem;
 mod query;
 mod repair;
@@ -51,10 +47,16 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+use moim_api::{document, duration, percent};
+
 pub(crate) use listen::{Requests, serve};
 pub(crate) use neighbours::ShardTask;
-pub use percent::encode as percent_encode;
 pub use settings::Settings;
 pub use site::{Context, Experiments};
 
 pub use crate::links::Cut;
+
+const _: () = assert!(
+    document::PAIR_BYTES_DEFAULT == moim_node::namespace::PAIR_BYTES_DEFAULT,
+    "clients and nodes agree on the default size limit"
+);

@@ -52,9 +52,7 @@ mod worker;
 
 use moim_commands::{arguments, glob, number};
 
-pub(crate) use arguments::OwnedArguments;
-pub(crate) use command::{REDIS_VERSION, call_from_script, knows, no_script};
-pub(crate) use encode::{Protocol, Reply};
+pub(crate) use command::script_runner;
 pub use login::PasswordDigest;
 pub use redis_server::RedisServer;
 pub use settings::{PipelineOrder, Port, RespSettings};

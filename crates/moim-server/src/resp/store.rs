@@ -19,7 +19,7 @@ use moim_node::{Now, Outcome, Request};
 use super::tests::fake::FakeNode;
 use crate::NodeHandle;
 use crate::latency::Reads;
-use crate::program::ScriptRunner;
+use moim_script::ScriptRunner;
 
 /// Requests of one command that run at once; the rest of them wait for these.
 pub(crate) const WINDOW: usize = 1_024;

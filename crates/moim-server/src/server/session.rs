@@ -195,8 +195,9 @@ impl NodeSession {
         let node = Node::new(clock.now(), boot)?;
         check_level(&node)?;
         let inbox = Rc::<Inbox>::default();
-        let handle = NodeHandle::new(node, clock, Rc::clone(&inbox));
-        handle.limit_scripts(u64::from(config.node.script_steps_max));
+        let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
+        let scripts = crate::resp::script_runner(limits);
+        let handle = NodeHandle::new(node, clock, Rc::clone(&inbox), scripts);
         let links = handle.links(trust(&config.node)?);
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
+use moim_api::document::{KeyOwners, Nodes, Ring, Status};
 use moim_server::config::Config;
-use moim_server::http::document::{KeyOwners, Nodes, Ring, Status};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, until};
@@ -75,7 +75,7 @@ fn one_server_of_three_founds_a_cluster_by_itself_and_names_all_its_nodes() {
     assert_eq!((status.nodes, status.machines, status.copies), (3, 1, 1));
     assert_eq!(status.shards.iter().map(|shard| shard.shard).collect::<Vec<_>>(), [0, 1, 2]);
     let nodes: Nodes = read(&cluster, 0, "/v1/nodes");
-    let ports = |of: fn(&moim_server::http::document::Addresses) -> &String| -> BTreeSet<String> {
+    let ports = |of: fn(&moim_api::document::Addresses) -> &String| -> BTreeSet<String> {
         nodes.nodes.iter().map(|node| of(&node.addresses).clone()).collect()
     };
     assert_eq!(ports(|at| &at.redis).len(), 1);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use moim_server::http::document::{Namespaces, Nodes};
+use moim_api::document::{Namespaces, Nodes};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::decide::Sample;

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Args;
-use moim_server::http::document::Nodes;
+use moim_api::document::Nodes;
 use serde::Serialize;
 
 use self::act::Actor;

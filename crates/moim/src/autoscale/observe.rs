@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use moim_server::http::document::{self, Copies, Local, Namespaces, Nodes, Status};
+use moim_api::document::{self, Copies, Local, Namespaces, Nodes, Status};
 
 use super::decide::{Obstacle, Sample, Server};
 use crate::client::node::{Call, Node};

@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use moim_server::http::document;
-use moim_server::http::duration::parse_ms;
+use moim_api::document;
+use moim_api::duration::parse_ms;
 
 use crate::Ended;
 use crate::bench::connection::Plan;

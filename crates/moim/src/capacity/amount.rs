@@ -43,7 +43,7 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
 
 /// Milliseconds.
 pub(super) fn duration(text: &str) -> Result<u64, String> {
-    match moim_server::http::duration::parse_ms(text)? {
+    match moim_api::duration::parse_ms(text)? {
         0 => Err("it must be longer than nothing".to_owned()),
         ms => Ok(ms),
     }

@@ -7,7 +7,7 @@ use super::availability::{Cycle, Failures, Unavailable};
 use super::measured::Seen;
 use super::model::{Data, Model, Need, Resource, Usage, Workload};
 use crate::print;
-use moim_server::http::duration::print_ms;
+use moim_api::duration::print_ms;
 
 /// Servers that are enough to measure on.
 const SERVERS_MEASURED: f64 = 3.0;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use moim_server::http::document::{Copies, Hot, HotNode, Namespace, Nodes};
+use moim_api::document::{Copies, Hot, HotNode, Namespace, Nodes};
 use serde::Serialize;
 
 use super::hot;
@@ -228,7 +228,7 @@ fn about_disks(machines: &[Machine<'_>]) -> Option<Advice> {
 
 #[cfg(test)]
 mod tests {
-    use moim_server::http::document::{self, HotKey};
+    use moim_api::document::{self, HotKey};
 
     use super::*;
 

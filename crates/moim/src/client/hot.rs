@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use moim_server::http::document::{Hot, HotKey, HotNode};
+use moim_api::document::{Hot, HotKey, HotNode};
 
 use super::node::Node;
 use crate::Ended;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use moim_server::http::document::KeysPage;
+use moim_api::document::KeysPage;
 
 use super::node::Node;
 use super::path;

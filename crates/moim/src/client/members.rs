@@ -8,9 +8,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use moim_server::http::document::{self, Nodes, RingChange, RingPlan};
+use moim_api::client::Method;
+use moim_api::document::{self, Nodes, RingChange, RingPlan};
 use serde::Serialize;
-use ureq::http::Method;
 
 use super::node::{Call, Node};
 use super::path;

@@ -1,11 +1,11 @@
 //! `moim namespace`: what the namespaces are, and changes of them.
 
 use clap::{Args, Subcommand};
-use moim_server::http::document::{self, Namespaces};
-use moim_server::http::duration::print_ms;
+use moim_api::document::{self, Namespaces};
+use moim_api::duration::print_ms;
 
+use moim_api::client::Method;
 use serde_json::Value;
-use ureq::http::Method;
 
 use super::node::{Call, Node};
 use crate::Ended;
@@ -77,7 +77,7 @@ impl Namespace {
 }
 
 fn path_of(name: &str) -> String {
-    format!("/v1/namespaces/{}", super::percent_encode(name.as_bytes()))
+    format!("/v1/namespaces/{}", moim_api::percent::encode(name.as_bytes()))
 }
 
 impl Change {

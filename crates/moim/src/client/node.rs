@@ -4,56 +4,25 @@ use std::io::ErrorKind;
 use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use moim_server::http::document::Problem;
+pub(crate) use moim_api::client::{Call, Reply};
+use moim_api::client::{Client, Error, is_beyond_copies};
+use moim_api::document::Problem;
 use serde::de::DeserializeOwned;
-use ureq::Agent;
-use ureq::http::{HeaderMap, Method, Request};
 
-use super::retry::is_beyond_copies;
 use crate::ending::{Ending, Trouble};
 use crate::options::{ADDRESS_DEFAULT, ADDRESS_DEV, Connection};
 use crate::print;
-
-/// How long a connection may take.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a whole request may take: longer than any `--timeout`, so that it is the node that speaks.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(70);
 
 const PORT_OF_HTTP: u16 = 80;
 
-/// Bytes of a reply at the most: siblings of the largest values there can be.
-const REPLY_BYTES_MAX: u64 = 2 << 30;
-
-/// Bytes of a reply's headers at the most: a context may be long.
-const REPLY_HEAD_BYTES_MAX: usize = 1 << 20;
-
 /// A node that answers HTTP.
 #[derive(Debug)]
 pub(crate) struct Node {
-    agent: Agent,
-    address: String,
-    password: Option<String>,
+    client: Client,
     json: bool,
-}
-
-/// What it answered.
-#[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    headers: HeaderMap,
-    pub(crate) body: Vec<u8>,
-}
-
-/// What it is asked.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Call<'a> {
-    pub(crate) method: Method,
-    pub(crate) path: String,
-    pub(crate) context: Option<&'a str>,
-    pub(crate) body: Vec<u8>,
 }
 
 impl Node {
@@ -64,29 +33,19 @@ impl Node {
             Some(address) => host_and_port(address).map_err(Trouble::usage)?,
             None => whoever_is_there(),
         };
-        Ok(Self { password, json: connection.output.json, ..Self::at(address, REQUEST_PATIENCE) })
+        let client = Client::new(address, password, REQUEST_PATIENCE);
+        Ok(Self { client, json: connection.output.json })
     }
 
     /// The node at this address.
     pub(crate) fn at(address: String, patience: Duration) -> Self {
-        let agent = Agent::config_builder()
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            // Nodes are near; a proxy for the web is not meant for them.
-            .proxy(None)
-            .user_agent(concat!("moim/", env!("CARGO_PKG_VERSION")))
-            .timeout_connect(Some(CONNECT_PATIENCE))
-            .timeout_global(Some(patience))
-            .max_response_header_size(REPLY_HEAD_BYTES_MAX)
-            .build()
-            .new_agent();
-        Self { agent, address, password: None, json: false }
+        Self { client: Client::new(address, None, patience), json: false }
     }
 
     /// Another node of the same cluster, asked with the same password.
     pub(crate) fn beside(&self, address: String, patience: Duration) -> Self {
-        Self { password: self.password.clone(), ..Self::at(address, patience) }
+        let password = self.client.password().map(str::to_owned);
+        Self { client: Client::new(address, password, patience), json: false }
     }
 
     /// Another node of the same cluster, asked in the same way.
@@ -96,7 +55,7 @@ impl Node {
 
     /// Where it is.
     pub(crate) fn address(&self) -> &str {
-        &self.address
+        self.client.address()
     }
 
     /// Whether to print JSON.
@@ -106,7 +65,12 @@ impl Node {
 
     /// Asks, whatever the answer is.
     pub(crate) fn call(&self, call: Call<'_>) -> Result<Reply, Trouble> {
-        self.try_call(call).map_err(|error| self.as_asked(self.unreachable(&error)))
+        self.client.call(call).map_err(|error| self.as_asked(self.unreachable(&error)))
+    }
+
+    /// Sends a request, and retries it while the node is briefly unable to serve it.
+    pub(crate) fn call_again(&self, call: Call<'_>) -> Result<Reply, Trouble> {
+        self.client.call_with_retries(call).map_err(|error| self.as_asked(self.unreachable(&error)))
     }
 
     /// A trouble of ours, in JSON if that was asked for.
@@ -116,22 +80,6 @@ impl Node {
         }
         let json = serde_json::json!({ "detail": trouble.to_string() }).to_string();
         trouble.in_json(json)
-    }
-
-    fn try_call(&self, call: Call<'_>) -> Result<Reply, ureq::Error> {
-        let mut request = Request::builder()
-            .method(call.method)
-            .uri(format!("http://{}{}", self.address, call.path));
-        if let Some(password) = &self.password {
-            request = request.header("Authorization", login(password));
-        }
-        if let Some(context) = call.context {
-            request = request.header("X-Moim-Context", context);
-        }
-        let request = request.body(call.body).map_err(ureq::Error::Http)?;
-        let (head, mut body) = self.agent.run(request)?.into_parts();
-        let body = body.with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
-        Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
     }
 
     /// Asks for a document.
@@ -147,7 +95,7 @@ impl Node {
         serde_json::from_slice(&reply.body).map_err(|error| {
             Trouble::failed(format!(
                 "{} gave an answer that this program does not understand ({error}): are both of the same version?",
-                self.address
+                self.address()
             ))
         })
     }
@@ -158,7 +106,7 @@ impl Node {
             let status = reply.status;
             return Trouble::failed(format!(
                 "{} answered {status}: is it a Moim node?",
-                self.address
+                self.address()
             ));
         };
         if problem.status == 401 {
@@ -174,36 +122,34 @@ impl Node {
 
     /// The node tells programs which header to send; people have flags.
     fn how_to_log_in(&self) -> &'static str {
-        match self.password {
+        match self.client.password() {
             None => "name a file that holds it with --password-file, or set MOIM_PASSWORD",
             Some(_) => "the one from --password-file or MOIM_PASSWORD is not this node's",
         }
     }
 
-    fn unreachable(&self, error: &ureq::Error) -> Trouble {
-        let address = &self.address;
+    fn unreachable(&self, error: &Error) -> Trouble {
+        let address = self.address();
         match error {
-            ureq::Error::Io(io) if io.kind() == ErrorKind::ConnectionRefused => Trouble::new(
+            Error::Io(io) if io.kind() == ErrorKind::ConnectionRefused => Trouble::new(
                 Ending::Unavailable,
                 format!(
                     "nothing listens at {address}: start a node (`moim dev` starts three), or name one with --addr \
                      or MOIM_ADDR"
                 ),
             ),
-            ureq::Error::Timeout(_) => {
+            Error::Timeout(_) => {
                 Trouble::new(Ending::Unavailable, format!("{address} gave no answer ({error})"))
             }
             // Of the address and the path, the address was looked at before.
-            ureq::Error::Http(_) => Trouble::usage(format!(
+            Error::Http(_) => Trouble::usage(format!(
                 "this cannot be asked over HTTP ({error}): keys that are too long for it go over the Redis port"
             )),
-            ureq::Error::BadUri(_) => Trouble::usage(format!(
+            Error::BadUri(_) => Trouble::usage(format!(
                 "'{address}' is no address: HOST:PORT is expected ({error})"
             )),
-            ureq::Error::HostNotFound => {
-                Trouble::usage(format!("there is no host for '{address}'"))
-            }
-            ureq::Error::Io(io) if io.kind() == ErrorKind::BrokenPipe => Trouble::new(
+            Error::HostNotFound => Trouble::usage(format!("there is no host for '{address}'")),
+            Error::Io(io) if io.kind() == ErrorKind::BrokenPipe => Trouble::new(
                 Ending::Unavailable,
                 format!("{address} closed the connection before it had the whole request"),
             ),
@@ -217,18 +163,6 @@ impl Node {
             ),
         }
     }
-}
-
-impl Reply {
-    /// A header's value.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).and_then(|value| value.to_str().ok())
-    }
-}
-
-/// Says the password. Headers have letters of ASCII only, passwords any: the name before it is not looked at.
-fn login(password: &str) -> String {
-    format!("Basic {}", STANDARD.encode(format!("moim:{password}")))
 }
 
 /// The address that somebody means: what was copied from a browser has a scheme. Without a port it is that of HTTP, as behind
@@ -359,11 +293,11 @@ mod tests {
         let detail = "send Authorization: Bearer PASSWORD".to_owned();
         let problem = Problem { status: 401, detail, ..Problem::default() };
         let body = serde_json::to_vec(&problem).unwrap();
-        let reply = Reply { status: 401, headers: HeaderMap::new(), body };
+        let reply = Reply { status: 401, headers: moim_api::client::HeaderMap::new(), body };
         let mut node = Node::at("n:1".to_owned(), Duration::from_secs(1));
         let none = node.refused(&reply);
         assert!(none.words().contains("--password-file, or set MOIM_PASSWORD"), "{none}");
-        node.password = Some("guess".to_owned());
+        node.client = Client::new("n:1".to_owned(), Some("guess".to_owned()), REQUEST_PATIENCE);
         let wrong = node.refused(&reply);
         assert!(wrong.words().contains("--password-file or MOIM_PASSWORD is not"), "{wrong}");
     }

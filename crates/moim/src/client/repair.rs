@@ -4,9 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::Args;
-use moim_server::http::document::{Nodes, Repair as Progress, Repairs};
-use moim_server::http::duration::print_ms;
-use ureq::http::Method;
+use moim_api::client::Method;
+use moim_api::document::{Nodes, Repair as Progress, Repairs};
+use moim_api::duration::print_ms;
 
 use super::node::{Call, Node};
 use super::path;

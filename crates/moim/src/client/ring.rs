@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use moim_server::http::document::{self, KeyOwners, Replica, ReplicaVersion};
-use moim_server::http::duration::print_ms;
+use moim_api::document::{self, KeyOwners, Replica, ReplicaVersion};
+use moim_api::duration::print_ms;
 
 use super::node::Node;
 use super::path;

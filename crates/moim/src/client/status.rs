@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use moim_server::http::document::{self, Local, Transfer};
-use moim_server::http::duration::print_ms;
+use moim_api::document::{self, Local, Transfer};
+use moim_api::duration::print_ms;
 use serde::Serialize;
 
 use super::node::Node;

@@ -1,8 +1,8 @@
 //! `moim upgrade`: the cluster's feature level, and raising it after a rolling upgrade.
 
 use clap::{Args, Subcommand};
-use moim_server::http::document;
-use ureq::http::Method;
+use moim_api::client::Method;
+use moim_api::document;
 
 use super::node::{Call, Node};
 use crate::Ended;

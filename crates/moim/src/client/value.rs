@@ -7,9 +7,9 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use moim_server::http::document::{Sibling, Siblings};
+use moim_api::client::Method;
+use moim_api::document::{Sibling, Siblings};
 use serde::Serialize;
-use ureq::http::Method;
 
 use super::node::{Call, Node, Reply};
 use super::path;

@@ -13,7 +13,7 @@ use crate::client::members::{Change, ChangeKind, find, follow_join};
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::print;
-use moim_server::http::document::{Nodes, RingChange};
+use moim_api::document::{Nodes, RingChange};
 
 /// How long a node may take to be taken in.
 const JOIN_PATIENCE: Duration = Duration::from_mins(1);

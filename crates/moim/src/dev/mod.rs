@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
-use moim_server::http::duration::parse_ms;
+use moim_api::duration::parse_ms;
 
 pub(crate) use self::members::numbers;
 use self::plan::FORGETFUL;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use moim_api::client::Method;
 use rustix::process::Signal;
 use serde::Serialize;
-use ureq::http::Method;
 
 use super::launch::{Answer, Launched, ask, launch, wait_until_ready};
 use super::process::Seen;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Findings;
 
 /// Our crates, and those of ours that each may depend on.
-const EDGES: [(&str, &[&str]); 11] = [
+const EDGES: &[(&str, &[&str])] = &[
     // The allocator of the program: the one crate that may call what the compiler cannot.
     ("moim-alloc", &[]),
     ("moim-core", &[]),
@@ -21,8 +21,13 @@ const EDGES: [(&str, &[&str]); 11] = [
     ("moim-commands", &["moim-core"]),
     ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
     ("moim-sim", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
-    ("moim-server", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
-    ("moim", &["moim-alloc", "moim-core", "moim-server"]),
+    ("moim-api", &["moim-core"]),
+    ("moim-script", &["moim-commands"]),
+    (
+        "moim-server",
+        &["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-api", "moim-script"],
+    ),
+    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server"]),
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
     ("moim-e2e", &[]),

@@ -1,8 +1,8 @@
 //! What the server says of itself and the cluster.
 
 use super::harness::{Setup, read_reply, with, with_server};
-use crate::http::document;
 use crate::links::Cut;
+use moim_api::document;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 fn read<T: serde::de::DeserializeOwned>(json: serde_json::Value) -> T {

@@ -6,7 +6,7 @@ use super::super::settings::Port;
 use super::info::Lines;
 use super::{Call, Decided, Step};
 use crate::memory::Used;
-use crate::program::ScriptRunner;
+use moim_script::ScriptRunner;
 
 /// Memory of the node, and of its process where the system tells.
 struct MemoryNow {

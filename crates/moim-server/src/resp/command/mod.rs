@@ -50,11 +50,10 @@ use super::redis_server::RedisServer;
 use super::settings::Port;
 
 pub(crate) use config::Configuration;
-pub(crate) use conversation::REDIS_VERSION;
 pub(crate) use data::is_deletion;
 pub(crate) use many::{Together, in_windows};
 pub(crate) use program::{Plan, code_of};
-pub(crate) use script::{Scripts, call_from_script, knows, no_script};
+pub(crate) use script::{Scripts, script_runner};
 pub(crate) use table::{Command, UNKNOWN, all, at};
 
 /// What a handler has decided.

@@ -15,6 +15,7 @@ use moim_core::NamespaceId;
 use moim_node::api::{Action, Expiry};
 use moim_node::namespace::SCRIPTS;
 use moim_node::{Outcome, Request};
+use moim_script::{Environment, Limits, ScriptRunner, no_script, sha1_hex};
 
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
@@ -27,7 +28,6 @@ use super::walk::Walk;
 use super::well_known::WELL_KNOWN;
 use super::{Call, Decided, Flag, Step, refused, table};
 use crate::buffer_pool;
-use crate::program::sha1_hex;
 
 /// Texts that a node remembers; beyond it the oldest are forgotten, and sent again.
 const TEXTS_MAX: usize = 2_000;
@@ -92,11 +92,6 @@ fn check_length(text: &[u8]) -> Result<(), Reply> {
     }
     let why = format!("ERR the script has {bytes} bytes, the limit is {TEXT_BYTES_MAX}");
     Err(Reply::error(why))
-}
-
-/// What clients answer with `EVAL`.
-pub(crate) fn no_script() -> Reply {
-    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
 }
 
 /// `EVAL` or `EVAL_RO` with this text, in place of `EVALSHA` or `EVALSHA_RO`.
@@ -245,16 +240,23 @@ pub(super) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Rep
 }
 
 /// Whether there is such a command.
-pub(crate) fn knows(arguments: Arguments<'_>) -> bool {
+fn knows(arguments: Arguments<'_>) -> bool {
     table::find(arguments).is_ok()
 }
 
+/// A script engine whose scripts call this server's commands.
+pub(crate) fn script_runner(limits: Limits) -> ScriptRunner {
+    let environment = Environment {
+        call: call_from_script,
+        has_command: knows,
+        wall_micros: crate::clock::wall_micros,
+        redis_version: super::conversation::REDIS_VERSION,
+    };
+    ScriptRunner::new(environment, limits)
+}
+
 /// Runs a command of a script. A command that Redis would run here and Moim cannot refuses the whole script.
-pub(crate) fn call_from_script(
-    keys: &mut Keys,
-    arguments: Arguments<'_>,
-    read_only: bool,
-) -> Reply {
+fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) -> Reply {
     let Ok((_, command)) = table::find(arguments) else {
         return match refused::never(&String::from_utf8_lossy(arguments.get(0)).to_ascii_lowercase())
         {

@@ -104,7 +104,7 @@ pub(super) const WELL_KNOWN: [NamedText; 6] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::sha1_hex;
+    use moim_script::sha1_hex;
 
     #[test]
     fn texts_have_the_names_that_clients_ask_for() {

@@ -27,7 +27,7 @@ use moim_node::status::{MemberState, PeerState, PeerView};
 use moim_node::{Now, Outcome, Request};
 use tokio::sync::Notify;
 
-use crate::program::{Limits, ScriptRunner};
+use moim_script::{Limits, ScriptRunner};
 
 /// When the fake's clock begins, in Unix milliseconds.
 const BEGIN_MS: u64 = 1_700_000_000_000;
@@ -217,7 +217,7 @@ impl FakeNode {
     }
 
     pub(crate) fn scripts(&self) -> &ScriptRunner {
-        self.scripts.get_or_init(|| ScriptRunner::new(Limits::default()))
+        self.scripts.get_or_init(|| crate::resp::script_runner(Limits::default()))
     }
 
     fn answer(&self, request: &Request) -> Outcome {

@@ -48,7 +48,8 @@ fn with<F: Future<Output = ()>>(
         let engine = Arc::new(MemoryEngine::new(None));
         let disk = Disk::threaded(engine, Rc::clone(&inbox), Syncing::EveryGroup).unwrap();
         let latency = disk.injected_latency();
-        let handle = NodeHandle::new(node, clock, inbox);
+        let scripts = crate::resp::script_runner(moim_script::Limits::default());
+        let handle = NodeHandle::new(node, clock, inbox, scripts);
         let links = handle.links(Trust::in_anybody());
         spawn_local(TurnTask::new(handle.clone(), disk, links).run());
         until(|| handle.readiness().is_ok()).await;

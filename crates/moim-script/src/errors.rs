@@ -7,12 +7,11 @@
 use std::fmt;
 
 use mlua::{Lua, Value};
-use moim_commands::before_nul;
+use moim_commands::{Reply, before_nul};
 
 use super::host::Host;
 use super::limits::Limit;
 use super::replies;
-use crate::resp::Reply;
 
 /// The chunk name of the prelude. Frames whose name begins with it are hidden from scripts.
 pub(super) const PRELUDE_NAME: &str = "=moim";

@@ -5,7 +5,7 @@
 //!
 //! No script can occupy the node or exceed its memory limit. Three rules ensure this:
 //!
-//! - A script's code always runs with the hook of the [`meter`] on. Lua turns hooks off inside the
+//! - A script's code always runs with the hook of the `meter` on. Lua turns hooks off inside the
 //!   error handler of an error that a hook raised, so a script's code is never such a handler.
 //! - A library function charges steps and reserves memory before it works or allocates.
 //! - A C function of Lua is exposed only if its time is linear in the script's memory.
@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `limits`, `meter` | the limits, and their enforcement |
 //! | `prelude.lua`, `api` | the globals of scripts, and the Rust functions behind them |
+//! | `environment` | the commands and the clock, which the server provides |
 //! | `host` | the state of the running script outside Lua |
 //! | `compiler` | texts become functions |
 //! | `given`, `errors` | arguments, results and errors of library functions |
@@ -23,6 +24,7 @@
 mod api;
 mod bits;
 mod compiler;
+mod environment;
 mod errors;
 mod given;
 mod host;
@@ -35,6 +37,8 @@ mod meter;
 mod pattern;
 mod random;
 mod replies;
+#[cfg(test)]
+mod tests;
 mod text;
 
 use std::cell::{Cell, RefCell};
@@ -47,9 +51,10 @@ use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
 use sha1::{Digest, Sha1};
 
 use compiler::{Chunk, Compiler};
+pub use environment::Environment;
 use host::Host;
 use limits::Limit;
-pub(crate) use limits::Limits;
+pub use limits::Limits;
 
 use moim_commands::program::{Need, ScriptCall, ScriptEngine};
 use moim_commands::{Keys, Refusal, Reply};
@@ -63,7 +68,8 @@ const SCRIPT_NAME: &[u8] = b"@user_script";
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// Runs scripts, one at a time.
-pub(crate) struct ScriptRunner {
+pub struct ScriptRunner {
+    environment: Environment,
     limits: Limits,
     /// Created for the first script, and again after an unexpected error of Lua.
     engine: RefCell<Option<Engine>>,
@@ -79,7 +85,7 @@ impl std::fmt::Debug for ScriptRunner {
 
 impl ScriptEngine for &ScriptRunner {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, seed: u64) -> Reply {
-        keys.set_micros(crate::clock::wall_micros().saturating_sub(keys.now_ms() * 1_000));
+        keys.set_micros((self.environment.wall_micros)().saturating_sub(keys.now_ms() * 1_000));
         self.steps_spent.set(0);
         let result = self.metered(|engine| match engine.find(call)? {
             Some(Ok(script)) if call.read_only && script.writes == Writes::Declared => {
@@ -94,7 +100,7 @@ impl ScriptEngine for &ScriptRunner {
             }
             Some(Err(error)) => Ok(error),
             None if keys.may_ask() => Ok(keys.refuse(Refusal::Needs(Need::ScriptText))),
-            None => Ok(crate::resp::no_script()),
+            None => Ok(no_script()),
         });
         keys.note_script_time(self.steps_spent.get().saturating_mul(limits::NANOSECONDS_PER_STEP));
         result.unwrap_or_else(|why| keys.refuse_with(why))
@@ -102,17 +108,18 @@ impl ScriptEngine for &ScriptRunner {
 }
 
 impl ScriptRunner {
-    pub(crate) fn new(limits: Limits) -> Self {
-        Self { limits, engine: RefCell::default(), steps_spent: Cell::default() }
+    /// Creates a runner. Its Lua state is created for the first script.
+    pub fn new(environment: Environment, limits: Limits) -> Self {
+        Self { environment, limits, engine: RefCell::default(), steps_spent: Cell::default() }
     }
 
     /// The size of Lua's heap between two scripts.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.engine.borrow().as_ref().map_or(0, |engine| engine.lua.used_memory())
     }
 
     /// Compiles a script without running it. Returns the error reply if it does not compile.
-    pub(crate) fn check(&self, text: &[u8]) -> Result<(), Reply> {
+    pub fn check(&self, text: &[u8]) -> Result<(), Reply> {
         self.metered(|engine| engine.compile(text)).map_err(Reply::error)?.map(drop)
     }
 
@@ -121,7 +128,7 @@ impl ScriptRunner {
         let failed = |error: mlua::Error| format!("ERR Lua failed: {error}");
         let mut engine = match self.engine.take() {
             Some(engine) => engine,
-            None => Engine::new(self.limits).map_err(failed)?,
+            None => Engine::new(self.environment, self.limits).map_err(failed)?,
         };
         let result = engine.metered(work);
         self.steps_spent.set(engine.host.meter.steps_spent());
@@ -166,10 +173,10 @@ enum Writes {
 }
 
 impl Engine {
-    fn new(limits: Limits) -> mlua::Result<Self> {
+    fn new(environment: Environment, limits: Limits) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let host = Rc::new(Host::new(limits));
+        let host = Rc::new(Host::new(environment, limits));
         let libraries = lua.create_table()?;
         for (name, functions) in [
             ("string", text::LIBRARY),
@@ -344,8 +351,13 @@ impl Shebang {
     }
 }
 
+/// The reply to `EVALSHA` for a script that is not known.
+pub fn no_script() -> Reply {
+    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
+}
+
 /// The SHA-1 of a text in hexadecimal digits, which is the name of a script.
-pub(crate) fn sha1_hex(text: &[u8]) -> String {
+pub fn sha1_hex(text: &[u8]) -> String {
     let digits = b"0123456789abcdef";
     let halves = |byte: &u8| [usize::from(byte >> 4), usize::from(byte & 15)];
     let digest = Sha1::digest(text);

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
-use moim_commands::{before_nul, decimal, error_ending};
+use moim_commands::{Protocol, Reply, before_nul, decimal, error_ending};
 
 use super::given::float;
 use super::host::Host;
 use super::limits::{Limit, NESTED_MAX};
-use crate::resp::{Protocol, Reply};
 
 /// The significant digits of a double that a script sees as a string.
 const DOUBLE_DIGITS: usize = 17;

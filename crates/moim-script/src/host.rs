@@ -3,15 +3,16 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use moim_commands::Keys;
+use moim_commands::{Keys, Protocol};
 
+use super::environment::Environment;
 use super::json::JsonSettings;
 use super::limits::Limits;
 use super::meter::Meter;
-use crate::resp::Protocol;
 
 /// The state of the running script outside Lua.
 pub(super) struct Host {
+    pub(super) environment: Environment,
     /// The keys of the script's program, which are moved here while the script runs.
     pub(super) keys: RefCell<Keys>,
     pub(super) meter: Rc<Meter>,
@@ -29,8 +30,9 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(environment: Environment, limits: Limits) -> Self {
         Self {
+            environment,
             keys: RefCell::default(),
             meter: Rc::new(Meter::new(limits)),
             read_only: Cell::default(),

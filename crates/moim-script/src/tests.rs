@@ -1,17 +1,32 @@
 //! Tests of programs and of the limits of scripts. The replies of scripts are tested in
-//! `tests/resp/scripts.txt`, which is also run against Redis.
+//! `moim-server/tests/resp/scripts.txt`, which is also run against Redis.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{Code, Need, Unfinished};
-use moim_commands::{Held, Keys, Listings, OwnedArguments, Refusal, Rules, Value};
-use moim_node::Outcome;
-use moim_node::program::outcome_of;
+use moim_commands::{
+    Arguments, Held, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules, Value, table,
+};
 
-use super::{Limits, ScriptRunner, sha1_hex};
+use super::{Environment, Limits, ScriptRunner, sha1_hex};
 
 const NOW_MS: u64 = 1_700_000_000_000;
+
+const ENVIRONMENT: Environment = Environment {
+    call,
+    has_command: |arguments| table::find(arguments).is_some(),
+    wall_micros: || NOW_MS * 1_000,
+    redis_version: "7.0.15",
+};
+
+/// Runs the commands of `moim-commands`. Any other command rejects the script, as in the server.
+fn call(keys: &mut Keys, arguments: Arguments<'_>, _read_only: bool) -> Reply {
+    match table::find(arguments) {
+        Some(command) => command.call(keys, arguments),
+        None => keys.refuse_with("ERR This Redis command is not allowed from script".to_owned()),
+    }
+}
 
 /// The default limits without the time limit, which a slow test machine might reach.
 fn untimed() -> Limits {
@@ -19,7 +34,7 @@ fn untimed() -> Limits {
 }
 
 fn programs() -> ScriptRunner {
-    ScriptRunner::new(Limits { steps_max: 1_000_000, ..untimed() })
+    ScriptRunner::new(ENVIRONMENT, Limits { steps_max: 1_000_000, ..untimed() })
 }
 
 /// The result of a transaction.
@@ -50,10 +65,12 @@ fn run(
         Ok(()) => reply,
         Err(Unfinished::Unread(keys)) => format!("unread {keys:?}").into(),
         Err(Unfinished::Refused(Refusal::Needs(need))) => need.encode(),
-        Err(Unfinished::Refused(refusal)) => match outcome_of(refusal) {
-            Outcome::Ran(Some(error)) => error,
-            other => format!("{other:?}").into(),
-        },
+        Err(Unfinished::Refused(Refusal::Other(error))) => {
+            let mut encoded = Vec::new();
+            error.encode(Protocol::Resp2, &mut encoded);
+            encoded.into()
+        }
+        Err(Unfinished::Refused(refusal)) => format!("{refusal:?}").into(),
     };
     Ran {
         reply,
@@ -198,7 +215,10 @@ fn no_script_escapes_the_step_limit() {
 #[test]
 fn no_script_escapes_the_time_limit() {
     let time_max = Duration::from_millis(50);
-    let programs = ScriptRunner::new(Limits { steps_max: u64::MAX, time_max, ..Limits::default() });
+    let programs = ScriptRunner::new(
+        ENVIRONMENT,
+        Limits { steps_max: u64::MAX, time_max, ..Limits::default() },
+    );
     let long_chain = format!("local a return {} a", "a or ".repeat(200_000));
     let scripts = [
         "local s = ('a'):rep(1e6) while s <= s do end",
@@ -219,7 +239,7 @@ fn no_script_escapes_the_time_limit() {
 
 /// The default limits with 4 MiB of memory, which tests reach quickly.
 fn small_memory() -> ScriptRunner {
-    ScriptRunner::new(Limits { memory_bytes_max: 4 << 20, ..untimed() })
+    ScriptRunner::new(ENVIRONMENT, Limits { memory_bytes_max: 4 << 20, ..untimed() })
 }
 
 #[test]
@@ -285,7 +305,7 @@ fn every_part_of_a_reply_counts_towards_its_limit() {
     let script = |part| {
         format!("local s, t = ('1'):rep(1e4), {{}} for i = 1, 20 do t[i] = {part} end return t")
     };
-    let programs = ScriptRunner::new(Limits { reply_bytes_max: 100_000, ..untimed() });
+    let programs = ScriptRunner::new(ENVIRONMENT, Limits { reply_bytes_max: 100_000, ..untimed() });
     let reason = "answers with more than 100000 bytes";
     assert_stopped(&programs, reason, &parts.map(script).each_ref().map(String::as_str));
     assert_stopped(
@@ -319,7 +339,7 @@ fn garbage_does_not_count_as_memory() {
 
 #[test]
 fn ordinary_work_fits_the_default_steps() {
-    let programs = ScriptRunner::new(untimed());
+    let programs = ScriptRunner::new(ENVIRONMENT, untimed());
     for (script, expected) in [
         ("local n = 0 for i = 1, 1e7 do n = n + 1 end return n", 10_000_000),
         ("for i = 1, 3e4 do redis.call('ping') end return 1", 1),
@@ -351,7 +371,7 @@ fn long_argument_lists_work_while_many_scripts_are_cached() {
 
 #[test]
 fn compiled_scripts_take_bounded_memory() {
-    let programs = ScriptRunner::new(untimed());
+    let programs = ScriptRunner::new(ENVIRONMENT, untimed());
     let text = "x".repeat(500_000);
     for number in 0..60 {
         assert_eq!(eval(&programs, &format!("return #'{number:02}{text}'")), ":500002\r\n");

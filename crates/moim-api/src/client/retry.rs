@@ -8,21 +8,18 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use moim_server::http::document::Problem;
-use ureq::http::Method;
-
-use super::node::{Call, Node, Reply};
-use crate::ending::Trouble;
+use super::{Call, Client, Error, Method, Reply};
+use crate::document::Problem;
 
 /// How often a request is repeated at the most.
-pub(crate) const RETRIES_MAX: u32 = 2;
+const RETRIES_MAX: u32 = 2;
 
 /// The longest wait before the first repetition, in milliseconds; it doubles with each, unless the node says when.
 const WAIT_MS: u64 = 200;
 
-impl Node {
+impl Client {
     /// Asks, and again if the node cannot serve at the moment.
-    pub(crate) fn call_again(&self, call: Call<'_>) -> Result<Reply, Trouble> {
+    pub fn call_with_retries(&self, call: Call<'_>) -> Result<Reply, Error> {
         for retry in 0..RETRIES_MAX {
             let reply = self.call(call.clone())?;
             let problem = serde_json::from_slice::<Problem>(&reply.body).ok();
@@ -37,7 +34,7 @@ impl Node {
 }
 
 /// Whether a level is asked for that all copies together cannot reach: then none is missing, and waiting does not help.
-pub(super) fn is_beyond_copies(problem: &Problem) -> bool {
+pub fn is_beyond_copies(problem: &Problem) -> bool {
     problem.needed.is_some() && problem.got == Some(0) && problem.missing.is_empty()
 }
 
@@ -92,7 +89,8 @@ mod tests {
     /// Refuses so many requests, then answers; returns the status that came back and how many requests were made.
     fn ask(method: Method, refusals: usize, maybe_applied: bool) -> (u16, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let node = Node::at(listener.local_addr().unwrap().to_string(), Duration::from_secs(5));
+        let node =
+            Client::new(listener.local_addr().unwrap().to_string(), None, Duration::from_mins(1));
         let serving = std::thread::spawn(move || {
             let problem = problem("unavailable", Some(maybe_applied));
             let refusal = serde_json::to_string(&problem).unwrap();
@@ -114,7 +112,7 @@ mod tests {
             unreachable!("it answers for ever")
         });
         let path = "/v1/kv/0/k".to_owned();
-        let reply = node.call_again(Call { method, path, ..Call::default() }).unwrap();
+        let reply = node.call_with_retries(Call { method, path, ..Call::default() }).unwrap();
         // Ends the server.
         drop(node.call(Call { method: Method::POST, path: "/".to_owned(), ..Call::default() }));
         (reply.status, serving.join().unwrap())

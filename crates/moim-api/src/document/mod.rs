@@ -12,8 +12,6 @@ mod ring_change;
 mod upgrade;
 mod value;
 
-pub use moim_node::namespace::PAIR_BYTES_DEFAULT;
-
 pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
@@ -26,3 +24,6 @@ pub use self::upgrade::{Blocker, Upgrade};
 pub use self::value::{
     Batch, BatchResults, KeysPage, Operation, OperationResult, Sibling, Siblings, Verb,
 };
+
+/// The limit on a key and its value together, in bytes, in a namespace that sets none.
+pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mlua::{BorrowedBytes, Function, Lua, LuaString, MultiValue, Table, Value};
-use moim_commands::before_nul;
+use moim_commands::{OwnedArguments, Protocol, before_nul};
 
 use super::compiler::{Chunk, Compiler};
 use super::errors::{self, Raised};
@@ -11,7 +11,6 @@ use super::given::number_text;
 use super::host::Host;
 use super::limits::Limit;
 use super::{replies, sha1_hex};
-use crate::resp::{OwnedArguments, Protocol, REDIS_VERSION, call_from_script, knows};
 
 /// The significant digits with which Redis passes a script's numbers to commands.
 const DIGITS: usize = 17;
@@ -50,8 +49,9 @@ pub(super) fn table(lua: &Lua, host: &Rc<Host>, compiler: Compiler) -> mlua::Res
     }
     api.set("compile", loadstring(lua, Rc::clone(host), compiler)?)?;
     api.set("null", Value::NULL)?;
-    api.set("redis_version", REDIS_VERSION)?;
-    let parts = REDIS_VERSION.split('.').map(|part| part.parse::<i64>().unwrap_or(0));
+    api.set("redis_version", host.environment.redis_version)?;
+    let parts =
+        host.environment.redis_version.split('.').map(|part| part.parse::<i64>().unwrap_or(0));
     api.set("redis_version_number", parts.fold(0, |sum, part| sum << 8 | part))?;
     Ok(api)
 }
@@ -149,8 +149,11 @@ fn call(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
     let Some(arguments) = arguments(host, lua, values)? else {
         return error(lua, "Lua redis lib command arguments must be strings or integers");
     };
-    let reply =
-        call_from_script(&mut host.keys.borrow_mut(), arguments.borrow(), host.read_only.get());
+    let reply = (host.environment.call)(
+        &mut host.keys.borrow_mut(),
+        arguments.borrow(),
+        host.read_only.get(),
+    );
     if host.keys.borrow().is_refused() {
         return Err(host.meter.stop(lua, Limit::Refused));
     }
@@ -212,7 +215,9 @@ fn log(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
 
 fn acl_check_cmd(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
     let known = match arguments(host, lua, values)? {
-        Some(arguments) if !arguments.borrow().is_empty() => knows(arguments.borrow()),
+        Some(arguments) if !arguments.borrow().is_empty() => {
+            (host.environment.has_command)(arguments.borrow())
+        }
         _ => false,
     };
     if known {

@@ -39,7 +39,7 @@ pub struct Namespace {
 }
 
 fn by_key() -> String {
-    moim_node::namespace::Slots::ByKey.to_string()
+    "by-key".to_owned()
 }
 
 /// Copies in all, or by data centre.

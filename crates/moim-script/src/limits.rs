@@ -12,17 +12,16 @@ pub(super) const NANOSECONDS_PER_STEP: u64 = 8;
 
 /// The resources that one script may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_field_names, reason = "each field is a maximum")]
-pub(crate) struct Limits {
+pub struct Limits {
     /// Lua instructions, plus the steps that library functions charge for their work.
-    pub(crate) steps_max: u64,
+    pub steps_max: u64,
     /// Live data: Lua's values, the buffers of library functions, and the values written to keys.
     /// Garbage does not count.
-    pub(crate) memory_bytes_max: usize,
+    pub memory_bytes_max: usize,
     /// The size of the reply.
-    pub(crate) reply_bytes_max: usize,
+    pub reply_bytes_max: usize,
     /// Processor time. It stops scripts whose steps are slow, such as comparisons of long strings.
-    pub(crate) time_max: Duration,
+    pub time_max: Duration,
 }
 
 impl Limits {
@@ -30,11 +29,11 @@ impl Limits {
     ///
     /// The time limit that follows is 800 ms. The client therefore gets the error before the
     /// default request timeout, and the node is back long before gossip suspects it.
-    pub(crate) const STEPS_DEFAULT: u32 = 100_000_000;
+    pub const STEPS_DEFAULT: u32 = 100_000_000;
 
     /// The limits for a value of `node.script_steps_max`. Above the default, the time limit grows
     /// with the steps, so that raising the setting helps every slow script.
-    pub(crate) fn with_steps(steps_max: u64) -> Self {
+    pub fn with_steps(steps_max: u64) -> Self {
         let timed_steps = steps_max.max(Self::STEPS_DEFAULT.into());
         Self {
             steps_max,

@@ -2,13 +2,13 @@
 
 /// Whether `+` means a space: it does in a query that a form encoder wrote, and does not in a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Plus {
+pub enum Plus {
     Literal,
     Space,
 }
 
 /// Decodes `%XX`. The error says where the text breaks.
-pub(super) fn decode(text: &str, plus: Plus) -> Result<Vec<u8>, String> {
+pub fn decode(text: &str, plus: Plus) -> Result<Vec<u8>, String> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -28,7 +28,7 @@ pub(super) fn decode(text: &str, plus: Plus) -> Result<Vec<u8>, String> {
 }
 
 /// Decodes a text. The error says what is wrong with it.
-pub(super) fn decode_text(text: &str, plus: Plus) -> Result<String, String> {
+pub fn decode_text(text: &str, plus: Plus) -> Result<String, String> {
     String::from_utf8(decode(text, plus)?).map_err(|error| format!("it is not UTF-8 ({error})"))
 }
 

@@ -1,0 +1,151 @@
+//! A blocking HTTP client for one node.
+//!
+//! [`Client::call`] sends a request once, and [`Client::call_with_retries`] retries it where that
+//! is safe. Both return every response, whatever its status. An [`Error`] means that there was no
+//! response.
+
+mod retry;
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ureq::Agent;
+pub use ureq::Error;
+use ureq::http::Request;
+pub use ureq::http::{HeaderMap, Method};
+
+pub use self::retry::is_beyond_copies;
+use crate::percent;
+
+/// The timeout for opening a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The limit on a response's body. It leaves room for siblings of the largest values.
+const REPLY_BYTES_MAX: u64 = 2 << 30;
+
+/// The limit on a response's headers. A causal context can be long.
+const REPLY_HEAD_BYTES_MAX: usize = 1 << 20;
+
+/// A client of the node at one address.
+#[derive(Debug)]
+pub struct Client {
+    agent: Agent,
+    address: String,
+    password: Option<String>,
+}
+
+/// A request.
+#[derive(Clone, Debug, Default)]
+pub struct Call<'a> {
+    /// The method; `GET` by default.
+    pub method: Method,
+    /// The percent-encoded path and query, as [`path`] builds them.
+    pub path: String,
+    /// The value of the header `X-Moim-Context`.
+    pub context: Option<&'a str>,
+    /// The body.
+    pub body: Vec<u8>,
+}
+
+/// A response.
+#[derive(Debug)]
+pub struct Reply {
+    /// The status code.
+    pub status: u16,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Vec<u8>,
+}
+
+impl Client {
+    /// A client of the node at `HOST:PORT`. The timeout applies to each whole request.
+    pub fn new(address: String, password: Option<String>, timeout: Duration) -> Self {
+        let agent = Agent::config_builder()
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .max_redirects_will_error(false)
+            // A proxy in the environment is meant for the web, not for the cluster's network.
+            .proxy(None)
+            .user_agent(concat!("moim/", env!("CARGO_PKG_VERSION")))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_global(Some(timeout))
+            .max_response_header_size(REPLY_HEAD_BYTES_MAX)
+            .build()
+            .new_agent();
+        Self { agent, address, password }
+    }
+
+    /// The node's address.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// The password that is sent with each request.
+    pub fn password(&self) -> Option<&str> {
+        self.password.as_deref()
+    }
+
+    /// Sends a request once.
+    pub fn call(&self, call: Call<'_>) -> Result<Reply, Error> {
+        let mut request = Request::builder()
+            .method(call.method)
+            .uri(format!("http://{}{}", self.address, call.path));
+        if let Some(password) = &self.password {
+            request = request.header("Authorization", login(password));
+        }
+        if let Some(context) = call.context {
+            request = request.header("X-Moim-Context", context);
+        }
+        let request = request.body(call.body).map_err(Error::Http)?;
+        let (head, mut body) = self.agent.run(request)?.into_parts();
+        let body = body.with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
+        Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
+    }
+}
+
+impl Reply {
+    /// The value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+}
+
+/// The `Authorization` header. Basic authentication can carry a password that is not ASCII. The
+/// node ignores the user name.
+fn login(password: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("moim:{password}")))
+}
+
+/// Builds a path below `/v1` with a query. Parameters without a value are omitted.
+pub fn path(parts: &[&[u8]], parameters: &[(&str, Option<&str>)]) -> String {
+    let mut path = String::from("/v1");
+    for part in parts {
+        path.push('/');
+        path.push_str(&percent::encode(part));
+    }
+    let given = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
+    for (at, (name, value)) in given.enumerate() {
+        path.push(if at == 0 { '?' } else { '&' });
+        path.push_str(name);
+        path.push('=');
+        path.push_str(&percent::encode(value.as_bytes()));
+    }
+    path
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_encoded() {
+        let parameters = [("r", None), ("ttl", Some("30m")), ("prefix", Some("a&b"))];
+        assert_eq!(
+            path(&[b"kv", b"0", b"a/\xff"], &parameters),
+            "/v1/kv/0/a%2F%FF?ttl=30m&prefix=a%26b"
+        );
+        assert_eq!(path(&[b"status"], &[]), "/v1/status");
+    }
+}

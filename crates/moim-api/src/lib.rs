@@ -1,0 +1,17 @@
+//! Moim's HTTP API: the types that the server and its clients share.
+//!
+//! Tools such as the command line use a node only through this API (INV-10). The crate does not
+//! depend on the server or on an async runtime.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`document`] | the JSON bodies of requests and responses |
+//! | [`duration`] | durations as text, such as `30m` |
+//! | [`percent`] | percent-encoding of paths and queries |
+//! | `client` | a blocking client with retries (feature `client`) |
+
+#[cfg(feature = "client")]
+pub mod client;
+pub mod document;
+pub mod duration;
+pub mod percent;

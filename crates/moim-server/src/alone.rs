@@ -1,0 +1,31 @@
+//! A node without peers or ports, for tests of code that uses a [`NodeHandle`], and for embedding.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use moim_node::{Boot, BootError, Node};
+use moim_script::Limits;
+use moim_storage::Engine;
+
+use crate::clock::Clock;
+use crate::disk::Disk;
+use crate::handle::NodeHandle;
+use crate::inbox::Inbox;
+use crate::links::Trust;
+use crate::resp::script_runner;
+use crate::turn::TurnTask;
+
+/// Creates a node without peers on the current thread. The future is the node's loop; spawn it on
+/// the thread's `LocalSet`.
+pub fn alone(
+    boot: Boot,
+    engine: Arc<dyn Engine>,
+) -> Result<(NodeHandle, impl Future<Output = ()> + 'static), BootError> {
+    let clock = Clock::start();
+    let node = Node::new(clock.now(), boot)?;
+    let inbox = Rc::<Inbox>::default();
+    let disk = Disk::inline(engine, Rc::clone(&inbox));
+    let handle = NodeHandle::new(node, clock, inbox, script_runner(Limits::default()));
+    let links = handle.links(Trust::in_anybody());
+    Ok((handle.clone(), TurnTask::new(handle, disk, links).run()))
+}
