@@ -3,7 +3,9 @@
 /// Whether `+` means a space: it does in a query that a form encoder wrote, and does not in a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plus {
+    /// `+` is a plus sign.
     Literal,
+    /// `+` is a space.
     Space,
 }
 

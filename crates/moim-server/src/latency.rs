@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::http::metrics::{Metric, MetricKind, Sample, count};
+use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// Buckets to a doubling: quantiles are at most a fifth too high.
 const PER_DOUBLING: u32 = 4;

@@ -1,25 +1,37 @@
-//! The server: the only crate of Moim with a runtime, sockets, the wall clock and configuration (INV-1).
+//! The server: the only crate of Moim with a runtime, sockets and configuration (INV-1).
 //!
-//! One thread drives one node: a single-threaded runtime whose tasks hand inputs in, and a turn task that runs last
-//! (see `turn.rs`, where reading should start). A server holds one node or several, which share nothing.
+//! One thread drives one node. Tasks of a single-threaded runtime queue inputs, and the turn task
+//! runs after them and passes all inputs to the node. Start reading at `turn.rs`. A server runs one
+//! node or several, which share nothing.
 //!
-//! | module | concept |
+//! A module may import only the modules in the rows below its own. `cargo xtask tidy` checks this,
+//! and takes the order from this table.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `handle` | [`NodeHandle`], how the thread's tasks reach the node |
-//! | `turn` | the loop |
-//! | `inbox` | inputs that wait for the next turn |
-//! | `disk` | commits and reads beside the loop |
+//! | [`server`] | start, stop, ports, the data directory and the node's identity |
+//! | `alone` | a node without peers or ports |
+//! | [`http`] | the HTTP API, `/metrics` and the status page |
+//! | [`resp`] | the Redis protocol |
+//! | `one_slot` | switches a namespace to one slot |
+//! | `memory` | the memory that each part uses, and its budget |
+//! | `turn` | the node's loop |
+//! | `handle` | [`NodeHandle`], through which tasks reach the node |
+//! | `disk` | commits and reads on other threads |
 //! | `links` | connections to peers |
 //! | `shards` | the other nodes of this server |
-//! | [`server`] | start, stop, ports, data directory, identity |
-//! | [`config`] | what a server is told |
-//! | [`http`] | values, state, metrics and dashboard over HTTP |
-//! | [`context_text`] | the causal context as clients carry it |
-//! | `buffer_pool` | memory of values that were overwritten |
-//! | `memory` | what the parts hold, beside the budget |
+//! | `inbox` | inputs that wait for the next turn |
+//! | [`config`] | settings from the file, flags and environment |
 //! | `stats` | counters of the loop, the disk and the links |
-//! | `clock` | the time that a node is given in each turn |
+//! | `latency` | the latency of reads |
+//! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
+//! | [`context_text`] | the causal context as text for clients |
+//! | `accept` | accepts connections |
+//! | `out` | the queue of bytes for a socket |
+//! | `buffer_pool` | reuses the memory of overwritten values |
+//! | `clock` | the time that a node gets in each turn |
 
+mod accept;
 mod alone;
 mod buffer_pool;
 mod clock;
@@ -32,6 +44,7 @@ mod inbox;
 mod latency;
 mod links;
 mod memory;
+pub mod metrics;
 mod one_slot;
 mod out;
 pub mod resp;

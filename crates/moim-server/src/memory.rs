@@ -8,8 +8,8 @@ use moim_storage::Engine;
 
 use crate::config::Memory;
 use crate::handle::NodeHandle;
-use crate::http::metrics::{self, Metric, MetricKind, Sample, count};
 use crate::links::Links;
+use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
 /// Looks at the parts. Holds none of them back when the server stops.
 #[derive(Clone)]

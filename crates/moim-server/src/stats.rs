@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::http::metrics::Metric;
 use crate::latency::Reads;
+use crate::metrics::Metric;
 
 /// What the loop did since the start.
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ impl DiskStats {
         let seconds = |name, help, counter| {
             let seconds = Duration::from_micros(read(counter)).as_secs_f64();
             let mut spent = Metric::gauge(name, help, seconds);
-            spent.kind = crate::http::metrics::MetricKind::Counter;
+            spent.kind = crate::metrics::MetricKind::Counter;
             spent
         };
         vec![

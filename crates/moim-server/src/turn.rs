@@ -229,6 +229,7 @@ mod tests {
     use super::*;
     use crate::alone;
     use crate::disk::Syncing;
+    use crate::links::Trust;
 
     fn boot() -> Boot {
         let member = Member {

@@ -34,7 +34,7 @@ pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
 pub(crate) use self::namespaces::{
     beyond_copies, check_name, how_to_take, where_missed, with_settings,
 };
-pub use self::setting::{DurabilityKind, EngineKind};
+pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
 pub use self::text_file::{read_password, read_text};
 
 /// The file that is read when none is named, if it is there.
@@ -108,7 +108,7 @@ pub struct NodeConfig {
     pub operations_max: u32,
     pub redis_connections_max: u32,
     pub http_connections_max: u32,
-    pub pipeline_order: crate::resp::PipelineOrder,
+    pub pipeline_order: PipelineOrder,
     pub script_steps_max: u32,
     pub request_timeout_ms: u32,
     pub stand_in_after_ms: u32,
@@ -180,7 +180,7 @@ impl Default for NodeConfig {
             operations_max: u32::try_from(options.operations_max).unwrap_or(u32::MAX),
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
-            pipeline_order: crate::resp::PipelineOrder::Slot,
+            pipeline_order: PipelineOrder::Slot,
             script_steps_max: moim_script::Limits::STEPS_DEFAULT,
             request_timeout_ms: options.request_timeout_ms,
             stand_in_after_ms: options.stand_in_after_ms,

@@ -8,7 +8,14 @@ use moim_core::ring::{Copies, PartitionCount};
 use moim_node::namespace::{Conflict, Slots};
 use toml::Value;
 
-use crate::resp::PipelineOrder;
+/// Which commands of one connection keep their order (`docs/consistency.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PipelineOrder {
+    /// Those within a slot, and those that locks depend on.
+    Slot,
+    /// All of them.
+    Full,
+}
 
 /// Which storage engine keeps the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use moim_node::rate_limiter::RateLimiterView;
 
-use crate::http::metrics::{Metric, count};
+use crate::metrics::{Metric, count};
 
 /// Bytes a second that one compaction may always go through: enough for some 5 MB a second of new data, each rewritten
 /// three times on its way down.

@@ -16,7 +16,6 @@ use moim_storage::EngineStats;
 
 use super::document::{self, Addresses, Local, Nodes, Status, Task, Tasks};
 use super::failure;
-use super::metrics;
 use super::neighbours;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
@@ -25,6 +24,7 @@ use super::ring::Shares;
 use super::ring_change;
 use super::site::Site;
 use super::upgrade;
+use crate::metrics;
 
 /// Tasks shown at the most.
 const TASKS_MAX: usize = 1_000;

@@ -9,12 +9,12 @@ use moim_node::api::Intent;
 use moim_node::status::{MemberState, MemberView};
 
 use super::cluster::engine_stats;
-use super::metrics::{self, Metric, MetricKind, Sample, count};
 use super::neighbours;
 use super::problem::Refusal;
 use super::query::Query;
 use super::reply::{self, HttpReply, HttpResult};
 use super::site::Site;
+use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 

@@ -18,11 +18,11 @@ use moim_node::{Node, Outcome, Request};
 
 use super::cluster::copies;
 use super::document::{Hot, HotKey, HotNode, HotPartition};
-use super::metrics::count;
 use super::operation::unexpected;
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
+use crate::metrics::count;
 
 /// Keys and partitions that are shown.
 const SHOWN_MAX: usize = 16;

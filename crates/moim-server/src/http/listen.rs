@@ -13,11 +13,12 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::dispatch;
-use super::neighbours::{self, ShardTask};
+use super::neighbours;
 use super::patience::Patient;
 use super::settings::Settings;
 use super::site::{Context, Site};
-use crate::server::accept::accept_forever;
+use crate::accept::accept_forever;
+use crate::shards::ShardTask;
 
 /// Headers of one request.
 const HEADERS_MAX: usize = 64;

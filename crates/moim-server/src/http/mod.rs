@@ -8,7 +8,7 @@
 //! | `value`, `keys`, `batch` | keys and values |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `repair`, `upgrade` | the cluster's state |
 //! | `neighbours` | what only the other nodes of this server know |
-//! | [`metrics`], `health`, `dashboard` | for machines and people who watch |
+//! | `health`, `dashboard` | for machines and people who watch |
 //! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
 //! | `query`, `body`, `reply`, `patience`, [`Settings`] | the parts that requests are made of |
 //!
@@ -27,7 +27,6 @@ mod health;
 mod hot;
 mod keys;
 mod listen;
-pub mod metrics;
 mod namespaces;
 mod neighbours;
 mod operation;
@@ -50,7 +49,6 @@ mod tests;
 use moim_api::{document, duration, percent};
 
 pub(crate) use listen::{Requests, serve};
-pub(crate) use neighbours::ShardTask;
 pub use settings::Settings;
 pub use site::{Context, Experiments};
 

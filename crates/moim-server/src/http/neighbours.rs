@@ -3,8 +3,6 @@
 //! A task is work that one node has another do there. Its result comes back; should the other end meanwhile, nothing
 //! does. `?node=ID` has a question that is about one node answered by another node of the server.
 
-use std::fmt;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,25 +15,15 @@ use tokio::time::timeout;
 
 use super::problem::{Kind, Refusal};
 use super::site::Site;
+use crate::shards::ShardTask;
 
 /// How long another node's thread may take. One that stands still must not hold up what the others have to say.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-type TaskFuture = Pin<Box<dyn Future<Output = ()>>>;
-
-/// Work for another node of this server, done on its thread.
-pub(crate) struct ShardTask(Box<dyn FnOnce(Rc<Site>) -> TaskFuture + Send>);
-
-impl fmt::Debug for ShardTask {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ShardTask")
-    }
-}
-
 /// Runs tasks until nobody can send any more, which is when this node ends.
 pub(super) async fn run(site: &Rc<Site>, mut tasks: mpsc::Receiver<ShardTask>) {
-    while let Some(ShardTask(work)) = tasks.recv().await {
-        spawn_local(work(Rc::clone(site)));
+    while let Some(task) = tasks.recv().await {
+        spawn_local(task.start(Rc::clone(site)));
     }
     std::future::pending::<()>().await;
 }
@@ -56,10 +44,10 @@ where
         return Some(work(Rc::clone(site)).await);
     }
     let (done, result) = oneshot::channel();
-    let task = ShardTask(Box::new(move |site| {
-        // Whoever asked may have gone.
-        Box::pin(async move { drop(done.send(work(site).await)) })
-    }));
+    let task = ShardTask::new(move |site| async move {
+        // The caller may have timed out.
+        drop(done.send(work(site).await));
+    });
     if !shard.ask(number, task) {
         return None;
     }

@@ -11,11 +11,11 @@ use moim_storage::Engine;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::failure;
-use super::metrics::{Histogram, Metric, RecentTotals, Totals};
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
-use crate::NodeHandle;
+use crate::handle::NodeHandle;
 use crate::links::Cut;
+use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
 use crate::shards::Shard;
 
 /// What the HTTP server works on.

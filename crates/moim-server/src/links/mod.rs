@@ -65,7 +65,7 @@ use self::link::{Link, LinkId};
 use self::local::Local;
 use self::log::LogLimit;
 use self::secret::Expected;
-pub(crate) use self::trust::Trust;
+pub(crate) use self::trust::{PROVEN_MAX, ProofHistory, Trust};
 use crate::inbox::Inbox;
 use crate::shards::Shard;
 use crate::stats::LinkStats;

@@ -15,7 +15,19 @@ use tracing::{info, warn};
 
 use super::hello::HelloError;
 use super::secret::{Expected, Hellos, Secret, Speaker};
-use crate::server::proven::{PROVEN_MAX, Proven};
+
+/// Nodes that are remembered. A cluster has had ten times as many as it can have members by then, and everybody has to
+/// prove the secret from there on.
+pub(crate) const PROVEN_MAX: usize = 10_000;
+
+/// Durably records that a node has given a proof. It blocks, and its error is for the log.
+pub(crate) type RecordProof = Box<dyn FnMut(NodeId) -> Result<(), String> + Send>;
+
+/// The nodes that gave a proof before this start, and the function that records more.
+pub(crate) struct ProofHistory {
+    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) record: RecordProof,
+}
 
 /// What this node can prove, and whom it asks for proofs.
 pub(crate) struct Trust {
@@ -25,7 +37,7 @@ pub(crate) struct Trust {
     is_exposed: bool,
     proven: RefCell<BTreeSet<NodeId>>,
     /// The same on disk.
-    kept: Option<Arc<Mutex<Proven>>>,
+    kept: Option<Arc<Mutex<RecordProof>>>,
     /// Members that were let in without a proof, which is said once.
     unproven: RefCell<BTreeSet<NodeId>>,
 }
@@ -43,12 +55,17 @@ impl Trust {
     }
 
     /// In whoever knows one of these secrets, of which this node proves the first. Who has given a proof before is in `kept`.
-    pub(crate) fn in_secrets(texts: &[&str], is_exposed: bool, kept: Proven) -> Self {
+    pub(crate) fn in_secrets(
+        texts: &[&str],
+        is_exposed: bool,
+        kept: impl Into<ProofHistory>,
+    ) -> Self {
+        let ProofHistory { nodes, record } = kept.into();
         Self {
             secrets: texts.iter().map(|text| Secret::new(text)).collect(),
             is_exposed,
-            proven: RefCell::new(kept.nodes().clone()),
-            kept: Some(Arc::new(Mutex::new(kept))),
+            proven: RefCell::new(nodes),
+            kept: Some(Arc::new(Mutex::new(record))),
             unproven: RefCell::default(),
         }
     }
@@ -109,7 +126,7 @@ impl Trust {
         }
         self.proven.borrow_mut().insert(node);
         let Some(kept) = self.kept.clone() else { return };
-        let keep = move || kept.lock().add(node);
+        let keep = move || kept.lock()(node);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(keep).await {
             warn!(%node, "it cannot be noted that it has proven the cluster's secret: {error}");
         }

@@ -20,7 +20,7 @@ use super::connection::Connection;
 use super::encode::Reply;
 use super::flow::CommandNumber;
 use super::order::{LaneId, Role, Usage};
-use super::settings::PipelineOrder;
+use crate::config::PipelineOrder;
 
 /// Waiting requests of a lane travel together until they have this many keys.
 const BATCH_KEYS: usize = 1_024;

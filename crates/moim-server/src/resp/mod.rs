@@ -55,5 +55,5 @@ use moim_commands::{arguments, glob, number};
 pub(crate) use command::script_runner;
 pub use login::PasswordDigest;
 pub use redis_server::RedisServer;
-pub use settings::{PipelineOrder, Port, RespSettings};
+pub use settings::{Port, RespSettings};
 pub use stats::{CommandStats, LATENCY_BOUNDS_MICROS, RespStats};

@@ -21,7 +21,7 @@ use super::store::Store;
 use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::worker;
-use crate::NodeHandle;
+use crate::handle::NodeHandle;
 use crate::memory::Ledger;
 use crate::shards::Shard;
 

@@ -3,7 +3,7 @@
 use moim_node::namespace::PAIR_BYTES_MAX;
 
 use super::login::PasswordDigest;
-use crate::config::{Config, DurabilityKind, Memory};
+use crate::config::{Config, DurabilityKind, Memory, PipelineOrder};
 
 /// The long timeout is this many times `node.request_timeout_ms`.
 const LONG_TIMEOUT_FACTOR: u32 = 10;
@@ -19,15 +19,6 @@ pub enum Port {
     Plain,
     /// Behaves as a master of a Redis Cluster: hints at a new ring, keyspace commands speak for what this node leads.
     Cluster,
-}
-
-/// Which commands of one connection keep their order (`docs/consistency.md`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PipelineOrder {
-    /// Those within a slot, and those that locks depend on.
-    Slot,
-    /// All of them.
-    Full,
 }
 
 /// Limits and policies of the Redis ports. Lengths are in bytes, times in milliseconds.

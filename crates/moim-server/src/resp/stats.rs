@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::http::metrics::{Metric, MetricKind, Sample, count};
+use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// Upper bounds of the latency buckets, in microseconds; one more bucket holds what is above the last.
 pub const LATENCY_BOUNDS_MICROS: [u64; 16] = [

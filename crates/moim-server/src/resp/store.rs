@@ -17,7 +17,7 @@ use moim_node::{Now, Outcome, Request};
 
 #[cfg(test)]
 use super::tests::fake::FakeNode;
-use crate::NodeHandle;
+use crate::handle::NodeHandle;
 use crate::latency::Reads;
 use moim_script::ScriptRunner;
 

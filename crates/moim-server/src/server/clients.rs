@@ -18,17 +18,18 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinHandle, spawn_local};
 
-use super::accept::{self, accept_forever};
 use super::error::ServerError;
 use super::listeners::{SharedListeners, again};
 use super::session::NodeSession;
+use crate::accept::accept_forever;
 use crate::config::Memory;
 use crate::handle::NodeHandle;
-use crate::http::metrics::{Metric, count};
-use crate::http::{self, Requests, ShardTask};
+use crate::http::{self, Requests};
 use crate::inbox::Mailbox;
 use crate::memory::Ledger;
+use crate::metrics::{Metric, count};
 use crate::resp::{Port, RedisServer, RespSettings};
+use crate::shards::ShardTask;
 use crate::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 
 /// How often it is looked whether all clients have gone.
@@ -124,7 +125,8 @@ impl Clients {
             [ledger.metrics(clients.buffers_bytes), clients.metrics()].concat()
         };
         let context = Rc::new(http_context(session, stats));
-        let serving = http.as_ref().map(|http| accept::adopt(again(http)?)).transpose()?;
+        let serving =
+            http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
         let requests = Requests { listener: serving, tasks: inbox.tasks };
         let serving_http =
             spawn_local(http::serve(requests, context, async move { closed.notified().await }));
@@ -227,7 +229,7 @@ fn open_listener(
     name: &'static str,
     serve: impl FnMut(TcpStream) + 'static,
 ) -> Result<ClientListener, ServerError> {
-    let accepted = accept::adopt(again(&listener)?)?;
+    let accepted = super::listeners::adopt(again(&listener)?)?;
     let handle = handle.clone();
     let accepting = spawn_local(async move {
         while handle.view(Node::is_rejoining) {

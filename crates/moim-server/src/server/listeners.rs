@@ -153,6 +153,12 @@ fn listen(
     open().map_err(|error| ServerError::Listen { setting, address, error })
 }
 
+/// Registers an open port with this thread's event loop.
+pub(super) fn adopt(listener: TcpListener) -> Result<tokio::net::TcpListener, ServerError> {
+    tokio::net::TcpListener::from_std(listener)
+        .map_err(|error| ServerError::System { what: "use an open port", error })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

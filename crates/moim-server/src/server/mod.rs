@@ -4,7 +4,6 @@
 //! Order of starting: data of earlier versions is brought to the present format, then ports, data directory, identity, engine, node, peers, clients. Order of stopping: readiness is
 //! denied, no new clients, those who are there are parted from, no new requests, those in progress end, links are written out, the committer ends, the engine closes.
 
-pub(crate) mod accept;
 mod chores;
 mod clients;
 mod copies;

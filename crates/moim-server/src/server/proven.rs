@@ -9,15 +9,12 @@ use toml::{Table, Value};
 
 use super::directory::{bad, fault, write};
 use super::error::ServerError;
+use crate::links::{PROVEN_MAX, ProofHistory};
 
 const PROVEN_FILE: &str = "proven.toml";
 
 /// Version of the file.
 const PROVEN_FORMAT: i64 = 1;
-
-/// Nodes that are remembered. A cluster has had ten times as many as it can have members by then, and everybody has to
-/// prove the secret from there on.
-pub(crate) const PROVEN_MAX: usize = 10_000;
 
 /// The file of a data directory, and what it says.
 #[derive(Debug)]
@@ -61,6 +58,14 @@ impl Proven {
             nodes.concat()
         );
         write(&self.directory, PROVEN_FILE, &text)
+    }
+}
+
+impl From<Proven> for ProofHistory {
+    fn from(mut file: Proven) -> Self {
+        let nodes = file.nodes().clone();
+        let record = move |node| file.add(node).map_err(|error| error.to_string());
+        Self { nodes, record: Box::new(record) }
     }
 }
 

@@ -17,7 +17,6 @@ use tokio::task::{JoinError, JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::accept::{self, accept_forever};
 use super::chores;
 use super::clients::{Clients, ShardInbox};
 use super::directory::Notes;
@@ -28,6 +27,7 @@ use super::proven::Proven;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
 use super::usage;
+use crate::accept::accept_forever;
 use crate::clock::Clock;
 use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
 use crate::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
@@ -250,7 +250,7 @@ impl NodeSession {
                  private network"
             );
         }
-        let (listener, links) = (accept::adopt(listener)?, Rc::clone(&self.links));
+        let (listener, links) = (super::listeners::adopt(listener)?, Rc::clone(&self.links));
         spawn_local(accept_forever(listener, "peer", move |stream| {
             spawn_local(Rc::clone(&links).welcome(stream));
         }));

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::disk::Room;
-use crate::http::metrics::{Metric, count};
+use crate::metrics::{Metric, count};
 
 /// How often it is looked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::info;
 
-use crate::http::ShardTask;
+pub(crate) use self::task::ShardTask;
 use crate::inbox::Mailbox;
 
 /// Bytes of messages that may wait for a node that does not take them, as of a connection. What comes on top of that
@@ -251,5 +251,6 @@ impl Drop for Present {
     }
 }
 
+mod task;
 #[cfg(test)]
 mod tests;

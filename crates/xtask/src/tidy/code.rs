@@ -117,7 +117,7 @@ pub(super) fn the_simulators_switches_stay_there(tree: &Tree) -> Findings {
         .collect()
 }
 
-fn is_test(path: &str) -> bool {
+pub(super) fn is_test(path: &str) -> bool {
     ["/tests/", "/tests.rs", "/laws.rs", "/pruning.rs", "/benches/"]
         .iter()
         .any(|part| path.contains(part))
@@ -128,13 +128,13 @@ fn is_document(path: &str) -> bool {
 }
 
 /// Up to the first module of tests that stands in the file itself: one in a file of its own may be named before all code.
-fn before_tests(text: &str) -> &str {
+pub(super) fn before_tests(text: &str) -> &str {
     let is_here = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| !line.ends_with(';'));
     let mut modules = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
     &text[..modules.find(is_here).unwrap_or(text.len())]
 }
 
-fn without_comment(line: &str) -> &str {
+pub(super) fn without_comment(line: &str) -> &str {
     line.split_once("//").map_or(line, |(code, _)| code)
 }
 

@@ -38,6 +38,9 @@ const EDGES: &[(&str, &[&str])] = &[
 pub(super) const STRICT: [&str; 5] =
     ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-sim"];
 
+/// Other crates below the server. They build without an async runtime.
+const WITHOUT_RUNTIME: [&str; 2] = ["moim-api", "moim-script"];
+
 const RUNTIMES: [&str; 9] = [
     "async-io",
     "async-std",
@@ -142,10 +145,10 @@ pub(super) fn edges(graph: &Graph) -> Findings {
 /// What runs in the simulator can reach no async runtime: it would bring a clock and threads along.
 pub(super) fn no_runtime_below_the_server(graph: &Graph) -> Findings {
     let mut findings = Findings::new();
-    for name in STRICT {
+    for name in STRICT.into_iter().chain(WITHOUT_RUNTIME) {
         for way in RUNTIMES.iter().filter_map(|runtime| graph.way(name, runtime)) {
             findings.push(format!(
-                "{}: an async runtime is reachable, and the simulator could not replay what it does",
+                "{}: only moim-server and the crates above it may depend on an async runtime (INV-1)",
                 way.join(" -> ")
             ));
         }

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
-use crate::resp::{PipelineOrder, RespSettings};
+use crate::config::PipelineOrder;
+use crate::resp::RespSettings;
 
 /// Runs so many clients at once and returns what each of them returns.
 async fn compete<T: 'static, F: Future<Output = T> + 'static>(

@@ -10,13 +10,13 @@ mod process;
 mod rates;
 mod staleness;
 
-pub(super) use background::{of_rate_limiter, of_transfers};
-pub(super) use catalog::{of_engine, of_node};
+pub(crate) use background::{of_rate_limiter, of_transfers};
+pub(crate) use catalog::{of_engine, of_node};
 pub use histogram::Histogram;
 pub(crate) use process::program_bytes;
-pub(super) use process::{memory_bytes, of_process};
-pub(super) use rates::{RecentTotals, Totals};
-pub(super) use staleness::of_staleness;
+pub(crate) use process::{memory_bytes, of_process};
+pub(crate) use rates::{RecentTotals, Totals};
+pub(crate) use staleness::of_staleness;
 
 use std::fmt::Write as _;
 
@@ -88,7 +88,7 @@ pub fn count(value: u64) -> f64 {
 }
 
 /// Adds stats, each with these labels, to those that are there: what has one name stays together.
-pub(super) fn merge(
+pub(crate) fn merge(
     all: &mut Vec<Metric>,
     metrics: Vec<Metric>,
     labels: &[(&'static str, String)],
@@ -103,7 +103,7 @@ pub(super) fn merge(
 }
 
 /// The text that Prometheus reads.
-pub(super) fn print(metrics: &[Metric]) -> String {
+pub(crate) fn print(metrics: &[Metric]) -> String {
     let mut text = String::new();
     for metric in metrics {
         print_metric(&mut text, metric).expect("writing to a string does not fail");

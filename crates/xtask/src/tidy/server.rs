@@ -1,0 +1,95 @@
+//! Checks that imports between the modules of `moim-server` run one way.
+//!
+//! The table in the crate's `lib.rs` lists the modules from top to bottom. A module may import only
+//! the modules below it. Tests may import any module.
+
+use super::Findings;
+use super::code::{before_tests, is_test, without_comment};
+use super::tree::Tree;
+
+const SERVER: &str = "crates/moim-server/src/";
+
+/// No module of the server imports a module above it.
+pub(super) fn imports_run_one_way(tree: &Tree) -> Findings {
+    let root = format!("{SERVER}lib.rs");
+    let order = order(tree.file(&root).unwrap_or_default());
+    let row = |module: &str| order.iter().position(|listed| *listed == module);
+    let mut findings = Findings::new();
+    for (path, text) in tree.below(SERVER, ".rs") {
+        if path == root || is_test(path) {
+            continue;
+        }
+        let from = identifier(&path[SERVER.len()..]);
+        let Some(from_row) = row(from) else {
+            findings.push(format!(
+                "{path}: add `{from}` to the table in {root}, below the modules that import it"
+            ));
+            continue;
+        };
+        for (line, code) in (1..).zip(before_tests(text).lines().map(without_comment)) {
+            for to in code.split("crate::").skip(1).map(identifier) {
+                match row(to) {
+                    Some(to_row) if to_row >= from_row => {}
+                    Some(_) => findings.push(format!(
+                        "{path}:{line}: `{from}` imports `{to}`, which is above it in the table in \
+                         {root}: move the shared code to a lower module"
+                    )),
+                    None => findings.push(format!(
+                        "{path}:{line}: `crate::` must be followed by a module from the table in \
+                         {root}, not by a list or a re-export"
+                    )),
+                }
+            }
+        }
+    }
+    findings
+}
+
+/// The modules in the table of `lib.rs`, from top to bottom.
+fn order(root: &str) -> Vec<&str> {
+    let cells = root.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
+    cells.filter_map(|cell| cell.split('`').nth(1)).collect()
+}
+
+/// The identifier at the start of a text.
+fn identifier(text: &str) -> &str {
+    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROOT: &str = "//! | module | contents |\n//! |---|---|\n\
+                        //! | [`http`] | uses `disk` |\n//! | `disk` | the disk |\n";
+
+    fn check(path: &str, text: &str) -> Findings {
+        let (root, path) = (format!("{SERVER}lib.rs"), format!("{SERVER}{path}"));
+        imports_run_one_way(&Tree::of(&[(&root, ROOT), (&path, text)]))
+    }
+
+    #[test]
+    fn a_module_may_import_itself_and_the_modules_below() {
+        assert_eq!(check("http/mod.rs", "use crate::disk::Disk;\ncrate::http::f();"), [""; 0]);
+    }
+
+    #[test]
+    fn an_import_from_above_is_found() {
+        let findings = check("disk.rs", "\nlet kind = crate::http::Kind::Counter;");
+        assert!(findings[0].contains("disk.rs:2: `disk` imports `http`"), "{findings:?}");
+        assert_eq!(check("disk.rs", "use crate::{disk, http};").len(), 1);
+        assert_eq!(check("disk.rs", "use crate::Reexported;").len(), 1);
+    }
+
+    #[test]
+    fn tests_and_comments_may_name_any_module() {
+        assert_eq!(check("disk/tests.rs", "use crate::http;"), [""; 0]);
+        assert_eq!(check("disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::http;\n}"), [""; 0]);
+        assert_eq!(check("disk.rs", "/// See [`crate::http`]."), [""; 0]);
+    }
+
+    #[test]
+    fn a_module_that_is_not_in_the_table_is_found() {
+        assert!(check("backup/mod.rs", "")[0].contains("add `backup` to the table"));
+    }
+}
