@@ -22,6 +22,7 @@
 //! | `shards` | the other nodes of this server |
 //! | `inbox` | inputs that wait for the next turn |
 //! | [`config`] | settings from the file, flags and environment |
+//! | `failure` | the text of each failure, for all protocols |
 //! | `stats` | counters of the loop, the disk and the links |
 //! | `latency` | the latency of reads |
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
@@ -38,6 +39,7 @@ mod clock;
 pub mod config;
 pub mod context_text;
 mod disk;
+mod failure;
 mod handle;
 pub mod http;
 mod inbox;

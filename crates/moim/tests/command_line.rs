@@ -240,7 +240,7 @@ fn a_pair_over_the_limit_gets_a_remedy() {
     let refused = put.stdin(file.reopen().unwrap()).output().unwrap();
     assert_eq!(code(&refused), 1);
     let remedy = "moim namespace set 0 max_pair_bytes=1049600";
-    assert!(err(&refused).contains("max_pair_bytes is 1048576"), "{}", err(&refused));
+    assert!(err(&refused).contains("the limit is 1048576"), "{}", err(&refused));
     assert!(err(&refused).contains(remedy), "{}", err(&refused));
     done(&["namespace", "set", "0", "max_pair_bytes=1049600", at[0], at[1]]);
     done(&["put", "k", &"x".repeat(10), at[0], at[1]]);

@@ -31,9 +31,7 @@ pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
-pub(crate) use self::namespaces::{
-    beyond_copies, check_name, how_to_take, where_missed, with_settings,
-};
+pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
 pub use self::text_file::{read_password, read_text};
 

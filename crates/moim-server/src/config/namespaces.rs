@@ -2,9 +2,8 @@
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
-use moim_node::api::Intent;
 use moim_node::membership::FeatureLevel;
-use moim_node::namespace::{Conflict, Namespace, Namespaces, PAIR_BYTES_MAX, Slots};
+use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use toml::{Table, Value};
 
 use super::check::check_policy;
@@ -14,9 +13,6 @@ use super::{ClusterConfig, Config, error, keys};
 
 /// Bytes of a namespace's name.
 const NAME_BYTES_MAX: usize = 64;
-
-/// Suggested limits are multiples of this many bytes.
-const PAIR_STEP_BYTES: u64 = 1_024;
 
 /// `[cluster.namespaces.NAME]`. `keys` has a comment for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -222,15 +218,6 @@ fn split_settings(settings: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// What to do so that a namespace takes a pair of this size, in the words of an error.
-pub(crate) fn how_to_take(pair_bytes: u64, namespace: &str) -> String {
-    if pair_bytes > PAIR_BYTES_MAX {
-        return format!("no limit can be above {PAIR_BYTES_MAX}: store it in parts");
-    }
-    let enough = pair_bytes.next_multiple_of(PAIR_STEP_BYTES).min(PAIR_BYTES_MAX);
-    format!("to raise it, `moim namespace set {namespace} max_pair_bytes={enough}`")
-}
-
 /// The commands that give a namespace one slot on a running cluster, for the end of an error message. The text is one line.
 pub fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
     let name = &namespace.name;
@@ -243,28 +230,6 @@ pub fn one_slot_remedy(namespace: &Namespace, level: FeatureLevel) -> String {
         "to put all keys of namespace '{name}' into one slot, run {raise}`moim namespace set {name} slots=one`; the namespace \
          must be empty for that, so if it holds keys, delete them first (FLUSHDB), or run the command for an unused database \
          (0 to 15) and point the application at it"
-    )
-}
-
-/// What to say beside a level that enough replicas have answered for and that is missed all the same.
-pub(crate) fn where_missed(level: Level, needed: u8, got: u8) -> &'static str {
-    match level {
-        _ if got < needed => "",
-        Level::LocalOne | Level::LocalQuorum | Level::EachQuorum => {
-            ", but not in the data centres that the level asks for"
-        }
-        Level::Count(_) | Level::Quorum | Level::All => {
-            ", but not of both the former and the next owners"
-        }
-    }
-}
-
-/// Why a level is refused that all copies of a key together cannot reach, and what to do about it.
-pub(crate) fn beyond_copies(intent: Intent, level: Level, needed: u8) -> String {
-    let verb = if intent == Intent::Read { "read" } else { "write" };
-    format!(
-        "{verb} level {level} needs {needed} replicas, and keys have fewer copies here: ask for a lower level, or raise n \
-         of the namespace"
     )
 }
 

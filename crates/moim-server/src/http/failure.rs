@@ -1,229 +1,109 @@
-//! From a node's [`Failure`] to a problem: the one table that HTTP follows.
+//! Turns a node's [`Failure`] into a problem document. The detail comes from `crate::failure`.
 
 use moim_core::NodeId;
-use moim_node::api::{Failure, Intent, NotReady, Queue, Why};
+use moim_node::api::{Failure, Intent, Queue};
 
 use super::document::Missing;
 use super::problem::{Kind, Refusal};
-use crate::config::{beyond_copies, how_to_take, where_missed};
+use crate::failure::{Context, Protocol, describe};
 
-/// How long a client should wait before it tries again after an overload or an unavailable quorum, in seconds.
+/// The value of `Retry-After`, in seconds.
 const RETRY_AFTER_S: u32 = 1;
 
-/// The problem that a failure is. `intent` is what the client wanted; `address` knows where members are.
+/// The problem document of a failure. `intent` is that of the client's request, and `address` looks
+/// up a member's peer address.
 pub(super) fn problem(
     failure: &Failure,
     intent: Intent,
     address: impl Fn(NodeId) -> Option<String>,
 ) -> Refusal {
-    match failure {
-        Failure::Unavailable { .. } => unavailable(failure, intent, address),
-        Failure::Timeout { node, waited_ms } => {
-            timeout(*node, &format!("gave no answer in {waited_ms} ms"), intent, &address)
-        }
-        Failure::Outranked { node, waited_ms } => {
-            let what = format!(
-                "gave up after {waited_ms} ms, as other writes of the key came between"
-            );
-            timeout(*node, &what, intent, &address)
-        }
-        Failure::Overloaded { queue, limit } => overloaded(*queue, *limit, intent),
-        Failure::TooLarge { pair_bytes, limit_bytes } => {
-            too_large(*pair_bytes, *limit_bytes, "NAME")
-        }
-        Failure::Conflict { siblings } => conflict(*siblings),
-        Failure::NotReady(waiting) => not_ready(*waiting, intent),
-        Failure::Stopped(reason) => {
-            refused(Kind::NotReady, intent, format!("the disk of this node failed, it serves nothing: {reason}"))
-        }
-        Failure::DiskFull { node, limit_percent } => disk_full(*node, *limit_percent, &address),
-        Failure::NoSuchNamespace => Kind::NoSuchNamespace.because(
-            "the namespace is not defined on the node that was asked: it must be configured on every node",
-        ),
-        Failure::BadContext => Kind::BadContext.because(
-            "the context belongs to a namespace that resolves conflicts in another way: read the key again",
-        ),
-        Failure::Update(error) => Kind::BadRequest.because(error.to_string()),
-    }
+    let context = Context { protocol: Protocol::Http, namespace: None, address: &address };
+    build(failure, intent, context)
 }
 
-/// What a node waits for, in words.
+/// The reason why a node is not ready.
 pub(super) fn waiting(failure: &Failure) -> String {
-    match failure {
-        Failure::NotReady(NotReady::Founding { met, expected }) => {
-            format!(
-                "{met} of {expected} founding members have met: start the others, or check --found on each"
-            )
-        }
-        Failure::NotReady(NotReady::Refilling { filled, partitions }) => {
-            format!(
-                "this node lost its data and is filled by the others: {filled} of {partitions} partitions"
-            )
-        }
-        Failure::NotReady(NotReady::Rejoining { awaited }) => {
-            format!(
-                "the node has just started, and {awaited} others are to say whether its disk is an old one"
-            )
-        }
-        Failure::NotReady(NotReady::Joining) => {
-            "the node joins the cluster at node.join (--join): its members add it within seconds; if not, its log says why"
-                .to_owned()
-        }
-        Failure::NotReady(NotReady::Switching) => {
-            "the namespace is being switched to one slot, and takes no writes for a moment".to_owned()
-        }
-        Failure::NotReady(NotReady::Stopping) => "the node is stopping".to_owned(),
-        Failure::Stopped(reason) => format!("the disk of this node failed: {reason}"),
-        other => format!("{other:?}"),
-    }
+    describe(failure, Context { protocol: Protocol::Http, namespace: None, address: &|_| None })
 }
 
-fn unavailable(
-    failure: &Failure,
-    asked: Intent,
-    address: impl Fn(NodeId) -> Option<String>,
-) -> Refusal {
-    let Failure::Unavailable { intent, level, needed, got, missing } = failure else {
-        return Kind::Internal.because("an unavailable quorum was expected");
-    };
-    if *got == 0 && missing.is_empty() {
-        let mut problem =
-            refused(Kind::Unavailable, asked, beyond_copies(*intent, *level, *needed));
-        problem.level = Some(level.to_string());
-        (problem.needed, problem.got) = (Some(*needed), Some(*got));
-        problem.retry_after_s = Some(RETRY_AFTER_S);
-        return problem;
-    }
-    let missing =
-        missing.iter().map(|(node, why)| absent(*node, why, &address)).collect::<Vec<_>>();
-    let verb = if *intent == Intent::Read { "read" } else { "write" };
-    let kind = if failure.is_for_want_of_room() { Kind::DiskFull } else { Kind::Unavailable };
-    let mut problem = kind.because(format!(
-        "{verb} level {level} needs {needed} replicas, {got} answered{}{}{}",
-        where_missed(*level, *needed, *got),
-        list(&missing),
-        aftermath(*intent),
-    ));
-    problem.level = Some(level.to_string());
-    problem.needed = Some(*needed);
-    problem.got = Some(*got);
-    problem.missing = missing;
-    problem.retry_after_s = Some(RETRY_AFTER_S);
-    problem.maybe_applied = (asked == Intent::Write).then_some(*intent == Intent::Write);
-    problem
-}
-
-fn absent(node: NodeId, why: &Why, address: impl Fn(NodeId) -> Option<String>) -> Missing {
-    Missing { node: node.to_string(), address: address(node), why: why.to_string() }
-}
-
-fn list(missing: &[Missing]) -> String {
-    let words = missing.iter().map(|replica| {
-        let place = replica.address.as_deref().map_or(String::new(), |at| format!(" at {at}"));
-        format!("; node {}{place}: {}", replica.node, replica.why)
-    });
-    words.collect()
-}
-
-fn aftermath(intent: Intent) -> &'static str {
-    match intent {
-        Intent::Read => "",
-        Intent::Write => ". The write is not acknowledged, but replicas that took it may keep it",
-    }
-}
-
-fn timeout(
-    node: NodeId,
-    what: &str,
-    intent: Intent,
-    address: impl Fn(NodeId) -> Option<String>,
-) -> Refusal {
-    let place = address(node).map_or(String::new(), |at| format!(" at {at}"));
-    let mut problem = Kind::Timeout.because(format!(
-        "node {node}{place}, which serialises this key, {what}{}",
-        match intent {
-            Intent::Read => "",
-            Intent::Write => ". It may have applied the write: read the key before you repeat it",
-        },
-    ));
-    problem.maybe_applied = (intent == Intent::Write).then_some(true);
-    problem
-}
-
-fn overloaded(queue: Queue, limit: u64, intent: Intent) -> Refusal {
-    let kind = match queue {
-        // One key is asked too much; all others are served as ever.
-        Queue::UpdatesPerSlot | Queue::ClockPairs => Kind::TooManyRequests,
-        Queue::HintStore
-        | Queue::Operations
-        | Queue::UnsyncedBytes
-        | Queue::TurnDelay
-        | Queue::SyncDelay => Kind::Overloaded,
-    };
-    let mut problem =
-        refused(kind, intent, format!("the limit of {limit} {queue} is reached: try again later"));
-    problem.retry_after_s = Some(RETRY_AFTER_S);
-    problem
-}
-
-fn disk_full(
-    node: NodeId,
-    limit_percent: u8,
-    address: impl Fn(NodeId) -> Option<String>,
-) -> Refusal {
-    let place = address(node).map_or(String::new(), |at| format!(" at {at}"));
-    let detail = if limit_percent >= 100 {
-        format!(
-            "the disk of node {node}{place} is full: free or add space there, it goes on by itself"
-        )
-    } else {
-        format!(
-            "more than {limit_percent} % of the disk of node {node}{place} is in use: free or add space there, or raise \
-             node.disk_used_percent_max; deleting goes on"
-        )
-    };
-    let mut problem = refused(Kind::DiskFull, Intent::Write, detail);
-    problem.retry_after_s = Some(RETRY_AFTER_S);
-    problem
-}
-
-/// Key and value exceed a namespace's limit.
+/// The problem that a key and its value exceed a namespace's limit.
 pub(super) fn too_large(pair_bytes: u64, limit_bytes: u64, namespace: &str) -> Refusal {
-    let remedy = how_to_take(pair_bytes, namespace);
-    let mut problem = Kind::TooLarge.because(format!(
-        "key and value have {pair_bytes} bytes or more, the namespace's limit max_pair_bytes is {limit_bytes}; {remedy}"
-    ));
-    problem.limit_bytes = Some(limit_bytes);
-    problem.maybe_applied = Some(false);
+    let context =
+        Context { protocol: Protocol::Http, namespace: Some(namespace), address: &|_| None };
+    build(&Failure::TooLarge { pair_bytes, limit_bytes }, Intent::Write, context)
+}
+
+fn build(failure: &Failure, intent: Intent, context: Context<'_>) -> Refusal {
+    let mut problem = kind(failure).because(describe(failure, context));
+    let for_writes = |maybe_applied| (intent == Intent::Write).then_some(maybe_applied);
+    match failure {
+        Failure::Unavailable { intent: failed, level, needed, got, missing } => {
+            let was_sent = *got > 0 || !missing.is_empty();
+            problem.maybe_applied = for_writes(was_sent && *failed == Intent::Write);
+            problem.level = Some(level.to_string());
+            (problem.needed, problem.got) = (Some(*needed), Some(*got));
+            let missing = missing.iter().map(|(node, why)| Missing {
+                node: node.to_string(),
+                address: (context.address)(*node),
+                why: why.to_string(),
+            });
+            problem.missing = missing.collect();
+            problem.retry_after_s = Some(RETRY_AFTER_S);
+        }
+        Failure::Timeout { .. } | Failure::Outranked { .. } => {
+            problem.maybe_applied = for_writes(true);
+        }
+        Failure::Overloaded { .. } | Failure::NotReady(_) => {
+            problem.maybe_applied = for_writes(false);
+            problem.retry_after_s = Some(RETRY_AFTER_S);
+        }
+        Failure::Stopped(_) => problem.maybe_applied = for_writes(false),
+        Failure::DiskFull { .. } => {
+            problem.maybe_applied = Some(false);
+            problem.retry_after_s = Some(RETRY_AFTER_S);
+        }
+        Failure::TooLarge { limit_bytes, .. } => {
+            problem.maybe_applied = Some(false);
+            problem.limit_bytes = Some(*limit_bytes);
+        }
+        Failure::Conflict { siblings } => {
+            problem.maybe_applied = Some(false);
+            problem.siblings = Some(*siblings);
+        }
+        Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) => {}
+    }
     problem
 }
 
-fn conflict(siblings: u32) -> Refusal {
-    let mut problem = Kind::Conflict.because(format!(
-        "the key has {siblings} siblings: read them, merge them, and write with the context of that read"
-    ));
-    problem.siblings = Some(siblings);
-    problem.maybe_applied = Some(false);
-    problem
-}
-
-fn not_ready(waits_for: NotReady, intent: Intent) -> Refusal {
-    let mut problem = refused(Kind::NotReady, intent, waiting(&Failure::NotReady(waits_for)));
-    problem.retry_after_s = Some(RETRY_AFTER_S);
-    problem
-}
-
-/// A problem of a request that was turned away before anything was done.
-fn refused(kind: Kind, intent: Intent, detail: String) -> Refusal {
-    let mut problem = kind.because(detail);
-    problem.maybe_applied = (intent == Intent::Write).then_some(false);
-    problem
+fn kind(failure: &Failure) -> Kind {
+    match failure {
+        Failure::Unavailable { .. } if failure.is_for_want_of_room() => Kind::DiskFull,
+        Failure::Unavailable { .. } => Kind::Unavailable,
+        Failure::Timeout { .. } | Failure::Outranked { .. } => Kind::Timeout,
+        Failure::Overloaded { queue, .. } => match queue {
+            // Only one key or slot is overloaded. The node serves all others normally.
+            Queue::UpdatesPerSlot | Queue::ClockPairs => Kind::TooManyRequests,
+            Queue::HintStore
+            | Queue::Operations
+            | Queue::UnsyncedBytes
+            | Queue::TurnDelay
+            | Queue::SyncDelay => Kind::Overloaded,
+        },
+        Failure::TooLarge { .. } => Kind::TooLarge,
+        Failure::Conflict { .. } => Kind::Conflict,
+        Failure::NotReady(_) | Failure::Stopped(_) => Kind::NotReady,
+        Failure::DiskFull { .. } => Kind::DiskFull,
+        Failure::NoSuchNamespace => Kind::NoSuchNamespace,
+        Failure::BadContext => Kind::BadContext,
+        Failure::Update(_) => Kind::BadRequest,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use moim_core::quorum::Level;
+    use moim_node::api::{NotReady, Why};
 
     fn of(failure: &Failure, intent: Intent) -> Refusal {
         problem(failure, intent, |node| (node.0 == 2).then(|| "10.0.0.2:8379".to_owned()))
@@ -244,9 +124,8 @@ mod tests {
         assert_eq!(problem.missing[0].address.as_deref(), Some("10.0.0.2:8379"));
         assert_eq!(
             problem.detail,
-            "write level QUORUM needs 2 replicas, 1 answered; node 0000000000000002 at 10.0.0.2:8379: unreachable; \
-             node 0000000000000003: no answer in 1000 ms. The write is not acknowledged, but replicas that took it \
-             may keep it"
+            "write at QUORUM needs 2 replicas, got 1: 0000000000000002 (10.0.0.2:8379) unreachable, \
+             0000000000000003 no answer in 1000 ms; not acknowledged; it may still have been written"
         );
     }
 
@@ -261,8 +140,8 @@ mod tests {
         };
         assert_eq!(
             of(&failure, Intent::Read).detail,
-            "read level LOCAL_QUORUM needs 2 replicas, 2 answered, but not in the data centres that the level asks for; \
-             node 0000000000000002 at 10.0.0.2:8379: unreachable"
+            "read at LOCAL_QUORUM needs 2 replicas, got 2, but not in the data centres that the level \
+             requires: 0000000000000002 (10.0.0.2:8379) unreachable; nothing was changed"
         );
     }
 
@@ -276,8 +155,8 @@ mod tests {
         assert_eq!(problem.maybe_applied, Some(false));
         assert_eq!(
             problem.detail,
-            "write level 4 needs 4 replicas, and keys have fewer copies here: ask for a lower level, or raise n of the \
-             namespace"
+            "write at 4 needs 4 replicas, but the namespace has fewer; nothing was changed. Use a lower \
+             level, or raise the namespace's n"
         );
     }
 
