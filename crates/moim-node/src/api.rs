@@ -518,6 +518,8 @@ pub enum Input {
     Repair(crate::exchange::Repair),
     /// Requests a ring change. The caller has validated it with [`crate::Node::check_change`].
     ChangeRing(Change),
+    /// Requests a forced recovery. [`crate::Node::recovery_outcome`] returns the result.
+    Recover(crate::recovery::RecoveryRequest),
     /// The free space on the disk has changed.
     DiskRoom(DiskRoom),
     /// This node's resource usage, which it reports to other nodes. Optional.

@@ -37,6 +37,8 @@ pub struct Boot {
     pub stored_votes: Option<Bytes>,
     /// The value of [`crate::keyspace::META_LEFTOVERS`] on disk.
     pub stored_leftovers: Option<Bytes>,
+    /// The value of [`crate::keyspace::META_FORMER_RECORD`] on disk.
+    pub stored_former_record: Option<Bytes>,
     /// How many members found the cluster, this one included, when there is no record; 0 to join one that exists.
     pub founding_members: usize,
     /// Partitions of a cluster to be founded.
@@ -68,6 +70,7 @@ impl Boot {
             stored_batch: None,
             stored_votes: None,
             stored_leftovers: None,
+            stored_former_record: None,
             founding_members: 1,
             partitions: PartitionCount::DEFAULT,
             namespaces: Namespaces::default(),
@@ -89,6 +92,14 @@ impl Boot {
             )));
         }
         Ok(Some(record))
+    }
+
+    /// Returns the last record in which this node was a member, if it kept one when it was removed.
+    pub(crate) fn former_record(&self) -> Result<Option<Record>, BootError> {
+        let record = self.stored_former_record.clone().map(wire::decode_record).transpose();
+        record.map_err(|error| {
+            BootError(format!("the former cluster record cannot be read: {error}"))
+        })
     }
 
     /// What this node has voted.

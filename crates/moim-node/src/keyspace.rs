@@ -1,10 +1,10 @@
-//! Builds and parses the keys under which a node stores data. No other module does. `docs/disk-format.md` describes
-//! them.
+//! Builds and parses the keys under which a node stores data. No other module does.
+//! `docs/disk-format.md` describes them.
 //!
-//! A data key is `partition (u16) | namespace (u32) | hash of the key (u32) | key`, in big-endian order. The hash
-//! spreads keys uniformly within a partition, whatever the users' keys look like. As a result, a scan cursor is just a
-//! partition and a hash and needs no state in the server, picking a random key takes one seek, and a Merkle leaf is one
-//! contiguous range.
+//! A data key is `partition (u16) | namespace (u32) | hash of the key (u32) | key`, in big-endian
+//! order. The hash spreads keys uniformly within a partition, whatever the users' keys look like.
+//! As a result, a scan cursor is just a partition and a hash and needs no state in the server,
+//! picking a random key takes one seek, and a Merkle leaf is one contiguous range.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,10 @@ pub const PREFIX_BYTES: usize = 2 + 4 + 4;
 /// The meta key of the cluster record.
 pub const META_RECORD: &[u8] = b"record";
 
+/// The meta key of the last cluster record in which a removed node was a member. It is stored only
+/// while the node may hold data that the cluster lacks.
+pub const META_FORMER_RECORD: &[u8] = b"former-record";
+
 /// The meta key of the upper bound on the timestamps that this node's clock may have issued.
 pub const META_CLOCK_BOUND: &[u8] = b"clock-bound";
 
@@ -32,14 +36,15 @@ pub const META_REFILL: &[u8] = b"filling";
 /// The meta key of this node's votes on the next cluster record.
 pub const META_VOTES: &[u8] = b"votes";
 
-/// The meta key of the record version for which this node has removed all data that now belongs to other nodes.
+/// The meta key of the record version for which this node has removed all data that now belongs to
+/// other nodes.
 pub const META_LEFTOVERS: &[u8] = b"leftovers";
 
 /// The meta key of the time up to which each partition is complete (see `stability`).
 pub const META_COMPLETE: &[u8] = b"complete";
 
-/// The key of the time up to which expiry slices have been dropped. It is in the trees family, whose other keys are
-/// longer.
+/// The key of the time up to which expiry slices have been dropped. It is in the trees family,
+/// whose other keys are longer.
 const TREES_PASSED: &[u8] = b"passed";
 
 /// Sorts after every key of the trees family.
@@ -50,8 +55,8 @@ pub const META_GENERATION: &[u8] = b"generation";
 /// The meta key of the latest batch's number, which every batch updates.
 pub const META_BATCH: &[u8] = b"batch";
 
-/// The meta key of the number of copies that each namespace was first served with, as pairs of id (u32) and number
-/// (u8). The server maintains it.
+/// The meta key of the number of copies that each namespace was first served with, as pairs of id
+/// (u32) and number (u8). The server maintains it.
 pub const META_COPIES: &[u8] = b"copies";
 
 /// Returns the hash that orders keys within a partition and namespace.
@@ -66,8 +71,8 @@ pub fn data_key(partition: Partition, namespace: NamespaceId, key: &[u8]) -> Byt
     data_key_in(&mut room, (partition, namespace), key)
 }
 
-/// Builds a persisted key in `room`, which is empty before and after the call. The keys of one turn thus share an
-/// allocation for as long as it has capacity.
+/// Builds a persisted key in `room`, which is empty before and after the call. The keys of one turn
+/// thus share an allocation for as long as it has capacity.
 pub(crate) fn data_key_in(
     room: &mut BytesMut,
     (partition, namespace): (Partition, NamespaceId),
@@ -78,7 +83,8 @@ pub(crate) fn data_key_in(
     room.split().freeze()
 }
 
-/// Returns the start and exclusive end of the persisted keys of one partition and namespace, from `from_hash` onwards.
+/// Returns the start and exclusive end of the persisted keys of one partition and namespace, from
+/// `from_hash` onwards.
 pub fn data_range(partition: Partition, namespace: NamespaceId, from_hash: u32) -> (Bytes, Bytes) {
     let mut from = BytesMut::with_capacity(PREFIX_BYTES);
     put_prefix(&mut from, partition, namespace, from_hash);
@@ -156,8 +162,8 @@ fn split_prefix(persisted: &[u8]) -> Option<(NamespaceId, u32)> {
     Some((NamespaceId(namespace), hash))
 }
 
-/// Returns the partition with this number, without checking it against the cluster's number of partitions. The caller
-/// must look it up in a ring.
+/// Returns the partition with this number, without checking it against the cluster's number of
+/// partitions. The caller must look it up in a ring.
 pub(crate) fn partition(number: u16) -> Option<Partition> {
     PartitionCount::new(u64::from(SLOTS)).ok()?.partition(number)
 }
@@ -173,7 +179,8 @@ pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> 
     bits.into()
 }
 
-/// Returns the write that stores the partitions that still need a refill, or deletes the list if it is empty.
+/// Returns the write that stores the partitions that still need a refill, or deletes the list if it
+/// is empty.
 pub(crate) fn refill_write(pending: Vec<Partition>) -> Write {
     let (family, key) = (Family::Meta, Bytes::from_static(META_REFILL));
     if pending.is_empty() {
@@ -192,8 +199,8 @@ pub(crate) fn decode_partitions(bits: &[u8]) -> impl Iterator<Item = Partition> 
     })
 }
 
-/// Encodes how far a node is complete: a fingerprint of the namespaces that this applies to, followed by ranges of
-/// partitions that are complete up to the same time.
+/// Encodes how far a node is complete: a fingerprint of the namespaces that this applies to,
+/// followed by ranges of partitions that are complete up to the same time.
 pub(crate) fn encode_complete(
     namespaces: u64,
     reached: impl Iterator<Item = (Partition, Hlc)>,
@@ -290,8 +297,8 @@ pub(crate) fn cell_writes(cells: Vec<(CellId, Cell)>) -> Vec<Write> {
     writes
 }
 
-/// Returns the writes that drop the cells of all passed slices and store `passed_ms`. The cells form one range, because
-/// slices sort by their end time.
+/// Returns the writes that drop the cells of all passed slices and store `passed_ms`. The cells
+/// form one range, because slices sort by their end time.
 pub(crate) fn passed_writes(passed_ms: u64) -> [Write; 2] {
     let (family, bound) = (Family::Trees, passed_ms.saturating_add(1).to_be_bytes());
     let to = Bytes::copy_from_slice(&bound);
@@ -316,9 +323,9 @@ fn decode_cell(key: &Bytes, value: &Bytes) -> Result<(CellId, Cell), DecodeError
     reader.finish().map(|()| (id, cell))
 }
 
-/// Decides what compaction may reclaim from a stored object: the values whose expiry slice passed more than `grace_ms`
-/// ago. That is the maximum clock skew, so no replica drops a value that another still serves or compares. The header
-/// stays (INV-7).
+/// Decides what compaction may reclaim from a stored object: the values whose expiry slice passed
+/// more than `grace_ms` ago. That is the maximum clock skew, so no replica drops a value that
+/// another still serves or compares. The header stays (INV-7).
 pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
     let due_ms = wall_ms.saturating_sub(grace_ms);
     let expires_ms = expiry_of(encoded);

@@ -25,6 +25,7 @@
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
 //! | `store`, `cache` | cached objects, and writes that are not durable yet |
 //! | [`membership`] | founding a cluster, the cluster record and the hello |
+//! | [`recovery`] | the interface of a forced recovery, and of the hand-over by a removed node |
 //! | [`gossip`], `peers` | which members are alive, and which are reachable |
 //! | `drain` | telling peers that the server is stopping |
 //! | [`heat`] | a node's load, and its hottest keys and partitions |
@@ -55,6 +56,7 @@ mod peers;
 mod placement;
 pub mod program;
 pub mod rate_limiter;
+pub mod recovery;
 mod replica;
 mod ring_change;
 mod stability;

@@ -16,6 +16,7 @@ use crate::exchange::{Answer, Ask, Terms};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
 use crate::membership::Record;
+use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
 
 /// Identifies an operation on the node that sends a request. Ids start at a random value in each
@@ -292,6 +293,8 @@ pub enum Message {
     },
     /// The cluster record, for a node that has none or an older one.
     Record(Box<Record>),
+    /// A question or an answer between the survivors of a forced recovery.
+    Recovery(Box<RecoveryMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),

@@ -164,9 +164,16 @@ impl Peers {
     }
 
     /// Forgets the removed members whose time is up, and returns them.
-    pub(crate) fn part_for_good(&mut self, mono_ms: u64) -> Vec<NodeId> {
+    pub(crate) fn part_for_good(
+        &mut self,
+        mono_ms: u64,
+        stays: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
         let is_over = |peer: &Peer| peer.left_mono_ms.is_some_and(|at| mono_ms >= at + PARTING_MS);
-        self.by_id.extract_if(.., |_, peer| is_over(peer)).map(|(node, _)| node).collect()
+        self.by_id
+            .extract_if(.., |&node, peer| is_over(peer) && !stays(node))
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// Records that a peer is draining and accepts no more requests.

@@ -1,7 +1,7 @@
 //! Runs the test scripts in `tests/scripts`. Each file tests one behaviour and can be read as
 //! documentation. It lists commands with their recorded output. To record the output again, run
 //! `MOIM_RECORD=1 cargo test -p moim-node --test scripts`, and review the difference before you
-//! commit it.
+//! commit it. `MOIM_SCRIPT=TEXT` runs only the scripts with that text in their file name.
 //!
 //! A script drives real nodes over a fake network and fake disks. Messages are delivered and
 //! batches are synced at once, unless the script holds them back.
@@ -9,6 +9,7 @@
 
 mod changes;
 mod programs;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -219,6 +220,7 @@ impl World {
             stored_batch: stored(moim_node::keyspace::META_BATCH),
             stored_votes: stored(moim_node::keyspace::META_VOTES),
             stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
+            stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
             founding_members,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces: namespaces(),
@@ -650,6 +652,8 @@ impl World {
             "level" => return self.level(node),
             "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),
+            "recover" => return self.recover(node, &words[2..]),
+            "removal" => return self.removal(node),
             "repair" => {
                 let limit = self.machines[&node].node.as_ref().expect("up").repairs_exhausted();
                 if let Some(limit) = limit {
@@ -935,6 +939,8 @@ fn every_script_says_what_was_recorded() {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
+    let wanted = std::env::var("MOIM_SCRIPT").unwrap_or_default();
+    paths.retain(|path| path.file_name().unwrap().to_string_lossy().contains(&wanted));
     assert!(!paths.is_empty(), "no scripts were found");
     let record = std::env::var_os("MOIM_RECORD").is_some();
     for path in paths {

@@ -63,6 +63,8 @@ enum Command {
     Nodes(client::status::Nodes),
     /// Let the cluster grow and shrink while it serves.
     Node(client::members::Members),
+    /// Emergency commands for the whole cluster.
+    Cluster(client::recovery::Cluster),
     /// Show who owns what, or with --key what each owner holds of a key.
     ///
     /// Of a key it also says slot and partition.
@@ -101,6 +103,7 @@ fn main() -> ExitCode {
         Command::Advise(arguments) => arguments.run(),
         Command::Nodes(arguments) => arguments.run(),
         Command::Node(arguments) => arguments.run(),
+        Command::Cluster(arguments) => arguments.run(),
         Command::Ring(arguments) => arguments.run(),
         Command::Namespace(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),

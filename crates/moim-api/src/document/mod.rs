@@ -6,6 +6,7 @@
 mod cluster;
 mod hot;
 mod problem;
+mod recovery;
 mod repair;
 mod ring;
 mod ring_change;
@@ -17,6 +18,7 @@ pub use self::cluster::{
 };
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::problem::{Missing, Problem};
+pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};
 pub use self::ring::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
 pub use self::ring_change::{MovingNode, RingChange, RingPlan, Weight};

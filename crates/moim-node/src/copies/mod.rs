@@ -77,7 +77,8 @@ impl Copies {
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
         self.moving = Refill::of_move(placement);
         if let Some(refill) = &mut self.refill {
-            let owned: BTreeSet<_> = placement.owned().collect();
+            let owned: BTreeSet<_> =
+                placement.owned().filter(|&at| placement.has_co_owner(at)).collect();
             refill.keep(|partition| owned.contains(&partition));
         }
     }
@@ -113,7 +114,7 @@ impl Copies {
     /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns
     /// whether any other node has data to refill from.
     pub(crate) fn begin_refill(&mut self, placement: &Placement) -> bool {
-        let is_shared = |&partition: &Partition| placement.owners_in_any(partition).len() > 1;
+        let is_shared = |&partition: &Partition| placement.has_co_owner(partition);
         self.refill = Refill::new(placement.owned().filter(is_shared));
         self.refill.is_some()
     }

@@ -72,7 +72,8 @@ impl Refill {
 
     /// Returns the comparisons that this node needs for a ring change, or `None` if it needs none.
     pub(crate) fn of_move(placement: &Placement) -> Option<Self> {
-        let due = placement.owned().filter(|&partition| placement.is_due(partition));
+        let due =
+            placement.owned().filter(|&at| placement.is_due(at) && placement.has_co_owner(at));
         let refill = Self::new(due)?;
         let is_held = |at: &&Partition| !placement.gains(**at);
         let held = refill.pending.keys().filter(is_held).copied().collect();

@@ -5,9 +5,15 @@
 
 mod founding;
 mod level;
+mod lineage;
+mod loss;
 
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
+pub use lineage::recoveries;
+pub(crate) use lineage::{are_recovered_apart, recovered_version};
+pub(crate) use loss::{Damage, LOSSES_MAX};
+pub use loss::{LOSS_WAIT_MS, Loss};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +40,18 @@ pub(crate) const RELAYS_SINCE: u16 = 0x0104;
 /// Since this version nodes prove to each other that they know the cluster's secret.
 pub const PROOFS_SINCE: u16 = 0x0105;
 
+/// Since this version nodes take part in a forced recovery.
+pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
+
 const _: () = {
-    let since = [BUNDLES_SINCE, REVISIONS_SINCE, RING_CHANGES_SINCE, RELAYS_SINCE, PROOFS_SINCE];
+    let since = [
+        BUNDLES_SINCE,
+        REVISIONS_SINCE,
+        RING_CHANGES_SINCE,
+        RELAYS_SINCE,
+        PROOFS_SINCE,
+        RECOVERY_SINCE,
+    ];
     let mut at = 0;
     while at < since.len() {
         assert!(since[at] <= PROTOCOL, "this version can do what it asks others for");
@@ -96,6 +112,8 @@ pub struct Record {
     pub one_slot: BTreeSet<NamespaceId>,
     /// Namespaces that get one slot if all members find them empty. They take no writes meanwhile.
     pub switching: BTreeSet<NamespaceId>,
+    /// Partitions whose only copies are on removed nodes, oldest first.
+    pub losses: Vec<Loss>,
 }
 
 impl Record {
@@ -114,6 +132,7 @@ impl Record {
             level: FeatureLevel::BASE,
             one_slot: BTreeSet::new(),
             switching: BTreeSet::new(),
+            losses: Vec::new(),
         }
     }
 
@@ -212,6 +231,10 @@ pub enum HelloRefused {
     Duplicate,
     /// It is no member of the cluster.
     Stranger,
+    /// A forced recovery has left it out.
+    Fenced,
+    /// It and this node were recovered separately.
+    RecoveredApart,
 }
 
 impl std::fmt::Display for HelloRefused {
@@ -234,6 +257,13 @@ impl std::fmt::Display for HelloRefused {
                 "it has this node's own id: a data directory was copied; give the copy a fresh directory",
             ),
             Self::Stranger => f.write_str("it is no member of this cluster"),
+            Self::Fenced => f.write_str(
+                "`moim cluster recover` has fenced it: it can join again only with an empty data directory",
+            ),
+            Self::RecoveredApart => f.write_str(
+                "`moim cluster recover` was run separately on it and on this node, so there are two clusters now: stop the \
+                 servers of one, and let them join the other with empty data directories",
+            ),
         }
     }
 }

@@ -39,6 +39,7 @@ impl Node {
             Input::DiskRoom(room) => turn.disk_room = room,
             Input::Usage(usage) => turn.heat.usage = usage,
             Input::ChangeRing(change) => self.ring_change.ask(change, turn),
+            Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
             Input::ClosedToClients => self.on_closed_to_clients(),
             Input::Stop => {
@@ -185,6 +186,7 @@ impl Node {
                 self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
             }
             Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
+            Message::Recovery(message) => self.on_recovery(from, *message),
             Message::Gossip(entries) => self.on_gossip(from, &entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
@@ -342,6 +344,9 @@ impl Node {
         turn.listed(id);
         if self.replica.awaits_hints(id) {
             return self.replica.on_hints_listed(page, turn);
+        }
+        if self.replica.awaits_removal_page(id) {
+            return self.replica.on_removal_page(page, turn);
         }
         if self.ring_change.awaits_page(id) {
             return self.ring_change.on_page(id, &page, turn);

@@ -17,8 +17,10 @@ use crate::wire;
 impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
         let node = hello.info.member.node;
-        if let Err(refused) = self.check_hello(hello) {
-            if refused == HelloRefused::Stranger && hello.cluster.is_some() {
+        if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
+            if matches!(refused, HelloRefused::Stranger | HelloRefused::Fenced)
+                && hello.cluster.is_some()
+            {
                 // It was a member, and was away when the others went on without it.
                 let record = self.record().cloned();
                 let record = record.map(|record| Message::Record(Box::new(record)));
@@ -112,7 +114,9 @@ impl Node {
     }
 
     pub(crate) fn on_peer_tick(&mut self) {
-        for node in self.turn.peers.part_for_good(self.turn.now.mono_ms) {
+        let Turn { placement, peers, now, .. } = &mut self.turn;
+        let hands_over = |node| placement.record().is_some_and(|it| it.awaits_return_of(node));
+        for node in peers.part_for_good(now.mono_ms, hands_over) {
             let reason = "it is no member of this cluster any more".to_owned();
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);

@@ -12,6 +12,7 @@
 //! | `inputs` | dispatching messages, timers and disk reads |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `records` | reacting to a new cluster record |
+//! | `recovery` | forced recovery, and fencing the members that it leaves out |
 //! | `gossip` | sending heartbeats and acting on gossip |
 //! | `transfers` | tracking the progress of data transfers |
 //! | `status` | read-only views of the node's state |
@@ -20,6 +21,7 @@ mod gossip;
 mod inputs;
 mod meeting;
 mod records;
+mod recovery;
 mod status;
 mod transfers;
 
@@ -37,7 +39,7 @@ use crate::copies::Refill;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::message::Message;
 use crate::replica::Replica;
-use crate::ring_change::RingChange;
+use crate::ring_change::{Recovery, RingChange};
 use crate::stability::Stability;
 use crate::turn::{Timer, Turn};
 use transfers::Transfers;
@@ -52,6 +54,7 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     stability: Stability,
     ring_change: RingChange,
+    recovery: Recovery,
     transfers: Transfers,
     /// The latest version of the cluster record that has been sent to the disk.
     kept_record: u64,
@@ -68,12 +71,14 @@ impl Node {
     /// Creates a node from its persisted state.
     pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
         let (seed, votes, none_left) = (boot.seed, boot.votes()?, boot.leftovers()?);
+        let former = boot.former_record()?;
         let mut node = Self {
             coordinator: Coordinator::new(seed),
             replica: Replica::new(seed, boot.run, none_left),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             ring_change: RingChange::new(votes),
+            recovery: Recovery::default(),
             transfers: Transfers::default(),
             kept_record: 0,
             kept_level: FeatureLevel::BASE,
@@ -83,6 +88,7 @@ impl Node {
         };
         node.kept_record = node.turn.placement.version();
         node.kept_level = node.feature_level();
+        node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
         node.know_members();
         node.replica.read_hints(&mut node.turn);

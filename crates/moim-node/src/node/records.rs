@@ -56,10 +56,13 @@ impl Node {
     }
 
     /// A later record is known: it counts once it is durable.
-    pub(super) fn keep_later_record(&mut self, record: Record) {
-        if record.version <= self.kept_record {
+    pub(super) fn keep_later_record(&mut self, mut record: Record) {
+        if record.version <= self.kept_record || !self.may_adopt(&record) {
             return;
         }
+        // The members that a recovery has left out may have raised the level among themselves.
+        record.level = record.level.max(self.kept_level);
+        self.replica.prepare_removal(&record, &mut self.turn);
         (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
@@ -77,6 +80,7 @@ impl Node {
         debug_assert!(record.level >= self.feature_level(), "the feature level never goes down");
         debug_assert!(record.level <= self.stored_level(), "the directory is marked first");
         let ring_before = self.turn.placement.ring().map(Ring::version);
+        let has_strayed = self.has_strayed_from(&record);
         let Moved { gained, dropped } = self.turn.placement.set_record(record.clone());
         self.turn.forget_prefetched();
         self.tell_version();
@@ -84,6 +88,10 @@ impl Node {
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
         self.turn.copies.ring_changed(&self.turn.placement);
+        if has_strayed {
+            self.refill_after_straying();
+        }
+        self.recovery.record_changed();
         let turn = &mut self.turn;
         self.stability.ring_changed(before, &gained, turn);
         self.ring_change.record_changed(turn);
@@ -93,7 +101,8 @@ impl Node {
         if turn.placement.ring().map(Ring::version) != ring_before {
             self.coordinator.claim_keys_again(turn);
         }
-        turn.effects.push(Effect::Adopted(Box::new(record)));
+        turn.effects.push(Effect::Adopted(Box::new(record.clone())));
+        self.disconnect_fenced(&record);
         self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
         self.members_moved(&moved);
@@ -142,6 +151,9 @@ impl Node {
     pub(super) fn fence(&mut self, from: NodeId, message: Message) -> Option<Message> {
         let (own, theirs) = (self.own_record(), self.turn.peers.record_of(from));
         debug_assert_ne!(own, theirs, "who goes by the same record is answered");
+        if self.turn.record().is_some_and(|record| record.is_fenced(from)) {
+            return None;
+        }
         if theirs > own {
             // Its record is on its way.
             if !depends_on_owners(&message) {
@@ -191,6 +203,9 @@ impl Node {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, version: u64, ballot: Ballot, vote: Vote) {
+        if self.recovery.held_by(&self.turn).is_some() {
+            return;
+        }
         let decided = self.ring_change.on_vote(from, (version, ballot), vote, &mut self.turn);
         if let Some(record) = decided.and_then(|record| wire::decode_record(record).ok()) {
             self.keep_later_record(record);
@@ -219,6 +234,9 @@ impl Node {
 
     pub(super) fn on_ring_change_tick(&mut self) {
         self.replica.look_at_leftovers();
+        self.replica.continue_removal(&mut self.turn);
+        self.decide_recovery();
+        self.recovery.ask_again(&mut self.turn);
         let owed = self.replica.owed();
         self.check_switches();
         self.ring_change.on_tick(owed, &mut self.turn);

@@ -198,7 +198,8 @@ impl Placement {
         Some(Target::new(namespace, key, partition))
     }
 
-    /// Whether no node will ever own a tree again: its namespace is deleted, or has one slot in another partition.
+    /// Whether no node will ever own a tree again: its namespace is deleted, or has one slot in
+    /// another partition.
     pub(crate) fn is_abandoned(&self, place: Place) -> bool {
         let agreed = self.record().and_then(|record| record.namespaces.get(&place.namespace));
         matches!(agreed, Some(Agreed::Deleted(_))) || !self.may_hold_keys(place)
@@ -412,6 +413,18 @@ impl Placement {
     /// Whether a member is permanently gone, so that no node waits for it.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
         self.record.as_ref().is_some_and(|record| record.gone.contains(&node))
+    }
+
+    /// Whether the cluster waits for a removed node to return with the only copy of a tree.
+    #[inline]
+    pub(crate) fn is_lost(&self, place: Place) -> bool {
+        self.record.as_ref().is_some_and(|record| record.is_lost(place))
+    }
+
+    /// Whether a partition has another owner that has not been removed, with which this node can
+    /// compare it.
+    pub(crate) fn has_co_owner(&self, partition: Partition) -> bool {
+        self.owners_in_any(partition).iter().any(|&it| it != self.own && !self.is_gone(it))
     }
 
     /// Whether this node is about to become an owner of the partition in some namespace.

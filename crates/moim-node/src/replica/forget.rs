@@ -81,7 +81,7 @@ impl Replica {
             Some(Mutation::RetireTombstonesByAge) => {
                 Hlc::from_millis(turn.now.wall_ms.saturating_sub(MUTANT_GRACE_MS))
             }
-            _ => turn.stable_until(target.partition),
+            _ => turn.stable_until(target.place()),
         };
         ForgetRules {
             stable,
@@ -140,7 +140,7 @@ impl Replica {
             Reclaim::Shrink(Object::Siblings(shrunk)) => shrunk,
             Reclaim::Shrink(Object::Lww(_)) | Reclaim::Keep => siblings.clone(),
         };
-        let gone = small.prune(turn.stable_until(target.partition), pairs_max);
+        let gone = small.prune(turn.stable_until(target.place()), pairs_max);
         turn.stats.clock_pairs_pruned += gone as u64;
         if small.context().len() > pairs_max {
             turn.stats.clocks_above_max += 1;

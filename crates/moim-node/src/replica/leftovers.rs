@@ -1,9 +1,14 @@
-//! What is left here of trees that this node does not own any more, because others do or because their namespace was deleted. It goes at once, but where something in them is kept for their
-//! owners (`handoff`): that shares its copy with the rest, so the rest waits until it has been handed over. Nothing that could come
-//! back because of it is forgotten meanwhile: what is kept for owners holds everybody's low watermark.
+//! Removes the trees that this node no longer owns, because they have moved or because their
+//! namespace was deleted.
 //!
-//! A node may crash before it has removed something. So it notes by which version of the cluster record it had removed everything, and
-//! one that starts removes whatever it does not own since then.
+//! A tree is removed at once unless it contains a hinted object (`handoff`). Hinted objects are
+//! stored among the others, so such a tree stays until its hints are delivered. No tombstone is
+//! forgotten meanwhile, because a hint holds back the low watermark. A node that may have the only
+//! copy of some data removes nothing (`removal`).
+//!
+//! A node may crash before it has removed a tree. It therefore stores the version of the record for
+//! which it has removed everything. If the record is newer at the next start, the node removes
+//! every tree that it does not own.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +20,15 @@ use super::Replica;
 use crate::keyspace;
 use crate::turn::Turn;
 
-/// Trees that are removed at once: clients wait for the same disk.
+/// The most trees that one turn removes, because clients wait for the same disk.
 const REMOVED_PER_TURN: usize = 512;
 
 /// Trees to be removed.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     places: BTreeSet<Place>,
-    /// Whether to look at them when this turn ends: what a turn writes after something was removed would look as old as that.
+    /// Whether to remove trees when this turn ends. Removing them earlier would also hide the
+    /// turn's later writes to them.
     is_due: bool,
     /// Whether the trees of an earlier run have been looked through.
     is_complete: bool,
@@ -31,30 +37,32 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Nothing is known but what the disk kept.
+    /// Starts from the version that was stored on disk.
     pub(super) fn stored(none_at: u64) -> Self {
         Self { none_at, ..Self::default() }
     }
 }
 
 impl Replica {
-    /// These trees are with others from now on. What was left of others that are this node's again is not what their owners hold.
+    /// Queues trees that this node no longer owns. A queued tree that it owns again is removed now,
+    /// because its contents are stale.
     pub(super) fn leave(&mut self, mut places: BTreeSet<Place>, turn: &mut Turn) {
         let is_back = |place: &Place| turn.placement.owns_place(*place);
         let back: BTreeSet<_> =
             self.leftovers.places.extract_if(.., |place| is_back(place)).collect();
-        // They may be many, and clients wait.
+        // There may be many, so they are removed over several turns.
         self.leftovers.places.append(&mut places);
         self.remove(
             back.into_iter().filter(|&place| !self.hints.has_any_in(place)).collect(),
             turn,
         );
-        // What is written from now on belongs to a later batch, and is not taken for what was removed.
+        // Later writes go into another batch, so that the removal does not cover them.
         turn.end_batch();
         self.leftovers.is_due = true;
     }
 
-    /// A copy, unless it is left over: that does not count, and whatever is written takes its place.
+    /// Returns the copy unless it is left over. A leftover copy counts as missing, and the next
+    /// write replaces it.
     pub(super) fn unless_left_over<T>(
         &mut self,
         copy: Option<T>,
@@ -79,14 +87,15 @@ impl Replica {
             && keyspace::place_of(key).is_some_and(|(place, ..)| !turn.placement.owns_place(place))
     }
 
-    /// It is time to look whether something is not needed any more.
+    /// Schedules a check for trees that can be removed. Called on every tick.
     pub(crate) fn look_at_leftovers(&mut self) {
         self.leftovers.is_due |= !self.leftovers.places.is_empty() || !self.leftovers.is_complete;
     }
 
-    /// Removes what is not needed any more, if it is time. Called when a turn ends.
+    /// Removes queued trees if a check is scheduled. Called when a turn ends.
     pub(crate) fn drop_leftovers(&mut self, turn: &mut Turn) {
-        if !self.leftovers.is_due || !self.hints.is_read() || turn.record().is_none() {
+        let is_known = self.hints.is_read() && turn.record().is_some();
+        if !self.leftovers.is_due || !is_known || self.removal.is_some() {
             return;
         }
         self.leftovers.is_due = false;
@@ -100,7 +109,7 @@ impl Replica {
         self.note_none(turn);
     }
 
-    /// Notes that nothing is left over, if that is so: the next start need not look for it.
+    /// Stores the record's version if no tree is left, so that the next start need not search.
     fn note_none(&mut self, turn: &mut Turn) {
         let version = turn.placement.version();
         if self.leftovers.places.is_empty() && version > self.leftovers.none_at.max(1) {
@@ -112,11 +121,11 @@ impl Replica {
     }
 
     fn remove(&mut self, places: BTreeSet<Place>, turn: &mut Turn) {
-        if places.is_empty() {
+        if places.is_empty() || self.removal.is_some() {
             return;
         }
         let is_kept = places.iter().any(|&place| self.hints.has_any_in(place));
-        assert!(!is_kept, "what is kept for owners goes when they have it");
+        assert!(!is_kept, "a tree with undelivered hints must not be removed");
         self.loads.outdate(|key| {
             keyspace::place_of(key).is_some_and(|(place, ..)| places.contains(&place))
         });
@@ -127,8 +136,9 @@ impl Replica {
     }
 }
 
-/// Trees that an earlier run may not have removed, if the record has changed since a `version` by which nothing was left: they do not
-/// tell, for deletions are not counted in them. What is in a namespace that the configuration does not define any more stays.
+/// Returns the trees that an earlier run may have left, if the record has changed since `version`.
+/// Trees that look empty are included, because tombstones are not counted in them. A namespace that
+/// is only missing from the configuration keeps its data.
 fn left_since(version: u64, turn: &Turn) -> Vec<Place> {
     let is_later = turn.placement.version() > version.max(1);
     let Some(ring) = turn.placement.ring().filter(|_| is_later) else { return Vec::new() };

@@ -16,6 +16,7 @@
 //! | `loads` | work that is waiting for a disk read |
 //! | `listing` | listing keys and counting values |
 //! | `leftovers` | removing the data of partitions that have moved away |
+//! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 
 mod epochs;
@@ -28,6 +29,7 @@ mod listing;
 mod loads;
 mod recent;
 mod refusal;
+mod removal;
 mod sibling;
 
 use std::collections::BTreeMap;
@@ -56,6 +58,7 @@ use leftovers::Leftovers;
 use loads::{Loads, Waiting};
 use moim_storage::Family;
 use recent::RecentVersions;
+use removal::Removal;
 
 /// The state of this node's replica, including its hints and write retries.
 #[derive(Debug)]
@@ -67,6 +70,8 @@ pub(crate) struct Replica {
     hints: Ledger,
     write_retries: WriteRetries,
     leftovers: Leftovers,
+    /// The hand-over, if this node was removed while it may have held the only copy of some data.
+    removal: Option<Box<Removal>>,
     /// The hints and write retries that are in flight.
     sent: BTreeMap<OpId, Sent>,
     /// The key listings that are being read, each with its requester.
@@ -160,6 +165,7 @@ impl Replica {
             hints: Ledger::new(),
             write_retries: WriteRetries::default(),
             leftovers: Leftovers::stored(none_left),
+            removal: None,
             sent: BTreeMap::new(),
             listings: BTreeMap::new(),
         }

@@ -38,7 +38,7 @@ impl Replica {
         // the partition for other namespaces. It then never had the key, so the key's absence means
         // nothing.
         let complete = || {
-            if turn.placement.owns(target) {
+            if turn.placement.owns(target) && !turn.placement.is_lost(target.place()) {
                 turn.copies.complete_until(target.partition)
             } else {
                 Hlc::ZERO

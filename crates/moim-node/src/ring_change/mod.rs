@@ -14,10 +14,13 @@
 //!
 //! Left out: what each part does when the record changes (`node/records`).
 
+mod forced;
 mod join;
 mod level;
+mod losses;
 mod one_slot;
 mod plan;
+mod recovery;
 mod vote;
 
 use std::collections::BTreeMap;
@@ -39,6 +42,7 @@ use vote::Attempt;
 pub(crate) use level::level_view;
 pub(crate) use one_slot::Unfinished;
 pub use one_slot::holds_keys;
+pub(crate) use recovery::Recovery;
 
 /// Between two looks at what there is to change, in milliseconds.
 const TICK_MS: u64 = 250;
@@ -252,7 +256,9 @@ impl RingChange {
         let has_moved = |progress: &MoveProgress| progress.left == 0;
         let moved = self.progress.iter().filter(|(_, progress)| has_moved(progress));
         let moved = moved.map(|(&node, _)| node).collect();
-        let ended = self.switches.decided(record, turn).or_else(|| plan::ended(record, &moved))?;
+        let ended = || Some(losses::listed(record, plan::ended(record, &moved)?, turn));
+        let ended = self.switches.decided(record, turn).or_else(ended);
+        let ended = ended.or_else(|| losses::expired(record, turn))?;
         let since = *self.due_mono_ms.get_or_insert(now);
         let reachable = record.ring.members().iter().filter(|member| turn.can_ask(member.node));
         let rank = reachable.take_while(|member| member.node != turn.own()).count() as u64;

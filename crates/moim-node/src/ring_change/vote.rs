@@ -1,7 +1,8 @@
-//! How members decide on the next version of the record: one register for each, a vote for each member in force.
+//! Voting on the next version of the cluster record. Each version is one Paxos register, and its
+//! acceptors are the voters of the version before ([`Record::voters`]).
 //!
-//! A vote is on the disk before it is said. A member whose disk was lost, or is an old copy, may have forgotten what it had
-//! promised: it votes again when a record names the disk that it has now.
+//! A vote is durable before it is sent. A member whose disk was lost, or is an old copy, may have
+//! forgotten its promises. It votes again only when a record names the disk that it has now.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -16,10 +17,11 @@ use crate::message::{Message, Vote};
 use crate::turn::{NOTHING, Turn};
 use crate::wire;
 
-/// An attempt that has not ended by then is given up, in milliseconds.
+/// The timeout of an attempt, in milliseconds.
 const ATTEMPT_MS: u64 = 2_000;
 
-/// After an attempt that others came before, the next waits for a part of this, in milliseconds, that depends on the node.
+/// The longest pause after a failed attempt, in milliseconds. Each node waits for a different part
+/// of it.
 const BACK_OFF_MS: u64 = 1_000;
 
 /// An attempt to have a record chosen.
@@ -45,11 +47,10 @@ impl RingChange {
         assert!(self.attempt.is_none(), "a node proposes one record at a time");
         self.round += 1;
         let ballot = Ballot { round: self.round, node: turn.own(), run: turn.run };
-        let acceptors = current.ring.members().iter().map(|member| member.node);
         let record = wire::encode_record(next);
         let read = || wire::decode_record(record.clone());
         debug_assert_eq!(read().as_ref(), Ok(next), "members would adopt another record");
-        let proposer = Proposer::new(ballot, acceptors, record);
+        let proposer = Proposer::new(ballot, current.voters(), record);
         let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
         let version = next.version;
@@ -57,7 +58,7 @@ impl RingChange {
         self.attempt = Some(Attempt { version, proposer, until_mono_ms, is_bound: false });
     }
 
-    /// A member votes, or asks for a vote. Returns the next record if that decides it.
+    /// Handles a vote, or a request for one. Returns the next record if the vote decides it.
     pub(crate) fn on_vote(
         &mut self,
         from: NodeId,
@@ -88,7 +89,8 @@ impl RingChange {
                     && level > turn.feature_level()
                     && level::check(level, turn).is_err()
                 {
-                    // A member has gone away since the attempt began, and no acceptor has stored the raise yet.
+                    // A member has gone away since the attempt began, and no acceptor has stored
+                    // the raise yet.
                     self.attempt = None;
                     return None;
                 }
@@ -111,11 +113,17 @@ impl RingChange {
         (attempt.version == version && attempt.proposer.ballot() == ballot).then_some(attempt)
     }
 
-    /// Whether this member votes on what comes next: it owns something, and the record names the disk that it has.
+    /// Whether this member votes on the next version: it is in the ring in force, and the record
+    /// names its current disk.
     pub(crate) fn has_vote(&self, turn: &Turn) -> bool {
         let own = turn.own();
-        turn.record()
-            .is_some_and(|record| record.is_in_force(own) && self.is_disk_named(record, own))
+        let is_voter = |record: &&Record| record.is_in_force(own) && !record.is_fenced(own);
+        turn.record().filter(is_voter).is_some_and(|record| self.is_disk_named(record, own))
+    }
+
+    /// Returns the name of the disk that this node has now.
+    pub(crate) fn disk(&self) -> u64 {
+        self.votes.disk
     }
 
     /// Whether the record names the disk that this node has now.
@@ -123,7 +131,8 @@ impl RingChange {
         record.disks.get(&own).copied().unwrap_or(0) == self.votes.disk
     }
 
-    /// This member's vote, if it has one. What has changed is written before it is said.
+    /// Returns this member's vote, if it has one. The caller must store the changed state before it
+    /// sends the vote.
     fn vote_on(
         &mut self,
         version: u64,
@@ -152,7 +161,7 @@ impl RingChange {
         turn: &mut Turn,
     ) {
         let Some(vote) = answer else {
-            // One of the two knows a later record, perhaps.
+            // One of the two nodes may have a later record.
             let version = turn.placement.version();
             return turn.send_plain(to, Message::Adopted { version });
         };
@@ -167,13 +176,14 @@ impl RingChange {
         turn.store.write(Write::Put { family, key, value: self.votes.encode() })
     }
 
-    /// The disk was lost, or is an old copy: what was voted with it is forgotten.
+    /// Discards all votes and gives the disk a new name, because the disk was lost or is an old
+    /// copy.
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn) {
         self.votes = wire::StoredVotes { disk: turn.run.max(1), ..wire::StoredVotes::default() };
         self.keep_votes(turn);
     }
 
-    /// Asks for a vote with the disk that this node has now.
+    /// Asks for a record that names this node's current disk, if the record names another.
     pub(super) fn notice_lost_disk(&mut self, record: &Record, turn: &Turn) {
         let (own, disk) = (turn.own(), self.votes.disk);
         if !self.is_disk_named(record, own) {
@@ -191,7 +201,7 @@ fn level_of(record: &Bytes) -> FeatureLevel {
     wire::decode_record(record.clone()).map_or(FeatureLevel::BASE, |record| record.level)
 }
 
-/// Two that try at the same time must not do so again.
+/// Returns a pause that differs between nodes, so that two proposers do not collide again.
 fn back_off_ms(ballot: Ballot) -> u64 {
     let text = format!("{} {}", ballot.node, ballot.round);
     moim_core::fingerprint(text.as_bytes()) % BACK_OFF_MS

@@ -28,7 +28,8 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::{Hlc, HlcClock};
-use moim_core::ring::{Partition, PartitionCount};
+use moim_core::merkle::Place;
+use moim_core::ring::PartitionCount;
 use moim_storage::Family;
 
 pub(crate) use gate::{KeptRecord, NOTHING};
@@ -139,7 +140,7 @@ impl Turn {
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
         let mut copies = Copies { refill, rejoin_check, ..Copies::default() };
-        copies.moving = Refill::of_move(&placement);
+        copies.ring_changed(&placement);
         copies.resume(boot.stored_complete.as_ref(), &placement);
         Ok(Self {
             clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
@@ -207,7 +208,7 @@ impl Turn {
 
     /// Whether this node has been removed from the cluster.
     pub(crate) fn has_left(&self) -> bool {
-        self.record().is_some_and(|record| record.member(self.own()).is_none())
+        self.record().is_some_and(|record| record.excludes(self.own()))
     }
 
     /// Whether the server is stopping, so that the node accepts no new requests.
@@ -220,7 +221,7 @@ impl Turn {
         if let Some(reason) = &self.halted {
             return Err(Failure::Stopped(reason.clone()));
         }
-        if self.is_stopping() {
+        if self.is_stopping() || self.record().is_some_and(|it| it.is_fenced(self.own())) {
             return Err(Failure::NotReady(NotReady::Stopping));
         }
         if self.adopted {
@@ -258,11 +259,12 @@ impl Turn {
         }
     }
 
-    /// The time up to which replaced versions in this partition can no longer come back (see
-    /// `stability`). It is zero while the partition moves, so that nothing is forgotten.
-    pub(crate) fn stable_until(&self, partition: Partition) -> Hlc {
-        let is_moving = self.placement.is_moving(partition);
-        if is_moving { Hlc::ZERO } else { self.copies.stable_until(partition) }
+    /// Returns the time up to which replaced versions in a tree cannot come back (see `stability`).
+    /// Nothing is forgotten while the tree moves, or while the cluster waits for its only copy to
+    /// return.
+    pub(crate) fn stable_until(&self, place: Place) -> Hlc {
+        let is_open = self.placement.is_moving(place.partition) || self.placement.is_lost(place);
+        if is_open { Hlc::ZERO } else { self.copies.stable_until(place.partition) }
     }
 
     /// Issues an operation id.
@@ -376,8 +378,9 @@ impl Turn {
         behind_ms > 0 && (is_crowded || behind_ms >= until_mono_ms.saturating_sub(self.now.mono_ms))
     }
 
-    /// How close the disk is to having writes refused, in percent. It is 0 if a write with this timeout gains nothing by
-    /// waiting, because the disk is full or has made no progress for that long.
+    /// How close the disk is to having writes refused, in percent. It is 0 if a write with this
+    /// timeout gains nothing by waiting, because the disk is full or has made no progress for that
+    /// long.
     pub(crate) fn disk_backlog_percent(&self, timeout_ms: u32) -> u64 {
         let behind_ms = self.store.sync_behind_ms(self.now.mono_ms);
         if self.disk_room == DiskRoom::Exhausted || behind_ms >= u64::from(timeout_ms) {

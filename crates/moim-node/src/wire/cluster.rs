@@ -1,4 +1,4 @@
-//! Bytes of hello and of the cluster record.
+//! Encodes the hello, the proof that follows it, and the cluster record.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +7,17 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 
-use super::namespace;
+use super::{namespace, recovery};
 use crate::membership::{FeatureLevel, Hello, MemberInfo, Proof, Record};
 
-/// A record that has never changed: as the first version writes and reads it.
+/// The format of a record that has never changed. Release 1 knows no other.
 const RECORD_FORMAT: u8 = 1;
 
-/// One that has, or is about to.
+/// The format of a record that has changed, or that describes a change.
 const RECORD_FORMAT_CHANGED: u8 = 2;
 
-/// A record above the lowest feature level. The level follows the format byte, and releases 1 and 2 cannot read it.
+/// A record above the lowest feature level. The level follows the format byte, and releases 1 and 2
+/// cannot read it.
 const RECORD_FORMAT_LEVELLED: u8 = 3;
 
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
@@ -122,6 +123,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
     if record.level >= FeatureLevel::STEPS {
         namespace::put_ids(out, &record.one_slot);
         namespace::put_ids(out, &record.switching);
+        recovery::put_losses(out, &record.losses);
     }
 }
 
@@ -131,7 +133,7 @@ fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
     }
 }
 
-/// A ring of some of the `members`: which, with their weight there, and its table.
+/// Encodes a ring as indexes into `members`, their weights in this ring, and its owner table.
 fn put_ring(out: &mut Vec<u8>, ring: &Ring, members: &[MemberInfo]) {
     out.put_u64(ring.version());
     out.put_varint(ring.members().len() as u64);
@@ -164,7 +166,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     }
     let partitions = PartitionCount::new(u64::from(reader.u16("partitions")?));
     let partitions = partitions.or(Err(DecodeError::Invalid("partitions")))?;
-    // There may be as many that leave as there are that come.
+    // The record lists the members of two rings.
     let count = reader.count("members", 2 * MEMBERS_MAX)?;
     let members = (0..count).map(|_| member(reader)).collect::<Result<Vec<_>, _>>()?;
     if format == RECORD_FORMAT {
@@ -189,6 +191,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     let mut record = Record { version, next, disks, gone, namespaces, level, ..first };
     if level >= FeatureLevel::STEPS {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
+        record.losses = recovery::losses(reader)?;
     }
     Ok(record)
 }

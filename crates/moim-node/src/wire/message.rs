@@ -9,7 +9,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::{
     NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, group, heat, kind, outcome,
-    relay, request, vote,
+    recovery, relay, request, vote,
 };
 use crate::api::Why;
 use crate::exchange::Answer;
@@ -76,6 +76,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Moving { .. }
         | Message::Checked { .. }
         | Message::Vote { .. }
+        | Message::Recovery(_)
         | Message::WriteGroup(_)
         | Message::WriteGroupReply(_)
         | Message::Gossip(_) => put_without_operation(out, message),
@@ -204,6 +205,10 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         Message::Vote { version, ballot, vote } => {
             out.put_u8(kind::VOTE);
             vote::put(out, *version, *ballot, vote);
+        }
+        Message::Recovery(message) => {
+            out.put_u8(kind::RECOVERY);
+            recovery::put(out, message);
         }
         _ => unreachable!("messages with an operation are encoded elsewhere"),
     }

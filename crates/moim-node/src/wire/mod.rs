@@ -22,6 +22,7 @@ mod heat;
 mod message;
 mod namespace;
 mod outcome;
+mod recovery;
 mod relay;
 mod request;
 mod vote;
@@ -116,6 +117,7 @@ mod kind {
     pub(super) const CHECKED: u8 = 0x97;
     pub(super) const WRITE_GROUP: u8 = 0xa0;
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
+    pub(super) const RECOVERY: u8 = 0xb0;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -265,6 +267,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
         kind::VOTE => vote::take(reader),
+        kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
         _ => Ok(Message::Unknown { op: None }),
     }
 }

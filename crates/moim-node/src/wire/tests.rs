@@ -17,10 +17,11 @@ use crate::api::{
 use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
-use crate::membership::{FeatureLevel, Founding, FoundingStep, MemberInfo, PROTOCOL, Record};
+use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
 use crate::message::{GroupedWrite, KeyEntries, RelayedWrite, ValueSums, Want, WriteGroup};
 use crate::namespace::{Agreed, Conflict, Namespace};
 use crate::program::{Program, Watched};
+use crate::recovery::{RecoveryMessage, Standing};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
 
 fn info(node: u64) -> MemberInfo {
@@ -188,9 +189,28 @@ fn records() -> [Message; 4] {
     };
     let later = changed(&record);
     let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());
-    let raised = Record { level: FeatureLevel::STEPS, one_slot, switching, ..later.clone() };
+    let losses = vec![Loss {
+        since_ms: 9,
+        holders: [NodeId(7)].into(),
+        namespaces: [NamespaceId(0)].into(),
+        partitions: PartitionCount::DEFAULT.all().step_by(1_000).collect(),
+    }];
+    let raised =
+        Record { level: FeatureLevel::STEPS, one_slot, switching, losses, ..later.clone() };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
     [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
+}
+
+fn recovery(op: OpId) -> [Message; 4] {
+    let standing = Standing { version: 3, disk: 4, is_busy: true, in_contact: [NodeId(7)].into() };
+    let ask = |holds| RecoveryMessage::Ask { op, holds };
+    [
+        ask(false),
+        ask(true),
+        RecoveryMessage::Answer { op, standing },
+        RecoveryMessage::Release { op },
+    ]
+    .map(|message| Message::Recovery(Box::new(message)))
 }
 
 fn superseded() -> WriteResult {
@@ -255,6 +275,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::HandedOver { op },
         Message::Unsupported { op },
     ];
+    all.extend(recovery(op));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,
         request: Box::new(request(action)),

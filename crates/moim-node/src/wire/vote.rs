@@ -1,4 +1,4 @@
-//! Bytes of votes on the cluster record, and of what a member keeps of them.
+//! Encodes votes on the cluster record, and the voting state that a member stores.
 
 use bytes::{BufMut, Bytes};
 use moim_core::NodeId;
@@ -7,7 +7,7 @@ use moim_core::register::{Acceptor, Ballot};
 
 use crate::message::{Message, Vote};
 
-/// What a member has promised and accepted, and with which disk it votes.
+/// A member's promise and accepted record, and the disk with which it votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredVotes {
     /// The name of its disk: 0 for the first that it had.

@@ -14,8 +14,8 @@ use super::reply::{self, HttpReply, HttpResult};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
-    batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, repair, ring,
-    ring_change, upgrade, value,
+    batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, recovery, repair,
+    ring, ring_change, upgrade, value,
 };
 use crate::links::Cut;
 
@@ -146,6 +146,7 @@ async fn handle(
         }
         Page::RingChange => ring_change::show(site, request),
         Page::RingPlan => ring_change::plan_join(site, request).await,
+        Page::Recover => recovery::recover(site, request).await,
         Page::Upgrade => upgrade::show(site, request),
         Page::FinishUpgrade => upgrade::finish(site, request).await,
         Page::Cut => cut(site, request, Cut::All).await,

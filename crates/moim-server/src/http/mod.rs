@@ -6,7 +6,7 @@
 //! | `guard` | password, and the wall against other sites' pages |
 //! | `routes`, `dispatch` | which paths there are, and who answers them |
 //! | `value`, `keys`, `batch` | keys and values |
-//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `repair`, `upgrade` | the cluster's state |
+//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade` | the cluster's state |
 //! | `neighbours` | what only the other nodes of this server know |
 //! | `health`, `dashboard` | for machines and people who watch |
 //! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
@@ -33,6 +33,7 @@ mod operation;
 mod patience;
 mod problem;
 mod query;
+mod recovery;
 mod repair;
 mod reply;
 mod ring;

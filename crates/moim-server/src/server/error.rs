@@ -64,6 +64,18 @@ pub enum ServerError {
         /// Where its data is.
         data: PathBuf,
     },
+    /// The node was removed or fenced, and its directory may hold data that the cluster lacks.
+    #[error(
+        "the node in {data} {kept} This data is not handed over, because values that were deleted in the meantime would come back. \
+         The directory is unchanged: delete it only if you accept the loss. To join again, start with an empty directory (--data) and \
+         name a member (--join HOST:PORT)"
+    )]
+    KeepsData {
+        /// The data directory.
+        data: PathBuf,
+        /// What happened to the node, and which data it keeps.
+        kept: String,
+    },
     /// What is on disk was damaged again and again.
     #[error(
         "{error}; data was set aside {times} times within an hour, so the disk or the memory of this machine is \

@@ -15,6 +15,7 @@ mod home;
 mod listeners;
 mod node;
 pub(crate) mod proven;
+mod removal;
 mod session;
 mod space;
 mod stopping;

@@ -146,6 +146,7 @@ fn boot(
         stored_batch: engine.get(Family::Meta, keyspace::META_BATCH)?,
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
+        stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: config.node.founding_members(),
         partitions: config.cluster.partitions,
         namespaces,

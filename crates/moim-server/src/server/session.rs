@@ -24,6 +24,7 @@ use super::engine::{self, PassedTime};
 use super::error::ServerError;
 use super::listeners::{Own, SharedListeners};
 use super::proven::Proven;
+use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
 use super::usage;
@@ -103,7 +104,7 @@ pub(super) async fn serve(
         NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping))?;
     let mut is_useless = false;
     if session.handle.view(Node::has_left) {
-        is_useless = session.hints().await == 0;
+        is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
         // Another node of this server may have something left.
         if is_useless && session.shard.count() == 1 {
             return Err(ServerError::HasLeft { data: session.server_directory() });
@@ -140,21 +141,11 @@ pub(super) async fn serve(
                 () = session.hand_over() => true,
                 _ = &mut stop => false,
             };
-            if is_over {
-                info!(
-                    data = %session.server_directory().display(),
-                    "{HAS_LEFT}: what this server held is with the others, and its data directory can be deleted"
-                );
-            } else {
-                session.warn_of_hints();
-            }
+            let ended = if is_over { session.judge_directory(is_useless) } else { Ok(()) };
+            session.warn_of_hand_over();
             session.stopping.tell(Stop::Gently);
             session.finish(&clients).await;
-            if is_useless && is_over {
-                Err(ServerError::HasLeft { data: session.server_directory() })
-            } else {
-                Ok(())
-            }
+            ended
         }
         error = session.ruin() => Err(ServerError::Storage(error)),
         ended = &mut turning => Err(ServerError::Crashed(describe(ended))),
@@ -357,23 +348,51 @@ impl NodeSession {
     /// Waits until others have what the nodes of this server took for them while they did not know that they had left.
     async fn hand_over(&self) {
         let mut told = Instant::now();
+        self.handle.view(Node::removal).inspect(removal::log_progress);
         loop {
             let hints = self.hints().await;
-            if self.shard.settle(hints == 0) {
+            let removal = self.handle.view(Node::removal);
+            self.shard.keeps_data(removal.as_ref().is_some_and(|it| it.is_done && it.keeps_data()));
+            let unfinished = removal.filter(|removal| !removal.is_done);
+            if self.shard.settle(hints == 0 && unfinished.is_none()) {
                 return;
             }
-            if hints > 0 && told.elapsed() > TELL_EVERY {
+            if told.elapsed() > TELL_EVERY {
                 told = Instant::now();
-                info!(
-                    hints,
-                    "this node has left, and ends when owners have what it keeps for them"
-                );
+                if let Some(removal) = &unfinished {
+                    removal::log_progress(removal);
+                } else if hints > 0 {
+                    info!(hints, "this node has left, and exits when it has delivered its hints");
+                }
             }
             sleep(LOOK).await;
         }
     }
 
-    fn warn_of_hints(&self) {
+    /// Says whether the data directory is still needed, after all nodes of this server have finished their hand-over. `is_useless`
+    /// means that the node had nothing left to do when it was started.
+    fn judge_directory(&self, is_useless: bool) -> Result<(), ServerError> {
+        let (data, removal) = (self.server_directory(), self.handle.view(Node::removal));
+        removal.as_ref().filter(|it| it.handed_over > 0).inspect(|it| removal::log_end(it));
+        if let Some(kept) = removal.as_ref().and_then(removal::kept) {
+            return Err(ServerError::KeepsData { data, kept });
+        }
+        if self.shard.keeps_data(false) {
+            return Ok(());
+        }
+        info!(
+            data = %data.display(),
+            "{HAS_LEFT}: what this server held is with the others, and its data directory can be deleted"
+        );
+        if is_useless { Err(ServerError::HasLeft { data }) } else { Ok(()) }
+    }
+
+    fn warn_of_hand_over(&self) {
+        if self.handle.view(Node::removal).is_some_and(|removal| !removal.is_done) {
+            warn!(
+                "stopped before the hand-over was finished, and this directory may hold the only copy of some data: start it again"
+            );
+        }
         let hints = self.handle.view(Node::stats).hints;
         if hints > 0 {
             warn!(

@@ -42,6 +42,8 @@ pub(crate) struct Shards {
     retired: Vec<AtomicBool>,
     /// Which of them have left the cluster and owe nothing to those who are in it.
     settled: Vec<AtomicBool>,
+    /// Whether a node that has left keeps data that the cluster may lack.
+    keeps_data: AtomicBool,
     /// By the greater number, then the smaller.
     pairs: Vec<Mutex<Pair>>,
 }
@@ -81,7 +83,14 @@ impl Shards {
         let pairs = (0..count * count.saturating_sub(1) / 2).map(|_| Mutex::default()).collect();
         let flags = || nodes.iter().map(|_| AtomicBool::default()).collect();
         let (retired, settled) = (flags(), flags());
-        Arc::new(Self { nodes, handles, retired, settled, pairs })
+        Arc::new(Self {
+            nodes,
+            handles,
+            retired,
+            settled,
+            keeps_data: AtomicBool::default(),
+            pairs,
+        })
     }
 
     /// The place of a node, counted from 0.
@@ -204,6 +213,11 @@ impl Shard {
         settled[self.number].store(owes_nothing, Ordering::Release);
         let is_over = |at: usize| settled[at].load(Ordering::Acquire) || self.shards.is_retired(at);
         owes_nothing && (0..self.count()).all(is_over)
+    }
+
+    /// Notes whether this node keeps data that the cluster may lack, and returns whether any node of the server has said so.
+    pub(crate) fn keeps_data(&self, keeps: bool) -> bool {
+        self.shards.keeps_data.fetch_or(keeps, Ordering::AcqRel) || keeps
     }
 
     /// Ends all links of this node until it begins anew. It is still asked for what people want to see.

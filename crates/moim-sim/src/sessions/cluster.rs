@@ -164,6 +164,7 @@ impl Cluster {
             stored_batch: meta(META_BATCH),
             stored_votes: meta(META_VOTES),
             stored_leftovers: meta(META_LEFTOVERS),
+            stored_former_record: None,
             founding_members: NODES,
             partitions: PartitionCount::new(256).expect("a power of two"),
             namespaces,

@@ -6,8 +6,8 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::{DiskRoom, Failure, NotReady};
 use moim_node::keyspace::{
-    META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_GENERATION, META_LEFTOVERS, META_RECORD,
-    META_REFILL, META_VOTES, StoredTrees,
+    META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_FORMER_RECORD, META_GENERATION,
+    META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
 use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::Namespaces;
@@ -278,6 +278,7 @@ impl Server {
             stored_batch: self.disk.get(Family::Meta, META_BATCH),
             stored_votes: self.disk.get(Family::Meta, META_VOTES),
             stored_leftovers: self.disk.get(Family::Meta, META_LEFTOVERS),
+            stored_former_record: self.disk.get(Family::Meta, META_FORMER_RECORD),
             founding_members: if self.part == Part::Founder { common.nodes } else { 0 },
             // The fewest there may be: a small ring is quick to make, and every key still has its owners.
             partitions: PartitionCount::new(256).expect("a power of two within bounds"),

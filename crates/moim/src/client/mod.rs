@@ -6,6 +6,7 @@ pub(crate) mod keys;
 pub(crate) mod members;
 pub(crate) mod namespace;
 pub(crate) mod node;
+pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod ring;
 pub(crate) mod status;

@@ -111,7 +111,11 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     }
     forget(home, number)?;
     let directory = home.node(number);
-    print::note(&format!("node {number} has left; {} can be deleted", directory.display()));
+    print::note(&if kind == ChangeKind::Leave {
+        format!("node {number} has left; {} can be deleted", directory.display())
+    } else {
+        format!("node {number} is removed; its data is still in {}", directory.display())
+    });
     Ok(())
 }
 

@@ -24,7 +24,8 @@ use crate::options::Mutation;
 use crate::stored::Stored;
 use crate::turn::{Task, Turn};
 
-/// How often a step runs before it gives up. Each repetition means that another node's write came first.
+/// How often a step runs before it gives up. Each repetition means that another node's write came
+/// first.
 const ATTEMPTS_MAX: u32 = 16;
 
 /// The write of a step that changes a single key and may therefore run again.
@@ -80,8 +81,8 @@ impl Step {
         self.part(key)?.held.as_ref()
     }
 
-    /// The failure for a revision of a version that is stamped too far ahead. The revision would need a later stamp, and
-    /// this node's clock must not follow that far.
+    /// The failure for a revision of a version that is stamped too far ahead. The revision would
+    /// need a later stamp, and this node's clock must not follow that far.
     fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
         let admitted = &self.admitted;
         let revised =
@@ -108,7 +109,8 @@ impl Coordinator {
     /// Starts the writes of everything that the step's requests have changed.
     pub(super) fn commit(&mut self, step: &mut Step, turn: &mut Turn) {
         let conflict = step.admitted.conflict;
-        // In `siblings` a deletion covers the versions that were read, so deleting nothing writes nothing.
+        // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
+        // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
         let edits: Vec<Edit> =
             std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
@@ -199,7 +201,12 @@ fn base_of(partition: Partition, held: Option<&Header>, turn: &Turn) -> Option<S
                 Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
                 _ => turn.copies.complete_until(partition),
             };
-            Some(Stamp { written, dot: Dot::LAST })
+            // A removed owner may still hand over older values. A base below them would let them
+            // replace this write.
+            let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
+            let is_below =
+                |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
+            (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
         }
     }
 }
@@ -212,7 +219,8 @@ mod tests {
     use crate::coordinator::tests::turn;
     use crate::copies::Progress;
 
-    /// A lower base would lose against a deletion that this node has forgotten and another owner still holds.
+    /// A lower base would lose against a deletion that this node has forgotten and another owner
+    /// still holds.
     #[test]
     fn a_revision_of_a_missing_key_is_based_on_the_time_up_to_which_the_partition_is_complete() {
         let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");

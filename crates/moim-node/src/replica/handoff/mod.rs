@@ -128,8 +128,12 @@ impl Replica {
     /// other nodes, and hints and write retries are redirected to the new owners.
     pub(crate) fn ring_changed(&mut self, before: u64, dropped: BTreeSet<Place>, turn: &mut Turn) {
         self.leave(dropped, turn);
-        self.write_retries
-            .keep_for(|target, owner| turn.placement.owners_to_have(target).contains(&owner));
+        // The writes that the old members accepted among themselves must not reach a recovered
+        // cluster.
+        let is_fenced = self.removal(turn).is_some_and(|removal| removal.is_fenced);
+        self.write_retries.keep_for(|target, owner| {
+            !is_fenced && turn.placement.owners_to_have(target).contains(&owner)
+        });
         let members = turn.placement.co_owners();
         self.hints.wait_only_for(&members);
         let mut deserted = BTreeSet::new();
@@ -218,7 +222,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         if self.sent.get(&id).is_none_or(|sent| sent.owner() != from) {
-            return;
+            return self.on_removal_reply(id, result, turn);
         }
         match self.sent.remove(&id) {
             Some(Sent::Hint(hint)) => self.on_hint_reply(&hint, result, turn),
@@ -313,7 +317,8 @@ impl Replica {
         let incoming = Self::admit_object(until_mono_ms, namespace, object, turn)
             .map_err(WriteResult::Refused)?;
         if turn.placement.version() > 1 && turn.placement.owns(&target) {
-            // The coordinator knows a later ring. This node would drop the copy as soon as it hears of that ring.
+            // The coordinator knows a later ring. This node would drop the copy as soon as it hears
+            // of that ring.
             return Err(WriteResult::Refused(Why::NotReady));
         }
         Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)

@@ -34,6 +34,23 @@ fn a_node_alone_describes_its_cluster() {
 }
 
 #[test]
+fn a_recovery_needs_a_confirmation_and_a_lost_majority() {
+    with_server(|server| async move {
+        let recover = async |query: &str| {
+            server.ask(&format!("POST /v1/cluster/recover{query}"), "", "").await
+        };
+        let unconfirmed = recover("").await.problem(400, "bad-request");
+        assert!(unconfirmed["detail"].to_string().contains("accept_data_loss"), "{unconfirmed}");
+        recover("?dry_run=true&lost=nobody").await.problem(404, "no-such-node");
+        for query in ["?dry_run=true", "?accept_data_loss=true"] {
+            let refused = recover(query).await.problem(409, "ring-refused");
+            assert!(refused["detail"].to_string().contains("That is a majority"), "{refused}");
+        }
+        assert_eq!(server.get("/v1/status").await.json()["ring_version"], 1);
+    });
+}
+
+#[test]
 fn the_hottest_key_is_named_and_stays_text() {
     with_server(|server| async move {
         server.ask("PUT /v1/kv/0/%3Cb%3E%00hot", "", "x").await;

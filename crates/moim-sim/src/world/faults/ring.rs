@@ -2,8 +2,10 @@
 //! founders always stay, so that the final checks have nodes to ask.
 
 use moim_core::NodeId;
-use moim_node::Input;
+use moim_node::keyspace::META_FORMER_RECORD;
 use moim_node::membership::Change;
+use moim_node::{Input, Node};
+use moim_storage::Family;
 
 use super::Sequel;
 use crate::world::World;
@@ -19,7 +21,7 @@ const NOTICED_US: u64 = 700_000;
 
 impl World {
     /// A node is started with an empty disk and the addresses of the others.
-    pub(super) fn join(&mut self) {
+    pub(in crate::world) fn join(&mut self) {
         let is_spare = |server: &Server| server.part == Part::Spare;
         let Some(spare) = self.servers.iter().position(is_spare) else { return };
         self.count_fault("joins");
@@ -68,7 +70,7 @@ impl World {
     }
 
     /// A member is to own more or less.
-    pub(super) fn weigh(&mut self, node: usize) {
+    pub(in crate::world) fn weigh(&mut self, node: usize) {
         let weight = *self.chance.faults.pick(&[50, 100, 200]);
         let id: NodeId = self.servers[node].id();
         self.ask_for_change("weights", Change::Weight(id, weight));
@@ -100,7 +102,12 @@ impl World {
 
     pub(super) fn left(&mut self, node: usize) {
         // What it took while it did not know that it had left it hands over first.
-        if self.servers[node].node.as_ref().is_some_and(|node| node.stats().hints > 0) {
+        let is_needed =
+            |node: &Node| node.stats().hints > 0 || node.removal().is_some_and(|it| !it.is_done);
+        let server = &self.servers[node];
+        let was_handing_over =
+            || server.is_startable() && server.disk.get(Family::Meta, META_FORMER_RECORD).is_some();
+        if server.node.as_ref().map_or_else(was_handing_over, is_needed) {
             return self.plan_sequel(ENDS_US, Sequel::Left(node));
         }
         if self.servers[node].is_up() {

@@ -1,0 +1,106 @@
+//! Connects a forced recovery to the rest of the node: its messages, the records that the node may
+//! adopt, and the peers that it fences.
+
+use moim_core::NodeId;
+
+use super::Node;
+use crate::api::Effect;
+use crate::membership::{
+    Hello, HelloRefused, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
+};
+use crate::message::Message;
+use crate::recovery::{RecoveryMessage, RecoveryOutcome, RemovalView};
+use crate::stability::Stability;
+
+impl Node {
+    /// Returns the outcome of the [`crate::recovery::RecoveryRequest`] with this id, once there is
+    /// one.
+    pub fn recovery_outcome(&self, id: u64) -> Option<&RecoveryOutcome> {
+        self.recovery.outcome(id)
+    }
+
+    /// Returns the state of the hand-over, if this node was removed or fenced while it may have
+    /// held the only copy of some data.
+    pub fn removal(&self) -> Option<RemovalView> {
+        self.replica.removal(&self.turn)
+    }
+
+    pub(super) fn on_recovery(&mut self, from: NodeId, message: RecoveryMessage) {
+        let turn = &mut self.turn;
+        match message {
+            RecoveryMessage::Ask { op, holds } => {
+                let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
+                self.recovery.on_ask(from, (op, holds), own, turn);
+            }
+            RecoveryMessage::Answer { op, standing } => {
+                self.recovery.on_answer(from, op, standing, turn);
+                self.decide_recovery();
+            }
+            RecoveryMessage::Release { op } => self.recovery.on_release(from, op),
+        }
+    }
+
+    pub(super) fn decide_recovery(&mut self) {
+        if let Some(record) = self.recovery.decide(&mut self.turn) {
+            self.keep_later_record(record);
+        }
+    }
+
+    /// Whether this node may adopt a record with a higher version than its own.
+    pub(super) fn may_adopt(&self, record: &Record) -> bool {
+        let is_forced = recoveries(record.version) > recoveries(self.kept_record);
+        let is_held = self.recovery.held_by(&self.turn).is_some();
+        is_forced || !(is_held || are_recovered_apart(record.version, self.kept_record))
+    }
+
+    /// Refuses a peer that a recovery has separated from this node.
+    pub(super) fn check_lineage(&self, hello: &Hello) -> Result<(), HelloRefused> {
+        let Some(ours) = self.turn.placement.record() else { return Ok(()) };
+        let node = hello.info.member.node;
+        if hello.cluster.is_some_and(|theirs| theirs != ours.cluster) {
+            return Ok(());
+        }
+        let is_from_before =
+            hello.cluster.is_some() && recoveries(hello.record) < recoveries(ours.version);
+        if are_recovered_apart(ours.version, hello.record) {
+            Err(HelloRefused::RecoveredApart)
+        } else if ours.is_fenced(node) || (is_from_before && ours.excludes(node)) {
+            Err(HelloRefused::Fenced)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Sends the record to connected peers that it fences, and disconnects them.
+    pub(super) fn disconnect_fenced(&mut self, record: &Record) {
+        for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
+            self.turn.send_plain(node, Message::Record(Box::new(record.clone())));
+            self.turn.effects.push(Effect::Disconnect(node, HelloRefused::Fenced.to_string()));
+            self.on_peer_down(node);
+        }
+        if record.gone.iter().any(|&node| record.is_fenced(node)) {
+            // A lost member that ran release 1 must not keep the survivors from ending the ring
+            // change.
+            self.turn.peers.forget_older(RING_CHANGES_SINCE);
+        }
+    }
+
+    /// Whether this node is a survivor in a forced record, but has meanwhile adopted another ring
+    /// from the old members. That can happen if the leader of the recovery crashed before it had
+    /// sent the record.
+    pub(super) fn has_strayed_from(&self, record: &Record) -> bool {
+        self.turn.record().is_some_and(|ours| {
+            recoveries(ours.version) < recoveries(record.version)
+                && !record.excludes(self.turn.own())
+                && ours.ring != record.ring
+                && ours.next.as_ref() != Some(&record.ring)
+        })
+    }
+
+    /// Refills every partition, because this node may have dropped some that it now owns again.
+    pub(super) fn refill_after_straying(&mut self) {
+        self.stability = Stability::default();
+        let begun = self.turn.copies.begin_anew(&self.turn.placement);
+        self.turn.stats.fillings += u64::from(begun);
+    }
+}

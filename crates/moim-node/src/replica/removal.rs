@@ -1,0 +1,296 @@
+//! The data of a node that learns that it was removed or fenced while it was away.
+//!
+//! A member that leaves in an orderly way drops its data, because the ring change has copied it. A
+//! removed node has no such assurance. It stores the last record in which it was a member, and
+//! judges each of its trees by the owners in that record:
+//!
+//! | the other owners | the node |
+//! |---|---|
+//! | enough are still members to have every acknowledged write | has nothing to do |
+//! | none is, and the cluster lists the tree as lost | sends every object, tombstones included, to all current owners |
+//! | otherwise | keeps the tree on disk, and reports it |
+//!
+//! Only a tree that is listed as lost may be handed over. In any other tree the cluster may have
+//! forgotten deletions since the node went away, and old values would come back (INV-7). The
+//! objects travel as ordinary writes, so newer versions win.
+//!
+//! The node drops nothing while it hands over or keeps a tree. After a restart it sends everything
+//! again, which is harmless.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+use moim_storage::{Family, Write};
+
+use super::Replica;
+use crate::api::{Effect, ListedPage, ReadId, Why};
+use crate::membership::{Damage, Record, recoveries};
+use crate::message::{Message, OpId, WriteResult};
+use crate::namespace::Namespaces;
+use crate::recovery::{RemovalView, RemovalWait};
+use crate::turn::Turn;
+use crate::{keyspace, wire};
+
+/// The objects that are read and sent at once.
+const PAGE_KEYS: usize = 128;
+
+/// How long the owners may take to store a page, in milliseconds.
+const PAGE_MS: u32 = 10_000;
+
+/// The pause before a page is tried again, in milliseconds.
+const RETRY_MS: u64 = 1_000;
+
+/// The hand-over by a removed node.
+#[derive(Debug)]
+pub(super) struct Removal {
+    /// The last record in which this node was a member, and the namespaces that it had then.
+    former: Record,
+    namespaces: Namespaces,
+    /// The version of the record by which `lost` and the kept partitions were judged.
+    judged: u64,
+    /// The trees to hand over.
+    lost: BTreeSet<Place>,
+    /// The owners have acknowledged all objects of these trees below this persisted key.
+    from: Bytes,
+    stage: Stage,
+    view: RemovalView,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The next page is read at this time on the monotonic clock.
+    Paused(u64),
+    Reading(ReadId),
+    Sending(SentPage),
+}
+
+#[derive(Debug)]
+struct SentPage {
+    /// The writes that are not acknowledged yet, with the owners that they went to.
+    awaited: BTreeMap<OpId, NodeId>,
+    objects: u64,
+    /// The persisted key after the page.
+    next: Bytes,
+    until_mono_ms: u64,
+}
+
+impl Removal {
+    pub(super) fn new(former: Record, turn: &Turn) -> Self {
+        Self {
+            namespaces: turn.placement.configured().in_record(&former),
+            former,
+            judged: 0,
+            lost: BTreeSet::new(),
+            from: Bytes::new(),
+            stage: Stage::Paused(0),
+            view: RemovalView::default(),
+        }
+    }
+
+    /// Returns what the cluster with record `now` may lack of this node's copy of a tree.
+    fn damage(&self, place: Place, now: &Record, own: NodeId) -> Damage {
+        let Some(policy) = self.namespaces.get(place.namespace) else { return Damage::None };
+        let factors = policy.factors();
+        let next = self.former.next.as_ref().map(|ring| (ring, factors.next));
+        let rings = [(&self.former.ring, factors.in_force)].into_iter().chain(next);
+        let owned = rings.filter(|(ring, copies)| ring.holds(own, place.partition, copies));
+        let damage = |ring| Damage::of(ring, place.partition, policy, |node| now.excludes(node));
+        owned.map(damage).max().unwrap_or(Damage::None)
+    }
+
+    /// Returns every tree of the former record, whether it has objects or not.
+    fn places(&self) -> impl Iterator<Item = Place> {
+        self.former.ring.partitions().all().flat_map(|partition| {
+            self.namespaces.every().map(move |namespace| Place { partition, namespace })
+        })
+    }
+
+    /// Decides by the current record which trees are handed over, and counts the partitions that
+    /// are kept.
+    fn judge(&mut self, now: &Record, turn: &Turn) {
+        let own = turn.own();
+        let is_awaited =
+            |place| now.losses.iter().any(|it| it.holders.contains(&own) && it.covers(place));
+        let (mut lost, mut kept) = (BTreeSet::new(), BTreeMap::new());
+        for place in self.places().filter(|&place| !turn.placement.is_abandoned(place)) {
+            let damage = self.damage(place, now, own);
+            let is_defined = turn.placement.policy(place.namespace).is_some();
+            let mut trees = turn.store.trees().places(place.partition..=place.partition);
+            if damage == Damage::Total && is_defined && is_awaited(place) {
+                lost.insert(place);
+            } else if damage > Damage::None && trees.any(|held| held == place) {
+                let worst = kept.entry(place.partition).or_insert(damage);
+                *worst = damage.max(*worst);
+            }
+        }
+        let count = |damage| kept.values().filter(|&&worst| worst == damage).count() as u64;
+        self.view.kept_only_copies = count(Damage::Total);
+        self.view.kept_newer_copies = count(Damage::Writes);
+        // The page that is on its way may have other owners now.
+        (self.judged, self.lost, self.stage) = (now.version, lost, Stage::Paused(0));
+    }
+
+    fn go_on(&mut self, turn: &mut Turn) {
+        let Some(now) = turn.record().filter(|_| turn.has_left() && !self.view.is_done) else {
+            return;
+        };
+        if now.member(turn.own()).is_some() {
+            // The losses are listed when the partitions of the fenced members have moved.
+            self.view.wait = Some(RemovalWait::Recovery);
+            return;
+        }
+        if now.version != self.judged {
+            self.judge(now, turn);
+        }
+        match &self.stage {
+            Stage::Paused(until) if *until <= turn.now.mono_ms => self.read_page(turn),
+            Stage::Sending(page) => {
+                let is_late = page.until_mono_ms <= turn.now.mono_ms;
+                let mut owners = page.awaited.values().copied();
+                if let Some(owner) = owners.find(|&it| is_late || !turn.peers.is_connected(it)) {
+                    let why = if is_late { Why::NoAnswer(PAGE_MS) } else { Why::Unreachable };
+                    self.retry(RemovalWait::Owner(owner, why), turn);
+                }
+            }
+            Stage::Paused(_) | Stage::Reading(_) => {}
+        }
+    }
+
+    fn retry(&mut self, wait: RemovalWait, turn: &Turn) {
+        (self.view.wait, self.stage) = (Some(wait), Stage::Paused(turn.now.mono_ms + RETRY_MS));
+    }
+
+    /// Reads a page from the next tree that is not finished. The page may reach into later trees,
+    /// so empty trees cost no read each.
+    fn read_page(&mut self, turn: &mut Turn) {
+        let range = |place: &Place| keyspace::data_range(place.partition, place.namespace, 0);
+        while self.lost.first().is_some_and(|place| range(place).1 <= self.from) {
+            self.lost.pop_first();
+        }
+        let Some((start, _)) = self.lost.first().map(range) else { return self.finish(turn) };
+        let (id, from) = (turn.store.next_read(), start.max(self.from.clone()));
+        self.stage = Stage::Reading(id);
+        let (family, to) = (Family::Data, keyspace::data_end());
+        turn.effects.push(Effect::List { id, family, from, to, limit: PAGE_KEYS });
+    }
+
+    fn send_page(&mut self, page: ListedPage, turn: &mut Turn) {
+        let last = page.entries.last().filter(|_| page.more);
+        let next = last.map_or_else(keyspace::data_end, |(key, _)| keyspace::after(key));
+        let until_mono_ms = turn.now.mono_ms + u64::from(PAGE_MS);
+        let mut sent = SentPage { awaited: BTreeMap::new(), objects: 0, next, until_mono_ms };
+        for (persisted, object) in page.entries {
+            let target = turn.placement.target_of(&persisted);
+            let Some(target) = target.filter(|it| self.lost.contains(&it.place())) else {
+                continue;
+            };
+            sent.objects += 1;
+            for owner in turn.placement.handoff_targets(&target) {
+                if !turn.can_ask(owner) {
+                    return self.retry(RemovalWait::Owner(owner, turn.why_not(owner)), turn);
+                }
+                let (op, key, object) = (turn.next_op(), target.shared_key(), object.clone());
+                let (namespace, budget_ms) = (target.namespace, PAGE_MS);
+                sent.awaited.insert(op, owner);
+                turn.send_plain(owner, Message::Write { op, namespace, key, object, budget_ms });
+            }
+        }
+        self.stage = Stage::Sending(sent);
+        self.end_page(turn);
+    }
+
+    /// Goes on to the next page if the owners have acknowledged every write of this one.
+    fn end_page(&mut self, turn: &mut Turn) {
+        if let Stage::Sending(page) = &self.stage
+            && page.awaited.is_empty()
+        {
+            self.view.handed_over += page.objects;
+            (self.from, self.view.wait) = (page.next.clone(), None);
+            self.read_page(turn);
+        }
+    }
+
+    fn finish(&mut self, turn: &mut Turn) {
+        (self.view.is_done, self.view.wait, self.stage) = (true, None, Stage::Paused(u64::MAX));
+        if !self.view.keeps_data() {
+            let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
+            turn.store.write(Write::Delete { family: Family::Meta, key });
+        }
+    }
+}
+
+impl Replica {
+    /// Stores the current record as the former one, if `later` excludes this node and the cluster
+    /// may lack some of its data. Must be called before `later` is stored.
+    pub(crate) fn prepare_removal(&mut self, later: &Record, turn: &mut Turn) {
+        let own = turn.own();
+        let is_excluded = later.excludes(own) && !turn.has_left() && self.removal.is_none();
+        let Some(former) = turn.record().filter(|_| is_excluded) else { return };
+        if later.version == former.version + 1 && !former.gone.contains(&own) {
+            // The ring change has waited for this node, and has copied its data.
+            return;
+        }
+        let removal = Removal::new(former.clone(), turn);
+        let is_damaged = |place| removal.damage(place, later, own) > Damage::None;
+        if removal.is_fenced_by(later) || removal.places().any(is_damaged) {
+            let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
+            let value = wire::encode_record(former);
+            turn.store.write(Write::Put { family: Family::Meta, key, value });
+            self.removal = Some(Box::new(removal));
+        }
+    }
+
+    /// Resumes the hand-over of an earlier run.
+    pub(crate) fn resume_removal(&mut self, former: Option<Record>, turn: &Turn) {
+        let former = former.filter(|_| turn.has_left());
+        self.removal = former.map(|former| Box::new(Removal::new(former, turn)));
+    }
+
+    /// Starts the hand-over, or retries a page. Called on every tick.
+    pub(crate) fn continue_removal(&mut self, turn: &mut Turn) {
+        if let Some(removal) = &mut self.removal {
+            removal.go_on(turn);
+        }
+    }
+
+    /// Whether the hand-over waits for this read.
+    pub(crate) fn awaits_removal_page(&self, id: ReadId) -> bool {
+        self.removal
+            .as_ref()
+            .is_some_and(|it| matches!(it.stage, Stage::Reading(read) if read == id))
+    }
+
+    pub(crate) fn on_removal_page(&mut self, page: Result<ListedPage, String>, turn: &mut Turn) {
+        let Some(removal) = &mut self.removal else { return };
+        match page {
+            Ok(page) => removal.send_page(page, turn),
+            Err(error) => removal.retry(RemovalWait::Disk(error), turn),
+        }
+    }
+
+    /// Handles an owner's answer, if it is for a write of the hand-over.
+    pub(super) fn on_removal_reply(&mut self, op: OpId, result: &WriteResult, turn: &mut Turn) {
+        let Some(removal) = &mut self.removal else { return };
+        let Stage::Sending(page) = &mut removal.stage else { return };
+        let Some(owner) = page.awaited.remove(&op) else { return };
+        match result {
+            WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_page(turn),
+            WriteResult::Refused(why) => {
+                removal.retry(RemovalWait::Owner(owner, why.clone()), turn)
+            }
+        }
+    }
+
+    pub(crate) fn removal(&self, turn: &Turn) -> Option<RemovalView> {
+        let (removal, now) = (self.removal.as_ref()?, turn.record().filter(|_| turn.has_left())?);
+        Some(RemovalView { is_fenced: removal.is_fenced_by(now), ..removal.view.clone() })
+    }
+}
+
+impl Removal {
+    fn is_fenced_by(&self, record: &Record) -> bool {
+        recoveries(record.version) > recoveries(self.former.version)
+    }
+}

@@ -1,0 +1,144 @@
+//! The decision of a forced recovery, as a function of the record and of the survivors' answers:
+//! whether it is allowed, which record it makes, and what it may lose.
+//!
+//! The forced record is an ordinary removal of the lost members in a new lineage of versions. The
+//! ring in force stays, so the survivors copy partitions to each other as in any other ring change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::NodeId;
+use moim_core::ring::Member;
+
+use crate::membership::{Damage, MemberInfo, Record};
+use crate::namespace::{Agreed, Namespace, Namespaces};
+use crate::recovery::{NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
+
+/// The answers to one attempt.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The members that have answered, including the node that asked.
+    pub(super) standings: BTreeMap<NodeId, Standing>,
+    /// The connected members that have not answered yet.
+    pub(super) awaited: BTreeSet<NodeId>,
+    /// The connected members whose version cannot answer.
+    pub(super) outdated: BTreeSet<NodeId>,
+}
+
+impl Survey {
+    /// Refuses a recovery that is not needed, or in which a running member does not take part.
+    pub(super) fn check(
+        &self,
+        record: &Record,
+        named: Option<&BTreeSet<NodeId>>,
+    ) -> Result<(), RecoveryRefused> {
+        let voters = record.voters();
+        let can_vote =
+            |node: &&NodeId| self.outdated.contains(node) || self.has_disk(record, **node);
+        let reachable = voters.iter().filter(can_vote).count();
+        if 2 * reachable > voters.len() {
+            return Err(RecoveryRefused::MajorityReachable { reachable, voters: voters.len() });
+        }
+        if let Some(&node) = self.outdated.first() {
+            return Err(RecoveryRefused::OldVersion(node));
+        }
+        if let Some(&node) = self.awaited.first() {
+            return Err(RecoveryRefused::NoAnswer(node));
+        }
+        let is_lost = |node: &NodeId| !record.gone.contains(node) && !self.survives(record, *node);
+        for (&node, standing) in &self.standings {
+            if standing.is_busy || standing.version != record.version {
+                return Err(RecoveryRefused::Busy(node));
+            }
+            if let Some(&member) = standing.in_contact.iter().find(|member| is_lost(member)) {
+                return Err(RecoveryRefused::InContact { member, seen_by: node });
+            }
+        }
+        if let Some(named) = named {
+            if let Some(&node) = named.iter().find(|&&node| self.survives(record, node)) {
+                return Err(RecoveryRefused::NotLost(node));
+            }
+            let mut lost = record.members.iter().map(|info| info.member.node).filter(is_lost);
+            if let Some(node) = lost.find(|node| !named.contains(node)) {
+                return Err(RecoveryRefused::NotNamed(node));
+            }
+        }
+        let has_owner = record.ring.members().iter().any(|it| self.survives(record, it.node));
+        if has_owner { Ok(()) } else { Err(RecoveryRefused::NoOwner) }
+    }
+
+    /// Whether a member has answered, and has not been removed before.
+    fn survives(&self, record: &Record, node: NodeId) -> bool {
+        self.standings.contains_key(&node) && !record.gone.contains(&node)
+    }
+
+    /// Whether a member has answered, and still has the disk that the record names.
+    fn has_disk(&self, record: &Record, node: NodeId) -> bool {
+        let named = record.disks.get(&node).copied().unwrap_or(0);
+        self.standings.get(&node).is_some_and(|standing| standing.disk == named)
+    }
+
+    /// Returns the record in which the survivors are the cluster. A survivor that was leaving
+    /// stays, and one that was joining goes on.
+    pub(super) fn forced(&self, record: &Record, namespaces: &Namespaces, version: u64) -> Record {
+        let survives = |node: NodeId| self.survives(record, node);
+        let latest = |info: &MemberInfo| {
+            let mut rings = record.next.iter().chain([&record.ring]);
+            rings.find_map(|ring| ring.member(info.member.node)).cloned()
+        };
+        let survivors = record.members.iter().filter(|info| survives(info.member.node));
+        let members: Vec<Member> = survivors.filter_map(latest).collect();
+        let next = if members == record.ring.members() {
+            let changes_copies =
+                |agreed: &Agreed| matches!(agreed, Agreed::Defined(it) if it.next_n.is_some());
+            record.namespaces.values().any(changes_copies).then(|| record.ring.clone())
+        } else {
+            let ring = record.ring.with_members(version, members, namespaces.copies_max());
+            // Only more than MEMBERS_MAX survivors make no ring. Then the running change goes on as
+            // it was.
+            ring.ok().or_else(|| record.next.clone())
+        };
+        let in_force = record.ring.members().iter().map(|member| member.node);
+        let gone = in_force.filter(|&node| !survives(node)).collect();
+        let disks = self.standings.iter().filter(|&(&node, it)| survives(node) && it.disk != 0);
+        let disks = disks.map(|(&node, standing)| (node, standing.disk)).collect();
+        let mut forced = Record { version, next, gone, disks, ..record.clone() };
+        let is_next = |node| forced.next.as_ref().is_some_and(|ring| ring.member(node).is_some());
+        let is_listed =
+            |info: &&MemberInfo| record.is_in_force(info.member.node) || is_next(info.member.node);
+        forced.members = record.members.iter().filter(is_listed).cloned().collect();
+        // The lost members can no longer report that such a namespace is empty.
+        forced.switching.clear();
+        forced
+    }
+
+    /// Describes the recovery for the operator.
+    pub(super) fn plan(
+        &self,
+        record: &Record,
+        namespaces: &Namespaces,
+        version: u64,
+    ) -> RecoveryPlan {
+        let survives = |info: &MemberInfo| self.survives(record, info.member.node);
+        let (survivors, lost): (Vec<_>, _) = record.members.iter().cloned().partition(survives);
+        let ids = survivors.iter().map(|info| info.member.node);
+        let emptied = ids.filter(|&node| !self.has_disk(record, node)).collect();
+        let namespaces = namespaces.all().map(|policy| self.risk(record, policy)).collect();
+        RecoveryPlan { version, survivors, emptied, lost, namespaces }
+    }
+
+    fn risk(&self, record: &Record, policy: &Namespace) -> NamespaceRisk {
+        let is_missing = |node| !self.survives(record, node) || !self.has_disk(record, node);
+        let home = policy.only_slot().map(|slot| record.ring.partitions().of(slot));
+        let name = policy.name.clone();
+        let mut risk = NamespaceRisk { name, partitions: 0, without_copy: 0, may_lack_writes: 0 };
+        for at in record.ring.partitions().all().filter(|&at| home.is_none_or(|home| home == at)) {
+            risk.partitions += 1;
+            match Damage::of((&record.ring, &policy.n), at, policy, is_missing) {
+                Damage::None => {}
+                Damage::Writes => risk.may_lack_writes += 1,
+                Damage::Total => risk.without_copy += 1,
+            }
+        }
+        risk
+    }
+}

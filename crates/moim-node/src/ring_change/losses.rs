@@ -1,0 +1,53 @@
+//! Adds losses to the cluster record when a removal ends, and takes them out when their time is
+//! over.
+//!
+//! [`crate::membership::Loss`] explains what a listed loss does. Releases 1 and 2 know no such
+//! list, so it stays empty at feature level 1. A removed node that returns to such a cluster keeps
+//! its data instead of handing it over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::NamespaceId;
+use moim_core::ring::Copies;
+
+use crate::membership::{FeatureLevel, LOSS_WAIT_MS, LOSSES_MAX, Loss, Record};
+use crate::turn::Turn;
+
+/// Returns `ended`, the record that ends the change in `before`, with the partitions whose owners
+/// were all removed.
+pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record {
+    if before.gone.is_empty() || before.level < FeatureLevel::STEPS {
+        return ended;
+    }
+    let namespaces = turn.placement.namespaces();
+    let mut by_copies: BTreeMap<&Copies, BTreeSet<NamespaceId>> = BTreeMap::new();
+    for id in namespaces.every() {
+        if let Some(policy) = namespaces.get(id) {
+            by_copies.entry(&policy.n).or_default().insert(id);
+        }
+    }
+    for (copies, namespaces) in by_copies {
+        let owners = |partition| before.ring.holders_of(partition, copies);
+        let is_lost = |&at: &_| owners(at).all(|owner| before.gone.contains(&owner));
+        let partitions: BTreeSet<_> = before.ring.partitions().all().filter(is_lost).collect();
+        if !partitions.is_empty() {
+            let holders = partitions.iter().flat_map(|&at| owners(at)).collect();
+            ended.losses.push(Loss { since_ms: turn.now.wall_ms, holders, namespaces, partitions });
+        }
+    }
+    let excess = ended.losses.len().saturating_sub(LOSSES_MAX);
+    ended.losses.drain(..excess);
+    ended
+}
+
+/// Returns the next record if the time of a loss is over by most clocks.
+pub(super) fn expired(record: &Record, turn: &Turn) -> Option<Record> {
+    let is_over = |loss: &Loss| loss.since_ms.saturating_add(LOSS_WAIT_MS) <= turn.passed_ms();
+    // Another version would make a running change start its comparisons again.
+    if record.next.is_some() || !record.losses.iter().any(is_over) {
+        return None;
+    }
+    let mut next = Record { version: record.version + 1, ..record.clone() };
+    next.losses.retain(|loss| !is_over(loss));
+    Some(next)
+}

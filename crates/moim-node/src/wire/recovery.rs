@@ -1,0 +1,83 @@
+//! Encodes the messages of a forced recovery, and the losses that a cluster record lists.
+
+use std::collections::BTreeSet;
+
+use bytes::BufMut;
+use moim_core::NodeId;
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::ring::MEMBERS_MAX;
+
+use super::namespace;
+use crate::keyspace;
+use crate::membership::{LOSSES_MAX, Loss};
+use crate::message::OpId;
+use crate::recovery::{RecoveryMessage, Standing};
+
+pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
+    match message {
+        RecoveryMessage::Ask { op, holds } => {
+            out.put_u64(op.0);
+            out.put_u8(u8::from(*holds));
+        }
+        RecoveryMessage::Answer { op, standing } => {
+            out.put_u64(op.0);
+            out.put_u8(2);
+            out.put_u64(standing.version);
+            out.put_u64(standing.disk);
+            out.put_u8(u8::from(standing.is_busy));
+            put_nodes(out, &standing.in_contact);
+        }
+        RecoveryMessage::Release { op } => {
+            out.put_u64(op.0);
+            out.put_u8(3);
+        }
+    }
+}
+
+pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> {
+    let op = OpId(reader.u64("attempt")?);
+    match reader.u8("recovery step")? {
+        step @ (0 | 1) => Ok(RecoveryMessage::Ask { op, holds: step == 1 }),
+        2 => {
+            let (version, disk) = (reader.u64("version")?, reader.u64("disk")?);
+            let is_busy = reader.u8("busy")? != 0;
+            let standing = Standing { version, disk, is_busy, in_contact: nodes(reader)? };
+            Ok(RecoveryMessage::Answer { op, standing })
+        }
+        3 => Ok(RecoveryMessage::Release { op }),
+        _ => Err(DecodeError::Invalid("recovery step")),
+    }
+}
+
+pub(super) fn put_losses(out: &mut Vec<u8>, losses: &[Loss]) {
+    out.put_varint(losses.len() as u64);
+    for loss in losses {
+        out.put_u64(loss.since_ms);
+        put_nodes(out, &loss.holders);
+        namespace::put_ids(out, &loss.namespaces);
+        out.put_length_prefixed(&keyspace::encode_partitions(loss.partitions.iter().copied()));
+    }
+}
+
+pub(super) fn losses(reader: &mut Reader) -> Result<Vec<Loss>, DecodeError> {
+    let count = reader.count("losses", LOSSES_MAX)?;
+    let loss = |_| {
+        let (since_ms, holders) = (reader.u64("time of a loss")?, nodes(reader)?);
+        let namespaces = namespace::ids(reader)?;
+        let partitions = keyspace::decode_partitions(&reader.slice("partitions")?).collect();
+        Ok(Loss { since_ms, holders, namespaces, partitions })
+    };
+    (0..count).map(loss).collect()
+}
+
+fn put_nodes(out: &mut Vec<u8>, nodes: &BTreeSet<NodeId>) {
+    out.put_varint(nodes.len() as u64);
+    for node in nodes {
+        out.put_u64(node.0);
+    }
+}
+
+fn nodes(reader: &mut Reader) -> Result<BTreeSet<NodeId>, DecodeError> {
+    let count = reader.count("nodes", 2 * MEMBERS_MAX)?;
+    (0..count).map(|_| reader.u64("node id").map(NodeId)).collect()
+}

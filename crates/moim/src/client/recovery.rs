@@ -1,0 +1,205 @@
+//! `moim cluster recover`: makes the surviving members a cluster again after a majority is lost for
+//! good.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use moim_api::client::Method;
+use moim_api::document::{NamespaceRisk, Nodes, Recovery, RecoveryMember, RingChange};
+
+use super::node::{Call, Node};
+use super::{members, path};
+use crate::Ended;
+use crate::ending::{Ending, Trouble};
+use crate::options::Connection;
+use crate::print;
+
+/// The interval at which the progress of the ring change is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// `moim cluster`.
+#[derive(Debug, Args)]
+pub(crate) struct Cluster {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// DANGEROUS: make the surviving servers a cluster again after half of the members or more are
+    /// lost for good.
+    ///
+    /// Run it against any survivor while all survivors are running. Every member that cannot be
+    /// reached is fenced and can never serve again with its data directory. Data that only those
+    /// members had is lost. If they can be started again, do that instead.
+    Recover(Recover),
+}
+
+#[derive(Debug, Args)]
+struct Recover {
+    /// Only show the survivors, the members that would be fenced, and the data at risk.
+    #[arg(long, conflicts_with = "accept_data_loss")]
+    dry_run: bool,
+    /// Recover, although acknowledged writes may be lost. This cannot be undone.
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Refuse unless exactly these servers are unreachable. Takes ids, their first letters, or
+    /// addresses.
+    #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
+    lost: Option<Vec<String>>,
+    /// Do not wait until the survivors have copied their partitions to each other.
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Cluster {
+    pub(crate) fn run(self) -> Ended {
+        let Verb::Recover(recover) = self.verb;
+        recover.run()
+    }
+}
+
+impl Recover {
+    fn run(&self) -> Ended {
+        let node = Node::choose(&self.connection)?;
+        let recovery = self.ask(&node)?;
+        if node.json() {
+            print::json(&recovery)?;
+        } else {
+            print::raw(report(&recovery).as_bytes())?;
+        }
+        if !recovery.recovered && !self.dry_run {
+            return Err(node.as_asked(Trouble::failed(
+                "nothing was changed. A recovery cannot be undone: if the lost servers are gone for good, run the command again \
+                 with --accept-data-loss",
+            )));
+        }
+        if recovery.recovered && !self.detach {
+            follow(&node)?;
+        }
+        if recovery.recovered && !node.json() {
+            print::line(
+                "the survivors are a cluster again: start new servers with --join (`moim node add`)",
+            )?;
+        }
+        Ok(Ending::Done)
+    }
+
+    fn ask(&self, node: &Node) -> Result<Recovery, Trouble> {
+        let lost = self.lost.as_deref().map(|named| ids(node, named)).transpose()?;
+        let mode = if self.accept_data_loss { "accept_data_loss" } else { "dry_run" };
+        let path =
+            path(&[b"cluster", b"recover"], &[(mode, Some("true")), ("lost", lost.as_deref())]);
+        let reply = node.call(Call { method: Method::POST, path, ..Call::default() })?;
+        if reply.status == 404 && lost.is_none() {
+            return Err(node.as_asked(Trouble::failed(
+                "the node that answered runs an older version, which cannot recover a cluster: upgrade every survivor first",
+            )));
+        }
+        node.document(&reply)
+    }
+}
+
+/// Returns the ids of the named members, separated by commas.
+fn ids(node: &Node, named: &[String]) -> Result<String, Trouble> {
+    let nodes: Nodes = node.get("/v1/nodes")?;
+    let id = |named: &String| members::find(&nodes, named).map(|it| it.node.clone());
+    let ids: Result<Vec<_>, _> = named.iter().map(id).collect();
+    Ok(ids.map_err(|trouble| node.as_asked(trouble))?.join(","))
+}
+
+/// Shows the progress of the ring change until the lost members are out of the ring.
+fn follow(node: &Node) -> Result<(), Trouble> {
+    let mut shown = print::Progress::begin();
+    loop {
+        let change: RingChange = node.get("/v1/ring/change")?;
+        if change.stage == "rests" {
+            return Ok(());
+        }
+        shown.say(&members::bar(&change));
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn report(recovery: &Recovery) -> String {
+    let member = |role: &str, it: &RecoveryMember| {
+        let disk = if it.lost_disk { " (has lost its disk, and gets its vote back)" } else { "" };
+        format!("{role} {} at {}{disk}\n", it.node, it.peer)
+    };
+    let fenced = if recovery.recovered { "fenced:  " } else { "to fence:" };
+    let mut lines: Vec<_> = recovery.survivors.iter().map(|it| member("survivor:", it)).collect();
+    lines.extend(recovery.lost.iter().map(|it| member(fenced, it)));
+    // Most namespaces have the same owners, and so the same risk.
+    let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for NamespaceRisk { name, partitions, without_copy, may_lack_writes } in &recovery.namespaces {
+        let risk = (*without_copy, *may_lack_writes, *partitions);
+        alike.entry(risk).or_default().push(print::visible(name.as_bytes()));
+    }
+    for ((without_copy, may_lack_writes, partitions), names) in alike.into_iter().rev() {
+        let plural = if names.len() == 1 { "" } else { "s" };
+        lines.push(format!("namespace{plural} {}:\n", names.join(", ")));
+        if without_copy > 0 {
+            lines.push(format!(
+                "  {without_copy} of {partitions} partitions have no surviving copy: their keys are missing\n"
+            ));
+        }
+        if may_lack_writes > 0 {
+            lines.push(format!(
+                "  {may_lack_writes} of {partitions} partitions may lack writes and deletions that only lost copies acknowledged\n"
+            ));
+        }
+        if without_copy + may_lack_writes == 0 {
+            lines.push(
+                "  the survivors have every write that reached the namespace's level\n".to_owned(),
+            );
+        }
+    }
+    lines.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_groups_namespaces_by_risk_and_begins_with_the_worst() {
+        let member = |node: &str, lost_disk| RecoveryMember {
+            node: node.to_owned(),
+            peer: format!("{node}:7946"),
+            lost_disk,
+        };
+        let risk = |name: &str, without_copy, may_lack_writes| NamespaceRisk {
+            name: name.to_owned(),
+            partitions: 256,
+            without_copy,
+            may_lack_writes,
+        };
+        let recovery = Recovery {
+            recovered: false,
+            survivors: vec![member("a", false), member("b", true)],
+            lost: vec![member("c", false)],
+            namespaces: vec![
+                risk("0", 0, 9),
+                risk("1", 0, 9),
+                risk("all", 0, 0),
+                risk("one", 7, 0),
+            ],
+        };
+        let expected = "\
+survivor: a at a:7946
+survivor: b at b:7946 (has lost its disk, and gets its vote back)
+to fence: c at c:7946
+namespace one:
+  7 of 256 partitions have no surviving copy: their keys are missing
+namespaces 0, 1:
+  9 of 256 partitions may lack writes and deletions that only lost copies acknowledged
+namespace all:
+  the survivors have every write that reached the namespace's level
+";
+        assert_eq!(report(&recovery), expected);
+    }
+}
