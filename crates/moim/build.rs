@@ -1,4 +1,4 @@
-//! Tells the program with which of cargo's profiles it is built.
+//! Passes the name of the cargo profile to the program.
 
 use std::env;
 use std::path::Path;

@@ -1,5 +1,7 @@
-//! Which batch a read must wait for. A node asks to read a key after it has committed to it only when it no longer
-//! holds the object in memory; rare, but a read that overtakes the committer would then bring back an older state.
+//! Tracks which batch a read must wait for.
+//!
+//! A node reads a key that it has just written only if it has already evicted the object from memory. That is rare. But
+//! if such a read overtook the commit, it would return the older value.
 
 use moim_node::api::BatchId;
 use moim_storage::{Batch, Family, Write};

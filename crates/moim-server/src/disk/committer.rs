@@ -1,16 +1,20 @@
-//! Group commit: one thread, one sync for all batches that arrived while the last sync ran, or in the short while that
-//! the thread waits after a group of several writes (`group_commit`).
+//! The thread that commits batches to the storage engine.
 //!
-//! A group that does not fit on the disk is kept and offered again, unchanged and before all others, until it does:
-//! the engine has applied nothing of it, so nothing is lost, doubled or put out of order, and nobody is told that it is
-//! durable meanwhile (INV-2). Any other failure is final. In particular a failed fsync is never tried again: the kernel
-//! may have dropped the dirty pages and marked them clean, and the second would succeed without them.
+//! It commits in groups. One sync covers all batches that arrived during the previous sync, or during the short wait
+//! that `group_commit` chooses.
 //!
-//! With durability `interval` or `os` a group counts once the operating system has it, except one that says who the node
-//! is or how far its clock may have run (the meta family): those are synced, and everything before them with them. A
-//! thread of its own syncs at intervals, and in between what has come to [`UNSYNCED_BYTES`]: the groups that are synced
-//! sync everything before them, and those behind them wait. No two syncs run at once: a failure is reported to one of them,
-//! and the other would seem to have succeeded.
+//! If a group does not fit on the disk, the thread retries it unchanged, before any later group, until it fits. The
+//! engine has applied nothing of it, so no write is lost, repeated or reordered. The group is not reported as durable
+//! meanwhile (INV-2).
+//!
+//! Any other failure is final. In particular, a failed fsync is never retried: the kernel may have dropped the dirty
+//! pages and marked them clean, so a second fsync would succeed without them.
+//!
+//! With durability `interval` or `os`, a group is complete once the operating system has it. Groups that write the meta
+//! family (the node's identity and its clock bound) are still synced, together with everything before them. Later
+//! groups wait for that sync. A second thread syncs at intervals, and whenever [`UNSYNCED_BYTES`] have accumulated.
+//!
+//! Two syncs never run at the same time, because the kernel would report a failure to only one of them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -261,7 +265,7 @@ impl CommitWorker {
             self.observers.injected_latency.before_commit();
             let mut applied = self.apply(&mut group);
             if let Err(StorageError::Full(why)) = &applied {
-                warn!(why, "the disk is full: writes wait for room");
+                warn!(why, "the disk is full; writes are waiting for free space");
                 self.observers.room.set_stuck(true);
                 applied = self.insist(&mut group);
                 // Also when it failed: reads must not be let past a barrier that has fallen for good.
@@ -285,7 +289,7 @@ impl CommitWorker {
                 Err(StorageError::Full(why)) => {
                     return warn!(
                         why,
-                        "stopping with writes that had no room and were never acknowledged"
+                        "stopping with unacknowledged writes that did not fit on the disk"
                     );
                 }
                 Err(error) => return self.fail(&error),
@@ -353,7 +357,7 @@ impl CommitWorker {
                 Ok(()) => {
                     info!(
                         seconds = begun.elapsed().as_secs(),
-                        "the disk has room again: writes go on"
+                        "the disk has free space again; resuming writes"
                     );
                     return Ok(());
                 }
@@ -399,14 +403,16 @@ impl CommitWorker {
         }
         self.shared.applied.store(u64::MAX, Ordering::Release);
         self.mailbox.push(Input::DiskFailed(why.to_owned()));
-        error!(why, "the disk failed: nothing more is written");
+        error!(why, "the disk failed; this node has stopped writing");
     }
 }
 
 /// Unlike a group that has no room, writes that a sync has no room for cannot be offered again.
 fn finally(error: StorageError) -> StorageError {
     match error {
-        StorageError::Full(what) => StorageError::Io(format!("no room to sync: {what}")),
+        StorageError::Full(what) => {
+            StorageError::Io(format!("not enough disk space to sync: {what}"))
+        }
         error => error,
     }
 }

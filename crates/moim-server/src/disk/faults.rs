@@ -1,7 +1,8 @@
-//! What goes wrong with a disk at run time, apart from being full: reads that fail, and damage.
+//! Records failed reads and damaged data.
 //!
-//! A read that fails is that request's misfortune: it gets an error that names the disk, other replicas answer, and the
-//! node serves on. Damage (a checksum that does not hold) is kept for whoever decides about the engine as a whole.
+//! A failed read affects only its own request. The request gets an error that names the disk, other replicas answer
+//! instead, and the node keeps serving. Damage (a checksum mismatch) is saved for the server, which decides whether to
+//! discard the engine's data.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,5 @@
-//! Batches that are committed as one group: how large they are, what among them must be synced, and what is left of them.
+//! Helpers for a group of batches that are committed together: its size, whether it must be synced, and releasing it
+//! afterwards.
 
 use moim_node::keyspace::META_BATCH;
 use moim_storage::{Batch, Family, Write};

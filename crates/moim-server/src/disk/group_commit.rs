@@ -1,12 +1,12 @@
-//! How long a group of commits waits for others to join it, where each is synced.
+//! Decides how long a synced group waits for more writes to join it.
 //!
-//! What a group costs beside its writes (switches of threads, requests to the disk) is as much as several reads, and groups
-//! that follow each other at once have few writes each. The wait is where the thread would have slept until it was woken, so
-//! it costs no switch.
+//! Each group has a fixed cost in thread switches and disk requests, about as much as several reads. Groups that follow
+//! each other without a pause hold few writes, so a short wait saves CPU time. The thread would otherwise sleep until
+//! the next write, so the wait costs no extra thread switch.
 //!
-//! As long as the loop keeps up, those who write pay for it: the more they are, the longer they wait, and one alone, who may
-//! send the next write when this one is answered, waits for nobody. When the loop does not, everybody waits for the
-//! processor, and groups take of it: then they wait until [`ENOUGH`] writes have come.
+//! While the event loop keeps up, the wait only delays the writers, and it grows with their number. A single writer
+//! never waits, because it sends its next write only after this one is answered. When the loop is saturated, all
+//! requests wait for the CPU anyway. A group then waits until [`ENOUGH`] writes have arrived.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! A disk that is slow on request: an experiment's, to see what waits for it and what does not.
+//! Makes the disk artificially slow, for experiments that show which requests wait for it.
 //!
-//! The delays are at the engine, in the threads that would wait for the disk, so everything above meets them as it would
-//! meet a real one's.
+//! The delays are added around the engine, in the threads that would wait for a real disk. The rest of the server
+//! cannot tell the difference.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

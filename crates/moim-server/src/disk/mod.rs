@@ -1,13 +1,18 @@
-//! The disk of one node: commits and reads asked for as effects, done beside the loop, answered as inputs.
+//! Performs one node's commits and reads outside its event loop. The node asks for them with effects, and gets the
+//! results as inputs.
 //!
-//! A committer thread makes groups durable, as [`Syncing`] says; whatever arrives meanwhile is the next group. Reads that
-//! the engine can answer from memory are answered in the same pass, others later ([`reads`]). An engine that keeps everything
-//! in memory needs no threads: all is done in the pass that asks for it.
+//! A committer thread makes groups of batches durable, as [`Syncing`] specifies. Batches that arrive meanwhile form the
+//! next group. A read that the engine can answer from memory is answered in the same pass of the loop, and other reads
+//! later ([`reads`]). An engine that keeps everything in memory needs no threads.
 //!
-//! Invariants: batches reach the engine in the order of their ids; after a failure nothing more is applied; a read sees
-//! every batch committed before it was asked for, as far as it concerns what is read (see [`barrier`]). Only while a
-//! batch waits for room on a full disk, reads do not wait for it: what it writes is in the node's memory, where the node
-//! looks first, until it is durable, and not acknowledged.
+//! These rules always hold:
+//!
+//! - Batches reach the engine in the order of their ids.
+//! - After a failure, nothing more is applied.
+//! - A read sees every earlier batch that wrote the keys that it reads ([`barrier`]).
+//!
+//! The last rule has one exception: reads do not wait for a batch that does not fit on a full disk. That batch is not
+//! acknowledged, and its values stay in the node's memory, where the node looks first.
 
 mod barrier;
 mod committer;

@@ -1,7 +1,7 @@
-//! Threads for reads that have to wait for the disk.
+//! A pool of threads for reads that have to wait for the disk.
 //!
-//! The reader that fell idle last is woken first. The allocator keeps pages for each thread that has used it, some 3 MB for one
-//! that lists keys: so only as many readers have theirs as were ever needed at once.
+//! The thread that became idle last is woken first. The allocator keeps memory for each thread that has used it, about
+//! 3 MB for one that lists keys. With this order, only as many threads hold such memory as were ever needed at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! Reads on their way to the engine: held until what they must see is applied, then answered from memory if that can be done, and
-//! otherwise by a reader. Keys that a turn asks for are looked for together.
+//! Schedules reads. A read waits until the batches that it must see are applied. It is then answered from memory if
+//! possible, and otherwise by a reader thread. The keys that one turn asks for are looked up together.
 //!
-//! To look for a key that is on disk sets Linux reading it, and while the loop is busy that is mostly done by its next pass. So a key
-//! is looked for once more then, before a reader is woken: a read from disk costs a sixth less for it.
+//! Looking up a key that is on disk makes Linux start reading it. If the loop is busy, that read has usually finished
+//! by its next pass. So the key is looked up once more before a reader is woken, which makes a read from disk a sixth
+//! cheaper.
 
 use bytes::Bytes;
 use moim_node::Input;

@@ -92,7 +92,7 @@ fn read(command: &OwnedArguments, found: &Found, now_ms: u64) -> Result<Reply, O
 
 /// The reply to an outcome that no request of this kind has.
 pub(crate) fn mismatch() -> Reply {
-    Reply::error("ERR the node answered something else than it was asked; please report this")
+    Reply::error("ERR the node's answer does not match the request; please report this")
 }
 
 /// The one live version, or none; several are a conflict.

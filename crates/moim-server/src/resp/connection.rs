@@ -1,5 +1,7 @@
-//! [`Connection`]: the part of a connection that outlives a poll of its task, because commands in progress answer to it
-//! and `CLIENT LIST` and `KILL` reach for it. The socket and its buffers belong to the task alone (see `worker`).
+//! [`Connection`]: the state of a connection that is shared with code outside its task.
+//!
+//! Commands in progress deliver their replies to it, and `CLIENT LIST` and `CLIENT KILL` use it. The socket and its
+//! buffers belong to the connection's task alone (see `worker`).
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;

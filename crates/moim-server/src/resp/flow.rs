@@ -1,4 +1,4 @@
-//! The replies of a connection, in the order in which the commands came, whatever the order in which they are ready.
+//! Keeps a connection's replies in the order of its commands, even if later commands finish first.
 
 use std::collections::VecDeque;
 use std::time::Instant;

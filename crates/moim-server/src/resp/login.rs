@@ -1,4 +1,5 @@
-//! Passwords: kept as a digest, compared in constant time, and answered with one text whatever was wrong.
+//! Checks passwords. The server keeps only a digest, compares it in constant time, and returns the same error for every
+//! kind of mismatch.
 
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;

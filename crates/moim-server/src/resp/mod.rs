@@ -1,28 +1,31 @@
-//! The Redis protocol: RESP2 and RESP3, pipelines, inline commands, on a plain and on a cluster port.
+//! The Redis protocol: RESP2 and RESP3, pipelines and inline commands, on a plain port and a cluster port.
 //!
-//! A connection is one task (`worker`). It parses everything that has arrived (`parse`), looks each command up in one
-//! table (`command::table`) and hands the requests it makes to the node; the replies (`answer`, `failure`, `encode`) go
-//! out in the order of the commands (`flow`), all that are ready in one write.
+//! Each connection is one task (`worker`). The task parses all input that has arrived (`parse`), looks each command up
+//! in a table (`command::table`), and submits the resulting requests to the node. It sends the replies in the order of
+//! the commands (`flow`), and writes all replies that are ready at once.
 //!
-//! Invariants: what one connection does hurts nobody else (every buffer and queue has a bound in [`RespSettings`], and a
-//! client that does not read its replies is not read either); nothing is allocated on a client's word; a pipeline is
-//! executed as if its commands came one by one (`order`); the node decides everything about values, this module nothing.
+//! These rules always hold:
 //!
-//! Left out: data types beside strings (they come with the mergeable types), users beside `default`, TLS.
+//! - One connection cannot harm the others. Every buffer and queue has a limit in [`RespSettings`], and the server
+//!   stops reading from a client that does not read its replies.
+//! - Memory is allocated for bytes received, never for a length that a client declares.
+//! - Pipelined commands take effect in the order that `order` describes.
+//! - The node makes all decisions about values.
 //!
-//! | file | concept |
+//! | files | purpose |
 //! |---|---|
-//! | `redis_server` | what all connections share |
-//! | `connection`, `worker` | one connection: the part others reach for, and its task |
-//! | `flow`, `order` | replies in order; commands that wait for one another |
-//! | `window`, `throttle`, `reply_sizes` | how much work a connection, and all of them together, may have in progress |
-//! | `session` | what `RESET` forgets |
-//! | `topology`, `redirect` | the slot table of cluster clients; when they get `-MOVED` |
-//! | `parse`, `arguments`, `encode`, `number` | bytes |
+//! | `redis_server` | state that all connections share |
+//! | `connection`, `worker` | one connection's shared state, and its task |
+//! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
+//! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
+//! | `session` | the connection's options, which `RESET` clears |
+//! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
+//! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands |
-//! | `answer`, `failure` | outcomes of the node as replies |
-//! | `store` | the node, as seen from here |
-//! | `stats`, `settings`, `login`, `glob` | what their names say |
+//! | `answer`, `failure` | turning the node's outcomes into replies |
+//! | `store` | the interface to the node |
+//! | `stats`, `rate`, `slow_log` | counters, their rates, and `SLOWLOG` |
+//! | `settings`, `login` | settings and password checks |
 
 mod answer;
 mod command;

@@ -1,4 +1,4 @@
-//! [`Rate`]: how fast a counter grows.
+//! [`Rate`]: measures how fast a counter grows.
 
 use std::cell::Cell;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! [`RedisServer`]: what all Redis connections of one node share.
+//! [`RedisServer`]: the state that all Redis connections of one node share.
 
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::BTreeMap;

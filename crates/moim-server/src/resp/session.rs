@@ -1,4 +1,4 @@
-//! What a connection has said about itself: everything that `RESET` forgets.
+//! The options that a client has chosen for its connection, and its open transaction. `RESET` clears all of them.
 
 use bytes::Bytes;
 use moim_core::NamespaceId;

@@ -1,4 +1,4 @@
-//! What an operator can set about the Redis ports.
+//! The settings of the Redis ports.
 
 use moim_node::namespace::PAIR_BYTES_MAX;
 

@@ -1,5 +1,5 @@
-//! What `SLOWLOG` shows: the latest commands that took long, by name and client. What they were about is not kept: keys
-//! and values stay out of logs.
+//! The latest slow commands, for `SLOWLOG`. An entry has the command's name and its client, but no arguments, because
+//! keys and values must stay out of logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

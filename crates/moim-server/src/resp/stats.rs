@@ -1,4 +1,4 @@
-//! What the Redis ports count: for `/metrics`, `INFO` and the dashboard. Counting never decides anything.
+//! Counters of the Redis ports, for `/metrics`, `INFO` and the status page. No decision of the server depends on them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,26 +86,26 @@ impl RespStats {
         let counter = Metric::counter;
         let gauge = |name, help, value| Metric::gauge(name, help, count(value));
         let mut metrics = vec![
-            gauge("moim_redis_connections", "Connections of Redis clients.", self.connections),
+            gauge("moim_redis_connections", "Open connections of Redis clients.", self.connections),
             counter(
                 "moim_redis_connections_total",
-                "Connections let in.",
+                "Connections accepted.",
                 self.connections_accepted,
             ),
             counter("moim_redis_refused_total", "Connections refused.", self.connections_refused),
             counter(
                 "moim_redis_overfull_total",
-                "Connections closed because they left their replies unread.",
+                "Connections closed because the buffers of all clients were full.",
                 self.connections_overfull,
             ),
             counter(
                 "moim_redis_timed_out_total",
-                "Connections closed because they were silent too long.",
+                "Connections closed because the client was idle or did not read its replies for too long.",
                 self.connections_timed_out,
             ),
             counter(
                 "moim_redis_protocol_errors_total",
-                "Bytes that were no request.",
+                "Connections that sent input which is not valid in the Redis protocol.",
                 self.protocol_errors,
             ),
             counter(
@@ -113,15 +113,27 @@ impl RespStats {
                 "Times that a client was slowed down because the node had too much work in progress.",
                 self.throttled,
             ),
-            counter("moim_redis_login_failures_total", "Wrong passwords.", self.login_failures),
-            counter("moim_redis_received_bytes_total", "Bytes from clients.", self.input_bytes),
-            counter("moim_redis_sent_bytes_total", "Bytes to clients.", self.output_bytes),
+            counter(
+                "moim_redis_login_failures_total",
+                "Logins with a wrong password.",
+                self.login_failures,
+            ),
+            counter(
+                "moim_redis_received_bytes_total",
+                "Bytes received from clients.",
+                self.input_bytes,
+            ),
+            counter("moim_redis_sent_bytes_total", "Bytes sent to clients.", self.output_bytes),
             gauge(
                 "moim_redis_buffers_bytes",
-                "Bytes that buffers hold beyond a connection's share.",
+                "Bytes in client buffers, not counting the fixed allowance of each connection.",
                 self.buffers_bytes,
             ),
-            counter("moim_redis_moved_total", "Hints at a changed ring.", self.moved),
+            counter(
+                "moim_redis_moved_total",
+                "MOVED replies, which make cluster clients reload their slot table.",
+                self.moved,
+            ),
             counter(
                 "moim_redis_watches_across_slots_total",
                 "Transactions whose watched keys were in several slots, so that competing ones could both succeed.",
@@ -129,7 +141,7 @@ impl RespStats {
             ),
             counter("moim_redis_errors_total", "Replies that were errors.", self.errors),
             counter("moim_redis_hits_total", "Reads that found a value.", self.hits),
-            counter("moim_redis_misses_total", "Reads that found none.", self.misses),
+            counter("moim_redis_misses_total", "Reads that found no value.", self.misses),
         ];
         metrics.push(Metric {
             name: "moim_redis_command_seconds",
@@ -139,7 +151,7 @@ impl RespStats {
         });
         metrics.push(Metric {
             name: "moim_redis_command_errors_total",
-            help: "Commands that ended as an error.",
+            help: "Commands that returned an error.",
             kind: MetricKind::Counter,
             samples: self.commands.iter().map(|of| of.sample("", count(of.failed))).collect(),
         });

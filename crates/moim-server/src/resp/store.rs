@@ -1,5 +1,5 @@
-//! The node as the Redis protocol sees it: the one place where commands leave for the node and where its state is
-//! looked at.
+//! The interface between the Redis protocol and the node. All commands submit their requests here, and read the node's
+//! state from here.
 
 use std::cell::RefCell;
 use std::future::poll_fn;

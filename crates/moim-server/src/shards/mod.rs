@@ -1,12 +1,14 @@
-//! The nodes of one server, each on a thread of its own, and how they reach each other.
+//! Connects the nodes of one server, each of which runs on its own thread.
 //!
-//! Nothing of a node is shared. Between two of them lies a queue in place of a connection: the same messages, which have
-//! passed the same gate (what they reveal is durable), without bytes in between. What a connection promises holds here
-//! as well: messages come in order, between `PeerUp` and `PeerDown`, and a queue that its reader lets grow too long ends
-//! the link, so that the sender counts it as unreachable and owes it what it missed. The first node, which has the ports
-//! that all share, also hands over clients' connections and asks the others for what people want to see.
+//! The nodes share no state. Two of them are linked by a queue instead of a connection. The queue carries the same
+//! messages without encoding them, and those messages have passed the same durability gate.
 //!
-//! Locks are taken in the order pair, handle, mailbox, and held for a push.
+//! A queue behaves like a connection. Messages arrive in order, between `PeerUp` and `PeerDown`. If the reader lets the
+//! queue grow too long, the link ends; the sender then treats that node as unreachable and keeps write retries for it.
+//!
+//! The first node owns the shared ports. It hands client connections to the other nodes and collects their status.
+//!
+//! Locks are taken in the order pair, handle, mailbox, and are held only for a push.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -181,7 +183,7 @@ impl Shard {
         low.mailbox.push(Input::PeerUp(Box::new(high.hello)));
         high.mailbox.push(Input::PeerUp(Box::new(low.hello)));
         *pair = Pair { link: Some([low.mailbox, high.mailbox]), refused_until: None };
-        info!(nodes = %format_args!("{}, {}", nodes.0, nodes.1), "connected within this server");
+        info!(nodes = %format_args!("{}, {}", nodes.0, nodes.1), "connected to another node of this server");
     }
 
     /// Whether messages reach the other node.
@@ -196,7 +198,7 @@ impl Shard {
         let waiting = mailboxes[usize::from(other > self.number)].deliver(messages, bytes);
         drop(pair);
         if waiting - bytes >= WAITING_BYTES_MAX {
-            self.close(other, &format!("more than {WAITING_BYTES_MAX} bytes wait for it"));
+            self.close(other, &format!("more than {WAITING_BYTES_MAX} bytes are queued for it"));
         }
     }
 
@@ -233,7 +235,7 @@ impl Shard {
         let Some([low, high]) = pair.link.take() else { return };
         low.push(Input::PeerDown(nodes[self.number.max(other)]));
         high.push(Input::PeerDown(nodes[self.number.min(other)]));
-        info!(peer = %nodes[other], "disconnected within this server: {why}");
+        info!(peer = %nodes[other], "disconnected from another node of this server: {why}");
     }
 
     /// Hands a client's connection to another node; gives it back if that is not there or has too many on their way.

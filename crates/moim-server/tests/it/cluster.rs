@@ -1,4 +1,5 @@
-//! A cluster on this machine: ports are opened before anybody starts, so that all can be told of all.
+//! A test cluster on this machine. All ports are bound before any server starts, so that each server can be given every
+//! address.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Disks that damage, lose or cannot take what they are given.
+//! Tests with damaged, lost and full disks.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The smallest HTTP client that does: one request a connection.
+//! A minimal HTTP client for tests, with one request for each connection.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! Limits of size differ from node to node while they are changed, one node after the other.
+//! Tests of size limits that differ between nodes, as they do while an operator changes them one node at a time.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

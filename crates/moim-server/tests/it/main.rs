@@ -1,4 +1,5 @@
-//! Whole servers in one process: real sockets, real clocks, a thread a node. One binary, so that it links once.
+//! Tests of whole servers in one process, with real sockets and clocks and a thread for each node. They form one
+//! binary, so that they are linked only once.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

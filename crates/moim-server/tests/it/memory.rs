@@ -1,4 +1,4 @@
-//! What a node keeps in memory is accounted for, in every place the same.
+//! A node accounts for its memory, and reports the same figures everywhere.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! What a cluster does while all is well, and while one node is away.
+//! Tests of a healthy cluster, and of a cluster with one node down.
 
 use crate::cluster::{Cluster, until};
 

@@ -1,4 +1,4 @@
-//! Servers of several nodes.
+//! Tests of servers that run several nodes.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};

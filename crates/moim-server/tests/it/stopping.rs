@@ -1,4 +1,4 @@
-//! How servers start, stop and come back.
+//! Tests of starting, stopping and restarting servers.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Directories that the first version wrote.
+//! Tests with data directories that release 1 wrote.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Where servers listen, as people and other servers write it: `HOST:PORT`, the host a name or an address. Redis writes
-//! IPv6 without brackets.
+//! Parses server addresses of the form `HOST:PORT`. The host is a name or an IP address. Redis writes IPv6 addresses
+//! without brackets, so that form is accepted too.
 
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;

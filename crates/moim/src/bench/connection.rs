@@ -1,4 +1,4 @@
-//! The connections of one thread, and the requests on each.
+//! Sends the requests of one benchmark thread over its connections, and records their latencies.
 
 use std::cell::RefCell;
 use std::io;
@@ -427,7 +427,7 @@ impl Connection {
             if !enough && !matches!(reply, Reply::Error(_)) {
                 *reply = match copies {
                     Reply::Error(words) => Reply::Error(words.clone()),
-                    _ => Reply::Error("WAIT brought too few copies".to_owned()),
+                    _ => Reply::Error("WAIT reported too few replicas".to_owned()),
                 };
             }
         }
@@ -457,7 +457,7 @@ impl Connection {
 impl Drop for Connection {
     /// Dropped before it was done, because it was too late for replies.
     fn drop(&mut self) {
-        self.fail_open("unanswered", "not answered by the end");
+        self.fail_open("unanswered", "no reply before the run ended");
     }
 }
 

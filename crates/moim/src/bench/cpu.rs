@@ -1,5 +1,4 @@
-//! Processor time that the servers take: they say so in `INFO cpu`, as Redis does, and what was added during a run is the
-//! run's.
+//! Measures the servers' CPU time during a run, as the difference between two readings of `INFO cpu`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Which key comes next.
+//! Chooses the key of each request, from a uniform or a Zipf distribution.
 
 /// Chooses keys by a Zipf distribution, after Gray et al., "Quickly generating billion-record synthetic databases"
 /// (SIGMOD 1994), as YCSB does; with theta 0 all keys are alike. The hot keys are spread by a hash, or they would share

@@ -1,9 +1,12 @@
-//! `moim bench`: load on any server that speaks the Redis protocol, and how long it took.
+//! `moim bench`: generates load for any server that speaks the Redis protocol, and measures its latency.
 //!
-//! Two ways to load. A *closed loop* sends the next requests when the last are answered: it finds the throughput. A
-//! *fixed rate* (`--rate`) has a time planned for every request and measures from there, so that a server that stalls
-//! is charged for the requests it kept from being sent (coordinated omission, after Gil Tene). Latencies go into HDR
-//! histograms of three digits. Keys are uniform or Zipf-distributed; hot keys are spread over the key space.
+//! There are two modes. A *closed loop* sends new requests when the previous ones are answered, and so finds the
+//! maximum throughput. A *fixed rate* (`--rate`) schedules every request in advance and measures its latency from the
+//! scheduled time. A stall of the server then also counts for the requests that it delayed, which avoids what Gil Tene
+//! calls coordinated omission.
+//!
+//! Latencies are recorded in HDR histograms with three significant digits. Keys have a uniform or Zipf distribution,
+//! and hot keys are spread over the key space.
 
 mod address;
 mod connection;
@@ -51,21 +54,20 @@ const THREADS_MAX: u64 = 64;
 
 /// `moim bench`.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  moim bench --fill --duration 10s            fill the keys, then 5 reads to 1 write as fast as it goes
+#[command(after_help = "Examples:
+  moim bench --fill --duration 10s            fill the keys, then 5 reads to 1 write as fast as possible
   moim bench --rate 20000 --pipeline 1        latency at 20,000 requests a second
   moim bench --redis 127.0.0.1:6379           the same load on another server
   moim bench --redis 127.0.0.1:7001 --cluster --wait 1
                                               on a Redis Cluster, each write on two of its nodes")]
 pub(crate) struct Bench {
-    /// HTTP address of any node; all nodes that it knows are loaded.
+    /// HTTP address of any node. The load goes to all nodes of its cluster.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
     addr: Option<String>,
-    /// Redis addresses to load instead of asking a node for them.
+    /// Send the load to these Redis addresses, instead of the nodes that --addr finds.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     redis: Vec<String>,
-    /// Send each key to the node that serves its slot, as clients of a Redis Cluster do. With --redis any node of it.
+    /// Send each key to the node that serves its slot, as Redis Cluster clients do. --redis may name any node of the cluster.
     #[arg(long)]
     cluster: bool,
     /// A file with the password.
@@ -76,27 +78,27 @@ pub(crate) struct Bench {
     password: Option<String>,
     #[command(flatten)]
     namespace: InNamespace,
-    /// Parts of the requests that read.
+    /// The share of reads, relative to --writes.
     #[arg(long, value_name = "PARTS", default_value_t = 5)]
     reads: u32,
-    /// Parts of the requests that write.
+    /// The share of writes, relative to --reads.
     #[arg(long, value_name = "PARTS", default_value_t = 1)]
     writes: u32,
-    /// Bytes of a value.
+    /// The size of each value.
     #[arg(long, value_name = "BYTES", default_value_t = 2_048,
           value_parser = clap::value_parser!(u64).range(..=VALUE_BYTES_MAX))]
     value_size: u64,
     /// How much of a value is one repeated byte, in percent; the rest is random.
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=100))]
     compressible: u8,
-    /// After the writes of a pipeline, `WAIT` until this many replicas have them: for Redis, which otherwise copies later.
+    /// After each pipeline's writes, `WAIT` for this many replicas. Meant for Redis, which replicates asynchronously.
     #[arg(long, value_name = "REPLICAS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=WAIT_MAX))]
     wait: u32,
-    /// How many keys there are.
+    /// The number of keys.
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     keys: u64,
-    /// How unequal the keys are, from 0 (uniform) to below 1 (0.9: a few are very hot).
+    /// The skew of the key distribution, from 0 (uniform) to below 1. At 0.9 a few keys are very hot.
     #[arg(long, value_name = "THETA", default_value_t = 0.9, value_parser = theta)]
     zipf: f64,
     /// Connections, spread over the nodes.
@@ -107,16 +109,16 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=PIPELINE_MAX))]
     pipeline: u64,
-    /// Requests a second in all; without it as many as are answered.
+    /// The total number of requests per second. The default is as many as the servers can answer.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
-    /// How long to load before measuring, as 2s.
+    /// How long to send load before measuring, such as 2s.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     warm_up: String,
-    /// How long to measure, as 30s; with --fill and 0s the keys are only filled.
+    /// How long to measure, such as 30s. Use 0s with --fill to only fill the keys.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     duration: String,
-    /// Threads of this program.
+    /// The number of threads that generate load.
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=THREADS_MAX))]
     threads: u64,
@@ -130,7 +132,11 @@ pub(crate) struct Bench {
 
 fn theta(text: &str) -> Result<f64, String> {
     let theta: f64 = text.parse().map_err(|error| format!("{error}"))?;
-    if (0.0..1.0).contains(&theta) { Ok(theta) } else { Err("from 0 to below 1".to_owned()) }
+    if (0.0..1.0).contains(&theta) {
+        Ok(theta)
+    } else {
+        Err("expected a number from 0 up to, but not including, 1".to_owned())
+    }
 }
 
 fn size(bounded: u64) -> usize {
@@ -161,7 +167,7 @@ struct Shared {
 impl Bench {
     pub(crate) fn run(self) -> Ended {
         if self.reads + self.writes == 0 {
-            return Err(Trouble::usage("--reads 0 --writes 0 asks for nothing"));
+            return Err(Trouble::usage("--reads and --writes cannot both be 0"));
         }
         let plan = Arc::new(self.plan()?);
         let shared = Arc::new(Shared::default());
@@ -180,7 +186,9 @@ impl Bench {
         let mut addresses = Vec::new();
         for address in &self.addresses()? {
             addresses.push(address::resolve(address).ok_or_else(|| {
-                Trouble::usage(format!("{address}: no such address (HOST:PORT is wanted)"))
+                Trouble::usage(format!(
+                    "{address}: cannot resolve this address; expected HOST:PORT"
+                ))
             })?);
         }
         let password = self.connection().secret()?;

@@ -1,4 +1,4 @@
-//! Replies of a Redis server, as far as a benchmark looks at them: good, nothing there, or an error.
+//! Classifies Redis replies for the benchmark: success, missing key, or error.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! What was measured, for people and for programs.
+//! The results of a benchmark, as a table and as JSON.
 
 use std::collections::BTreeMap;
 use std::path::Path;

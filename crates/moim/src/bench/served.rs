@@ -1,7 +1,7 @@
-//! How long reads took within the servers, those that memory answered and those that waited for a disk apart: nodes of
-//! Moim say so in `INFO stats`, and what was added to it during a run is the run's.
+//! The latency of reads inside the servers, separately for reads from memory and from disk.
 //!
-//! Only bounds of buckets are known, so a quantile may be a fifth too high. Other servers say nothing of the kind.
+//! Moim nodes report histograms in `INFO stats`, and the benchmark takes the difference between two readings. Only the
+//! bucket bounds are known, so a quantile may be up to a fifth too high. Other servers do not report these figures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! One connection to a server that speaks the Redis protocol: commands as bytes, and replies as they come.
+//! One connection to a server that speaks the Redis protocol. It sends encoded commands and reads their replies.
 
 use std::io;
 use std::pin::Pin;
@@ -34,8 +34,9 @@ impl Server {
     /// The next reply; what follows it stays.
     pub(super) async fn reply(&mut self) -> io::Result<Reply> {
         loop {
-            let taken = reply::take(&self.unread[self.taken..])
-                .map_err(|_no_reply| io::Error::other("this is no Redis server"))?;
+            let taken = reply::take(&self.unread[self.taken..]).map_err(|_no_reply| {
+                io::Error::other("the server does not speak the Redis protocol")
+            })?;
             if let Some((reply, length)) = taken {
                 self.taken += length;
                 return Ok(reply);

@@ -1,6 +1,7 @@
-//! Which node of a Redis Cluster serves which slot.
+//! The slot table of a Redis Cluster.
 //!
-//! Asked once, before the load: a benchmark of a cluster that is changed meanwhile counts `-MOVED` as errors.
+//! The benchmark reads it once, before the load starts. If the cluster changes during the run, `-MOVED` replies count
+//! as errors.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -74,7 +75,7 @@ pub(super) fn fetch(
             length => bytes.extend_from_slice(&piece[..length]),
         }
     }
-    Err(io::Error::other("the answer does not end"))
+    Err(io::Error::other("the reply is incomplete"))
 }
 
 /// A bulk string, once all of it is there.
@@ -107,7 +108,7 @@ fn parse(text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
         }
     }
     match table.iter().position(|&master| master == usize::MAX) {
-        Some(slot) => Err(format!("nobody serves slot {slot}")),
+        Some(slot) => Err(format!("no node serves slot {slot}")),
         None => Ok((masters, SlotTable(table))),
     }
 }

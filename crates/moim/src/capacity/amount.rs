@@ -1,4 +1,4 @@
-//! Amounts as people write them: `2KB`, `1.5 TiB`, `200k`, `1,000,000`, `99.999 %`.
+//! Parses amounts as people write them: `2KB`, `1.5 TiB`, `200k`, `1,000,000`, `99.999 %`.
 
 /// Units of sizes. Disks are sold in powers of ten; whoever means powers of two says so.
 const SIZES: [(&str, f64); 10] = [
@@ -23,13 +23,13 @@ const AMOUNT_MAX: f64 = 1e18;
 /// Bytes.
 pub(super) fn bytes(text: &str) -> Result<f64, String> {
     amount(text, &SIZES)
-        .ok_or_else(|| format!("'{text}' is no size: write it as 2KB, 500GB or 1.5TiB"))
+        .ok_or_else(|| format!("'{text}' is not a size: write it as 2KB, 500GB or 1.5TiB"))
 }
 
 /// How many there are of something.
 pub(super) fn count(text: &str) -> Result<f64, String> {
     amount(text, &COUNTS)
-        .ok_or_else(|| format!("'{text}' is no number: write it as 200k, 50M or 1,000,000"))
+        .ok_or_else(|| format!("'{text}' is not a number: write it as 200k, 50M or 1,000,000"))
 }
 
 /// A part of a whole, from 0 to 1.
@@ -38,13 +38,13 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
     let percent = number.filter(|percent| (0.0..=100.0).contains(percent));
     percent
         .map(|percent| percent / 100.0)
-        .ok_or_else(|| format!("'{text}' is no share: write it as 80% or 99.999%"))
+        .ok_or_else(|| format!("'{text}' is not a percentage: write it as 80% or 99.999%"))
 }
 
 /// Milliseconds.
 pub(super) fn duration(text: &str) -> Result<u64, String> {
     match moim_api::duration::parse_ms(text)? {
-        0 => Err("it must be longer than nothing".to_owned()),
+        0 => Err("the duration must be greater than zero".to_owned()),
         ms => Ok(ms),
     }
 }
@@ -132,11 +132,11 @@ mod tests {
     #[test]
     fn what_could_be_meant_otherwise_is_refused() {
         for text in ["", "GB", "2XB", "-1", "1e3", "inf", "nan", "2KB2", "9999999TB"] {
-            assert!(bytes(text).unwrap_err().contains("is no size"), "{text}");
+            assert!(bytes(text).unwrap_err().contains("is not a size"), "{text}");
         }
-        assert!(count("2KB").unwrap_err().contains("is no number"));
+        assert!(count("2KB").unwrap_err().contains("is not a number"));
         for text in ["0.8", "80", "101%", "-1%", "nan%"] {
-            assert!(share(text).unwrap_err().contains("is no share"), "{text}");
+            assert!(share(text).unwrap_err().contains("is not a percentage"), "{text}");
         }
         assert!(duration("0s").is_err() && duration("10").is_err());
     }

@@ -1,9 +1,10 @@
-//! How often a quorum of copies is there, if servers and zones fail independently of each other.
+//! Calculates how often a quorum of copies is available, if servers and zones fail independently.
 //!
-//! The model: a server is up for a while, then down for a while, and so is each zone with all that is in it; both have known
-//! means, and nothing else fails. The part of the time that something is down then is `down / (up + down)`, whatever the
-//! durations are distributed like, so chances can be multiplied and nothing has to be simulated; a test compares with a
-//! simulation on a real ring. What fails together in other ways, as by a mistake of an operator, is not in it.
+//! In the model, each server and each zone alternates between up and down, with known mean times. It is then down for
+//! the fraction `down / (up + down)` of the time, whatever the distribution of the durations. The probabilities can
+//! therefore be multiplied, and no simulation is needed. A test compares the result with a simulation on a real ring.
+//!
+//! The model does not cover other correlated failures, such as an operator's mistake.
 
 use serde::Serialize;
 

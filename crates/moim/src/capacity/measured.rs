@@ -1,4 +1,5 @@
-//! What an operation costs: measured once for the documentation, or by `moim bench --json FILE` on the user's own machines.
+//! The CPU cost of an operation. It is either the figure from the manual, or measured on the user's machines with `moim
+//! bench --json FILE`.
 
 use std::path::Path;
 
@@ -57,18 +58,20 @@ pub(super) fn read(path: &Path) -> Result<Report, Trouble> {
     let fault = |what: String| Trouble::usage(format!("--measured {}: {what}", path.display()));
     let size = std::fs::metadata(path).map_err(|error| fault(error.to_string()))?.len();
     if size > FILE_BYTES_MAX {
-        return Err(fault("it is too large for what `moim bench --json FILE` writes".to_owned()));
+        return Err(fault(
+            "the file is too large to be the output of `moim bench --json FILE`".to_owned(),
+        ));
     }
     let text = read_text(path).map_err(fault)?;
     parse(&text).map_err(fault)
 }
 
 fn parse(text: &str) -> Result<Report, String> {
-    let report: Report = serde_json::from_str(text)
-        .map_err(|error| format!("it is not what `moim bench --json FILE` writes: {error}"))?;
+    let report: Report = serde_json::from_str(text).map_err(|error| {
+        format!("the file is not the output of `moim bench --json FILE`: {error}")
+    })?;
     let Some(Cpu { seconds, servers }) = report.cpu else {
-        return Err("it does not say what processor time the servers took: run `moim bench` of this version, without \
-                    --redis"
+        return Err("the file does not contain the servers' processor time: run `moim bench` of this version, without --redis"
             .to_owned());
     };
     let figures =
@@ -76,7 +79,7 @@ fn parse(text: &str) -> Result<Report, String> {
     if figures.iter().any(|figure| *figure <= 0.0)
         || report.reads.count + report.writes.count <= 0.0
     {
-        return Err("nothing was answered in that time: measure longer".to_owned());
+        return Err("no request was answered during the measurement; measure for longer".to_owned());
     }
     Ok(report)
 }

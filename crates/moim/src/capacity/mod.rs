@@ -1,7 +1,7 @@
-//! `moim plan`: how many servers a workload needs, and what would be left over.
+//! `moim plan`: estimates how many servers a workload needs, and how much headroom they have.
 //!
-//! `model` is the arithmetic, `availability` the chances, `measured` what operations cost; all of them are functions of their
-//! arguments. What was assumed is printed with the answer, so that nobody has to trust it.
+//! `model` does the arithmetic, `availability` the probabilities, and `measured` supplies the cost of operations. All
+//! of them are pure functions. The command prints its assumptions with the answer, so that the user can check them.
 
 mod amount;
 mod availability;
@@ -28,54 +28,55 @@ Examples:
   moim plan --reads 1M --writes 200k --keys 50M --p99 10ms --availability 99.999% --zones 3
   moim plan --used 2TB --grow 3TB --disk 500GB --servers 10     would ten servers do?")]
 pub(crate) struct Arguments {
-    /// Reads a second.
+    /// Reads per second.
     #[arg(long, value_name = "COUNT", default_value = "0", value_parser = amount::count)]
     reads: f64,
-    /// Writes a second.
+    /// Writes per second.
     #[arg(long, value_name = "COUNT", default_value = "0", value_parser = amount::count)]
     writes: f64,
-    /// How many keys there are.
+    /// The number of keys.
     #[arg(long, value_name = "COUNT", group = "data", value_parser = amount::count)]
     keys: Option<f64>,
-    /// Instead of --keys: what the disks of all servers hold together, all copies counted.
+    /// The disk space in use on all servers together, counting all copies. Use it instead of --keys.
     #[arg(long, value_name = "SIZE", group = "data", value_parser = amount::bytes)]
     used: Option<f64>,
-    /// By how much that will grow, all copies counted.
+    /// The expected growth of the data, counting all copies.
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = amount::bytes)]
     grow: f64,
-    /// Key and value together.
+    /// The size of a key and its value together.
     #[arg(long, value_name = "SIZE", default_value = "2KB", value_parser = amount::bytes)]
     value_size: f64,
     /// Copies of each value.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
     copies: u32,
-    /// The least part of the data that memory is to hold.
+    /// The minimum share of the data that must fit in memory.
     #[arg(long, value_name = "SHARE", default_value = "0%", value_parser = amount::share)]
     in_memory: f64,
-    /// Clients do not know Redis Cluster, and ask any node.
+    /// Assume that clients are not Redis Cluster clients, and send each request to any node.
     #[arg(long)]
     plain_clients: bool,
-    /// The 99th percentile of latencies that is wanted.
+    /// The target for the 99th percentile of latency.
     #[arg(long, value_name = "DURATION", value_parser = amount::duration)]
     p99: Option<u64>,
-    /// The part of the requests that must find a quorum.
+    /// The share of requests that must find a quorum.
     #[arg(long, value_name = "SHARE", value_parser = amount::share)]
     availability: Option<f64>,
-    /// Look at so many servers, rather than at the least number that is enough.
+    /// Evaluate this number of servers, instead of the smallest sufficient number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(SERVERS_MAX)))]
     servers: Option<u32>,
     #[command(flatten)]
     machine: MachineFlags,
     #[command(flatten)]
     failures: FailureFlags,
-    /// What operations cost, from `moim bench --json FILE` on such machines; may be repeated, as for reads and writes alone.
+    /// Take the cost of operations from the output of `moim bench --json FILE`. Repeat it to give separate runs for reads
+    /// and writes.
     #[arg(long, value_name = "FILE")]
     measured: Vec<PathBuf>,
     #[command(flatten)]
     output: Output,
 }
 
-/// What each server has.
+/// The resources of each server.
 #[derive(Clone, Debug, Args)]
 struct MachineFlags {
     /// Cores of a machine.
@@ -95,7 +96,7 @@ struct MachineFlags {
     cores_used: f64,
 }
 
-/// What fails how often. The defaults are assumptions.
+/// How often servers and zones fail. The defaults are assumptions.
 #[derive(Clone, Debug, Args)]
 struct FailureFlags {
     /// Zones that the servers are spread over.
@@ -104,13 +105,13 @@ struct FailureFlags {
     /// How long a server runs between two failures.
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = amount::duration)]
     server_fails_after: u64,
-    /// How long it is then away.
+    /// How long a failed server stays down.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = amount::duration)]
     server_back_after: u64,
     /// How long a zone works between two failures.
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = amount::duration)]
     zone_fails_after: u64,
-    /// How long all of it is then away.
+    /// How long a failed zone stays down.
     #[arg(long, value_name = "DURATION", default_value = "4h", value_parser = amount::duration)]
     zone_back_after: u64,
 }
@@ -169,7 +170,7 @@ impl Arguments {
             ("--cores-used", cores_used),
         ];
         if let Some((flag, _)) = positive.iter().find(|(_, amount)| *amount <= 0.0) {
-            return Err(Trouble::usage(format!("{flag}: more than nothing is expected")));
+            return Err(Trouble::usage(format!("{flag}: must be greater than zero")));
         }
         let data = self.used.map(Data::UsedBytes).or_else(|| self.keys.map(Data::Keys));
         Ok(Model {
@@ -208,7 +209,8 @@ impl FailureFlags {
 fn too_much(model: &Model, resource: Resource) -> Trouble {
     let log = amount::show_bytes(model.server_memory_bytes());
     let remedy = match resource {
-        Resource::Processors => "take machines with more cores (--cores), or several clusters: each has 1,000 nodes at the most, of a core each".to_owned(),
+        Resource::Processors => "take machines with more cores (--cores), or several clusters: a cluster has at most 1,000 nodes, and \
+                each node uses one core".to_owned(),
         Resource::Memory => {
             "take machines with more memory (--memory), or hold less in it (--in-memory)".to_owned()
         }

@@ -1,7 +1,8 @@
-//! How many servers a workload needs: a pure function of the workload, the machines, and what operations cost.
+//! Calculates how many servers a workload needs, from the workload, the machines and the cost of operations.
 //!
-//! Each resource wants a number of servers for itself, the least with which its share in use stays below a bound; the
-//! largest of these numbers decides. Servers are equal, each on a machine of its own, and have equal parts of data and load.
+//! For each resource, the model finds the smallest number of servers that keeps its use below a limit. The largest of
+//! these numbers is the answer. All servers are assumed to be equal, to have a machine each, and to get equal shares of
+//! data and load.
 
 use serde::Serialize;
 

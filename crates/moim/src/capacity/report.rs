@@ -1,4 +1,4 @@
-//! The answer of `moim plan`, for people and for programs.
+//! The answer of `moim plan`, as text and as JSON.
 
 use serde::Serialize;
 
@@ -173,9 +173,9 @@ impl Answer {
                 )]
                 let is_kept = p99_ms <= wanted_ms as f64;
                 let verdict = if is_kept {
-                    "kept"
+                    "met"
                 } else {
-                    "NOT kept: allow less of the processors (--cores-used)"
+                    "NOT met: lower the limit on processor use (--cores-used)"
                 };
                 format!("{wanted}, {} ms measured at this load or more: {verdict}", show(p99_ms))
             }
@@ -192,10 +192,10 @@ impl Answer {
         match self.wanted.availability {
             None => found,
             Some(wanted) if 1.0 - key >= wanted => {
-                format!("{found}; {} wanted: kept", show_share(wanted))
+                format!("{found}; {} wanted: met", show_share(wanted))
             }
             Some(wanted) => format!(
-                "{found}; {} wanted: NOT kept: take more zones (--zones) or copies (--copies)",
+                "{found}; {} wanted: NOT met: use more zones (--zones) or copies (--copies)",
                 show_share(wanted)
             ),
         }

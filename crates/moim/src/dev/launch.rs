@@ -1,4 +1,4 @@
-//! Starting nodes, and waiting until they serve.
+//! Starts the nodes of a development cluster, and waits until they serve.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};

@@ -1,4 +1,4 @@
-//! `moim dev add` and `moim dev remove`: the cluster grows and shrinks while it runs.
+//! `moim dev add` and `moim dev remove`: add nodes to a running development cluster, and remove them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,7 +53,8 @@ pub(super) fn add(data: &Path) -> Ended {
         return Err(trouble);
     }
     print::note(&format!(
-        "node {number} has joined: redis {}, http://{}/, process {}; its share comes (Ctrl-C stops looking, not that)",
+        "node {number} has joined: redis {}, http://{}/, process {}; it is receiving its share of the data \
+         (Ctrl-C stops waiting; the transfer continues)",
         state.plan.address("redis", number),
         state.plan.address("http", number),
         launched[0].process.pid,
@@ -80,11 +81,11 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     let state = home.state()?;
     state.plan.check(number)?;
     let (kind, what) = match state.look(number) {
-        Seen::Running => (ChangeKind::Leave, "hands over what it has"),
-        Seen::Gone => (ChangeKind::Remove, "is gone: the others take over what it had"),
+        Seen::Running => (ChangeKind::Leave, "is handing over its data"),
+        Seen::Gone => (ChangeKind::Remove, "is down, so the other nodes are restoring its copies"),
         Seen::Paused => {
             return Err(Trouble::failed(format!(
-                "node {number} is paused: `moim dev start {number}` lets it go on, and then it can leave"
+                "node {number} is paused: `moim dev start {number}` resumes it, and then it can leave"
             )));
         }
     };
@@ -96,14 +97,16 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
         plan(&mut change, kind)?;
         change.begin()?;
         mark_leaving(home, number)?;
-        print::note(&format!("node {number} {what} (Ctrl-C stops looking, not that)"));
+        print::note(&format!(
+            "node {number} {what} (Ctrl-C stops waiting; the transfer continues)"
+        ));
         change.follow()?;
     }
     let began = Instant::now();
     while state.look(number) != Seen::Gone {
         if began.elapsed() > END_PATIENCE {
             return Err(Trouble::failed(format!(
-                "node {number} has left and does not end; its log is {}",
+                "node {number} has left, but its process is still running; its log is {}",
                 home.log(number).display()
             )));
         }
@@ -155,7 +158,9 @@ fn someone(state: &State, except: Option<u16>) -> Result<Node, Trouble> {
     let found = found.ok_or_else(|| {
         Trouble::failed(match except {
             Some(number) => {
-                format!("no node but {number} runs, and nobody would take over what it has")
+                format!(
+                    "node {number} is the only running node, so no node could take over its data"
+                )
             }
             None => "no node runs: `moim dev` starts the whole cluster".to_owned(),
         })
@@ -178,7 +183,7 @@ impl Plan {
         let number = self.nodes + 1;
         if number > super::plan::NUMBER_MAX {
             return Err(Trouble::failed(format!(
-                "node {number} has no ports: numbers go up to {}, and are not used again",
+                "node {number} has no ports: node numbers go up to {} and are never reused",
                 super::plan::NUMBER_MAX
             )));
         }

@@ -1,10 +1,11 @@
-//! `moim dev`: a whole cluster on this machine, each node a process of its own, to try things out and to break.
+//! `moim dev`: runs a cluster on this machine for experiments, with one process for each node.
 //!
-//! The cluster lives in a directory: `node-N` holds data and log of node N, `dev.json` what was started. Any terminal
-//! can play with it: nothing is kept in the process that started it, which only waits, and stops all at the end.
+//! The cluster's state is in a directory. `node-N` holds the data and log of node N, and `dev.json` lists the
+//! processes. The command that started the cluster only waits and stops the nodes at the end, so subcommands work from
+//! any terminal.
 //!
-//! Invariant: no signal goes to a process that was not started here. A process is known by its number *and* the
-//! moment it began (numbers are reused), and signals go through a handle that was taken before that was checked.
+//! `moim dev` never signals a process that it did not start. Process ids are reused, so it identifies a process by its
+//! id and its start time. It opens a handle to the process before that check, and sends signals through the handle.
 
 mod launch;
 mod members;
@@ -32,7 +33,7 @@ const DATA_DEFAULT: &str = "moim-data";
 /// `moim dev`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Keep the cluster here.
+    /// The directory for the cluster's data and logs.
     #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT, global = true)]
     data: PathBuf,
     #[command(flatten)]
@@ -44,28 +45,28 @@ pub(crate) struct Arguments {
     play: Option<Play>,
 }
 
-/// What a cluster is to be like. What is not said is as it was, or the default.
+/// The requested layout. An omitted flag keeps its value from the last start, or has its default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 struct Wishes {
-    /// Nodes [default: 3 in each data centre]
+    /// The number of nodes [default: 3 in each data centre]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     nodes: Option<u16>,
-    /// Nodes in each of them, sharing a process and a machine; each has ports of its own for Redis Cluster clients and
-    /// other nodes, in a row [default: 1]
+    /// The number of shards in each node's process. Each shard has its own consecutive ports for Redis Cluster clients and
+    /// peers [default: 1]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..=16))]
     shards: Option<u16>,
-    /// Spread them over so many zones [default: 1]
+    /// Spread the nodes over this many zones [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     zones: Option<u16>,
-    /// Spread them over so many data centres, each with up to three copies of everything; a request is done when its own has a
-    /// majority of them [default: 1]
+    /// Spread the nodes over this many data centres, each with up to three copies of every key. A request waits for a
+    /// majority of the copies in its own data centre [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=5))]
     dcs: Option<u16>,
-    /// How far apart data centres are: what a message there and the answer take together [default: 0ms]
+    /// The simulated round-trip time between data centres [default: 0ms]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     delay: Option<u64>,
-    /// Node i listens for Redis on this plus i, for Redis Cluster clients on 100 more, for HTTP on 1000 more, for
-    /// other nodes on 2000 more [default: 7000]
+    /// Node i has its Redis port at this number plus i. Its cluster port is 100 higher, its HTTP port 1000 higher, and its
+    /// peer port 2000 higher [default: 7000]
     #[arg(long, value_name = "PORT")]
     base_port: Option<u16>,
     /// Define a namespace; may be repeated [default: carts:conflict=siblings,sloppy=false]
@@ -86,21 +87,21 @@ fn engines() -> PossibleValuesParser {
 enum Play {
     /// Stop the cluster; `moim dev` starts it again.
     Stop,
-    /// Show what runs.
+    /// Show the nodes and their state.
     Status(Output),
     /// Kill nodes at once, as `kill -9` does.
     Kill(Numbers),
-    /// Start nodes that were stopped or killed, and let paused ones go on.
+    /// Start nodes that were stopped or killed, and resume paused ones.
     Start(Numbers),
     /// Freeze nodes: they keep their connections and answer nothing.
     Pause(Numbers),
     /// Add a node on the next ports; it joins and gets its share.
     Add,
-    /// Take nodes out of the cluster: they hand over what they have, and end. Those that are gone are given up.
+    /// Take nodes out of the cluster: running nodes hand over their data and exit, and dead nodes are removed.
     Remove(Numbers),
     /// Cut nodes off from the others; clients still reach them.
     Cut(Cuts),
-    /// Let nodes that were cut off reach the others again.
+    /// Reconnect nodes that were cut off.
     Heal(AnyNumbers),
 }
 
@@ -112,7 +113,7 @@ struct Numbers {
     nodes: Vec<u16>,
 }
 
-/// Which nodes, and from whom.
+/// The nodes to cut off.
 #[derive(Debug, Args)]
 struct Cuts {
     /// Numbers of nodes, from 1; with --dc, none means all.
@@ -136,7 +137,9 @@ impl Arguments {
         let Self { data, wishes, detach, play } = self;
         let Some(play) = play else { return up::run(&data, &wishes, detach) };
         if wishes != Wishes::default() || detach {
-            return Err(Trouble::usage("flags other than --data belong to `moim dev` alone"));
+            return Err(Trouble::usage(
+                "subcommands of `moim dev` take only --data; the other flags apply when the cluster is started",
+            ));
         }
         match play {
             Play::Stop => play::stop(&data),

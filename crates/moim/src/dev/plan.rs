@@ -1,4 +1,4 @@
-//! What a cluster is like: how many nodes, where they listen, and with which flags they run.
+//! The layout of a development cluster: its nodes, their ports and their flags.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -144,8 +144,8 @@ impl Plan {
             fixed.iter().find(|(_, wished, was)| is_fixed && wished != was)
         {
             return Err(Trouble::usage(format!(
-                "--{flag} {wished}: the cluster in this directory was founded with {was}, which cannot be changed \
-                 yet; found another one in another directory (--data)"
+                "--{flag} {wished}: the cluster in this directory was founded with {was}, which cannot be changed; create \
+                a new cluster in another directory (--data)"
             )));
         }
         match plan.base_port.checked_add(2_000 + plan.nodes * plan.shards) {
@@ -282,8 +282,8 @@ impl Plan {
             let address = format!("127.0.0.1:{port}");
             if let Err(error) = TcpListener::bind(&address) {
                 return Err(Trouble::failed(format!(
-                    "node {number} cannot listen on {address} ({what}): {error}; stop what runs there, or choose \
-                     other ports with --base-port"
+                    "node {number} cannot listen on {address} ({what}): {error}; stop the program that uses the port, or \
+                choose other ports with --base-port"
                 )));
             }
         }

@@ -1,4 +1,4 @@
-//! What any terminal can do to a running cluster.
+//! Subcommands that act on a running development cluster: stop, status, kill, start, pause, cut and heal.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ pub(super) fn stop(data: &Path) -> Ended {
 pub(super) fn kill(data: &Path, nodes: &[u16]) -> Ended {
     signal(data, nodes, Signal::KILL, |number| {
         format!(
-            "node {number} is killed: the others go on without it; `moim dev start {number}` brings it back"
+            "node {number} is killed: the others continue without it; `moim dev start {number}` brings it back"
         )
     })?;
     let state = Home::find(data)?.state()?;
@@ -46,7 +46,7 @@ pub(super) fn kill(data: &Path, nodes: &[u16]) -> Ended {
     while let Some(number) = nodes.iter().find(|number| state.look(**number) != Seen::Gone) {
         if began.elapsed() > DEATH_PATIENCE {
             return Err(Trouble::failed(format!(
-                "node {number} is killed and does not end: does its disk answer?"
+                "node {number} was killed but has not exited; it may be waiting for its disk"
             )));
         }
         std::thread::sleep(DEATH_LOOK);
@@ -58,8 +58,8 @@ pub(super) fn kill(data: &Path, nodes: &[u16]) -> Ended {
 pub(super) fn pause(data: &Path, nodes: &[u16]) -> Ended {
     signal(data, nodes, Signal::STOP, |number| {
         format!(
-            "node {number} is paused: it keeps its connections and answers nothing; `moim dev start {number}` \
-                 lets it go on"
+            "node {number} is paused: it keeps its connections and answers nothing; `moim dev start {number}` resumes \
+             it"
         )
     })
 }
@@ -154,7 +154,7 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
         home.write(&state)?;
         print::note(&match away {
             Some((_, from)) => format!(
-                "node {number} is cut off from {from}; clients still reach it; `moim dev heal {number}` ends it"
+                "node {number} is cut off from {from}; clients still reach it; `moim dev heal {number}` reconnects it"
             ),
             None => format!("node {number} reaches the others again"),
         });

@@ -1,4 +1,4 @@
-//! A process that was started here, and no other.
+//! Identifies a process that `moim dev` started, so that signals cannot reach another process with the same id.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! What was started in a directory: `dev.json`, so that any terminal can play.
+//! `dev.json`: the file that records a development cluster's layout and processes, so that subcommands can find them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -43,7 +43,7 @@ impl Home {
         match directory.canonicalize() {
             Ok(directory) if directory.join(STATE_FILE).exists() => Ok(Self { directory }),
             _ => Err(Trouble::failed(format!(
-                "there is no cluster in {}: `moim dev` founds one, --data names its directory",
+                "there is no cluster in {}: run `moim dev` to create one, or name its directory with --data",
                 directory.display()
             ))),
         }

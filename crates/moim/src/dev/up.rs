@@ -1,4 +1,4 @@
-//! `moim dev` itself: starts all nodes, says where they are, and waits until it is told to stop.
+//! `moim dev` without a subcommand: starts all nodes, prints their addresses, and waits for a signal to stop them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -121,7 +121,9 @@ fn launch_all(home: &Home, state: &mut State, launched: &mut Vec<Launched>) -> R
 fn watch(home: &Home, mut state: State, launched: &mut [Launched], signals: &Signals) -> Ended {
     let ended = look_after(home, &mut state, launched, signals);
     if ended.is_err() && !state.living().is_empty() {
-        print::note("stopping the nodes: what runs here can no longer be read or written");
+        print::note(
+            "stopping the nodes: the cluster's state file can no longer be read or written",
+        );
         stop_processes(&state, || signals.heard())?;
     }
     reap(launched);
@@ -166,7 +168,7 @@ fn look_after(
 fn news(number: u16, seen: Seen) -> String {
     match seen {
         Seen::Gone => format!("node {number} is gone; `moim dev start {number}` brings it back"),
-        Seen::Paused => format!("node {number} is paused; `moim dev start {number}` lets it go on"),
+        Seen::Paused => format!("node {number} is paused; `moim dev start {number}` resumes it"),
         Seen::Running => format!("node {number} runs again"),
     }
 }
@@ -189,14 +191,16 @@ pub(super) fn stop(home: &Home, hurry: impl FnMut() -> bool) -> Ended {
     state.processes.clear();
     state.cut.clear();
     home.write(&state).map_err(|trouble| {
-        Trouble::failed(format!("all nodes are stopped, and that cannot be kept: {trouble}"))
+        Trouble::failed(format!(
+            "all nodes are stopped, but the state file could not be updated: {trouble}"
+        ))
     })?;
     if !killed.is_empty() {
         let numbers = killed.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         print::note(&format!("nodes that did not stop in time were killed: {numbers}"));
     }
     let kept = if state.plan.keeps() {
-        format!("`moim dev{}` goes on from here", data_flag(home))
+        format!("`moim dev{}` starts them again with their data", data_flag(home))
     } else {
         "the memory engine kept nothing".to_owned()
     };
@@ -307,7 +311,7 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
     let kept = if plan.keeps() {
         format!("Data and logs are in {data}")
     } else {
-        format!("Logs are in {data}; data is in memory alone and gone when the nodes end")
+        format!("Logs are in {data}; data is only in memory and is lost when the nodes stop")
     };
     let caution = version::caution()
         .map_or_else(String::new, |caution| format!("\nThe nodes were {caution}."));

@@ -1,4 +1,4 @@
-//! `ACL`, for the one user there is.
+//! `ACL`. The only user is `default`.
 
 use super::super::encode::Reply;
 use super::super::login::DEFAULT_USER;
@@ -85,6 +85,6 @@ pub(super) fn getuser(call: &Call<'_>) -> Decided {
 
 pub(super) fn not_yet(_call: &Call<'_>) -> Decided {
     Err(Reply::error(
-        "ERR users are not served yet: there is one, 'default', with the password of the configuration",
+        "ERR users cannot be changed: the only user is 'default', and its password is set in the configuration",
     ))
 }

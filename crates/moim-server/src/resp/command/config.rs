@@ -1,5 +1,7 @@
-//! `CONFIG`: settings that clients and tools of Redis ask for. A few are real. The others say how things are, and can be
-//! set to just that: whoever asks for what Moim does not do is told so, and how to go on.
+//! `CONFIG`: the settings that Redis clients and tools ask for.
+//!
+//! A few of them can be changed. The others describe how Moim behaves, and `CONFIG SET` accepts only their current
+//! value. For any other value, the error explains why Moim cannot do that and what to do instead.
 
 use std::collections::BTreeMap;
 
@@ -24,19 +26,18 @@ enum Kind {
     Fixed(&'static str),
 }
 
-const EVENTS: &str = "no events are sent when keys change or expire, as no node sees all writes. Go on without them: \
-                      ConfigureRedisAction.NO_OP in Spring Session, an empty keyspaceNotificationsConfigParameter in \
-                      Spring Data, polling elsewhere";
-const KEPT: &str = "every acknowledged write is kept at once, as node.durability in the configuration says; there are no \
-                    snapshots and no file to append to";
+const EVENTS: &str = "Moim sends no events when keys change or expire. Use ConfigureRedisAction.NO_OP in Spring Session, an \
+                empty keyspaceNotificationsConfigParameter in Spring Data, or polling";
+const KEPT: &str = "every write is stored before it is acknowledged, as set by node.durability; Moim has no snapshots and no \
+                append-only file";
 const NO_REPLICAS: &str = "all nodes are equal, so there are no replicas to protect from writes";
 const STRINGS: &str = "values are strings, so there is no such encoding to choose";
 const NO_EVICTION: &str = "nothing is evicted: give values an expiry, or the nodes more disk";
 const LATENCY: &str =
     "events are not recorded one by one: see LATENCY HISTOGRAM, SLOWLOG and /metrics";
-const ALLOCATOR: &str = "the allocator gives memory back by itself";
+const ALLOCATOR: &str = "the allocator returns unused memory automatically";
 const NO_TICK: &str = "background work has no fixed frequency";
-const SCRIPTS: &str = "the time that scripts may take is fixed";
+const SCRIPTS: &str = "the time limit of scripts follows from node.script_steps_max";
 const BUFFERS: &str = "the limits of buffers follow from node.memory_bytes in the configuration";
 
 const OF_CONFIGURATION: &str = "it is set in the node's configuration";
@@ -164,7 +165,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
     let (named, limit) = (call.len() - 2, SETTINGS.len());
     if named > limit {
         return Err(Reply::error(format!(
-            "ERR {named} patterns, the limit is {limit}: there are no more settings; name each once"
+            "ERR {named} patterns, the limit is {limit}, which is the number of settings; name each setting only once"
         )));
     }
     let configuration = call.server().configuration.borrow();

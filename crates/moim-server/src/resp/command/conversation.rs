@@ -1,4 +1,4 @@
-//! Commands about the conversation itself: who speaks, in which protocol, about which namespace.
+//! Commands that set up a connection: logging in, and choosing the protocol version and the namespace.
 
 use std::time::{Duration, Instant};
 

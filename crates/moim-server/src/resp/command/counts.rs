@@ -1,7 +1,7 @@
-//! How many keys partitions hold, as their owners sum it up for comparisons among themselves: no key is read.
+//! Key counts of partitions. The owners maintain these counts for anti-entropy, so getting them reads no keys.
 //!
-//! Whoever wants all keys passes over partitions that hold none, which in a small database are nearly all. Whoever wants
-//! only their number takes it from here where it is exact.
+//! Commands that list all keys use the counts to skip empty partitions; in a small database, nearly all are empty.
+//! Commands that only count keys use them directly where they are exact.
 
 use std::collections::BTreeMap;
 

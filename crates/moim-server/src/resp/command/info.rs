@@ -1,5 +1,5 @@
-//! `INFO`: what clients, exporters and dashboards of Redis read, with the truth about this node in it. A field of Redis
-//! that would have none is left out.
+//! `INFO`: the fields that Redis clients, exporters and dashboards read, with this node's values. Fields that have no
+//! meaning in Moim are left out.
 
 use std::fmt::Write as _;
 

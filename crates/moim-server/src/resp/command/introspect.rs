@@ -1,4 +1,4 @@
-//! `COMMAND`, and `HELP` of every command with subcommands: all from the table.
+//! `COMMAND`, and the `HELP` subcommand of other commands. All replies are generated from the command table.
 
 use super::super::encode::Reply;
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
@@ -28,7 +28,8 @@ pub(super) fn check_names(call: &Call<'_>) -> Result<(), Reply> {
     let (named, limit) = (call.len() - 2, table::listed().count());
     if named > limit {
         return Err(Reply::error(format!(
-            "ERR {named} commands named, the limit is {limit}: there are no more; name each once"
+            "ERR {named} commands named, the limit is {limit}, which is the number of commands; name each command \
+             only once"
         )));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Commands of many keys. Their requests are made and sent a window at a time, so that a command of a million keys takes
+//! Commands with many keys. Their requests are created and sent in batches, so that a command with a million keys needs
 //! little more memory than its own bytes.
 
 use std::rc::Rc;

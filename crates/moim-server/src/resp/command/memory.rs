@@ -1,4 +1,4 @@
-//! What this node keeps in memory: `INFO memory` and `MEMORY`.
+//! `MEMORY` and `INFO memory`: how this node uses its memory.
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
@@ -132,8 +132,8 @@ pub(super) fn doctor(call: &Call<'_>) -> Decided {
     let (used, budget) = (memory.used.sum(), memory.budget_bytes);
     let within = if budget == 0 || used <= budget { "keeps to" } else { "is beyond" };
     let text = format!(
-        "This node holds {} of memory and {within} its budget (node.memory_bytes) of {}. What is not used often is on \
-         disk only.\n",
+        "This node holds {} of memory and {within} its budget (node.memory_bytes) of {}. Rarely used values are \
+         kept only on disk.\n",
         human(used),
         human(budget)
     );

@@ -1,8 +1,9 @@
-//! Commands: how one is found, checked, run and answered.
+//! Looks up, checks and runs commands.
 //!
-//! There is one table of commands (`table`). Dispatch, arity errors and every `COMMAND …` answer come from it. A handler
-//! looks at the arguments and returns a [`Step`]; it never waits. Most steps are one request and the shape of its
-//! reply. A command that takes several requests in turn is a [`Task`], which runs while nothing else of its connection does.
+//! Dispatch, arity errors and the replies to `COMMAND` all come from one table (`table`). A handler examines the
+//! arguments and returns a [`Step`]; it never waits. Most steps consist of one request and the shape of its reply. A
+//! command that needs several requests in sequence is a [`Task`]. No other command of the connection runs beside a
+//! task.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
 

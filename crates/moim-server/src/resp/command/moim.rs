@@ -1,4 +1,5 @@
-//! Commands that Redis does not have: contexts and siblings, levels, and a look at the ring.
+//! The `MOIM.…` commands, which Redis does not have: contexts and siblings, consistency levels, and inspection of the
+//! ring.
 
 use moim_core::object::Context;
 use moim_core::quorum::Level;

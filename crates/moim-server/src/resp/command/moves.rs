@@ -230,8 +230,8 @@ impl Move {
     fn gave_up(&self) -> Reply {
         let left = if self.if_missing { "no value" } else { "an earlier value of it" };
         Reply::error(format!(
-            "ERR others wrote the key during each of {COPIES_PER_RENAME_MAX} attempts to rename it. It is as they left it, \
-             and the new name has {left}; try again when it is written less often"
+            "ERR other clients wrote the key during each of {COPIES_PER_RENAME_MAX} attempts to rename it. The key \
+             keeps their value, and the new name has {left}; retry when the key is written less often"
         ))
     }
 }

@@ -1,7 +1,7 @@
-//! Commands that there are not, and why.
+//! Errors for the Redis commands that Moim does not support.
 //!
-//! What Redis has and Moim does not have yet gets Redis's own words for an unknown command: libraries know them and fall
-//! back. What a store without leaders cannot keep says so, and why, because no later version will have it either.
+//! Most unsupported commands get Redis's own "unknown command" error, which libraries recognise and work around. The
+//! commands listed here get an error that gives the reason or an alternative.
 
 use moim_commands::before_nul;
 
@@ -13,25 +13,22 @@ use super::{Call, Decided};
 /// Characters of a client's words that are repeated in an error.
 const QUOTED_MAX: usize = 128;
 
-const BLOCKING: &str = "whoever waits must be served by one node in order, and no node of Moim leads a key; poll instead";
-const CHANNELS: &str =
-    "Moim keeps values and carries no messages between clients; use a message broker beside it";
-const STREAMS: &str =
-    "the order of a stream's entries needs one node that leads it, and no node of Moim leads a key";
+const BLOCKING: &str = "Moim has no blocking commands; poll instead";
+const CHANNELS: &str = "Moim has no pub/sub; use a separate message broker";
+const STREAMS: &str = "Moim has no streams; use a separate message broker";
 const REPLICATION: &str =
-    "every node of Moim is an equal, so there is no replica to appoint and no stream to follow";
+    "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
 const WATCHING: &str =
-    "a node sees only what comes to itself; SLOWLOG and `moim status --hot` tell what is asked for";
-const RING: &str =
-    "nodes join, leave and get their slots at a command of their operator: see `moim node --help`";
+    "a node sees only its own clients' commands; use SLOWLOG or `moim status --hot`";
+const RING: &str = "operators add and remove nodes with the moim command; see `moim node --help`";
 const STOPPING: &str =
-    "only its operator stops a node: SIGTERM does, and `moim node leave` for good";
-const HOLDING: &str = "a node cannot hold up what clients write through others";
-const COMPACTION: &str = "the commit log is compacted by itself";
-const COPYING: &str = "DUMP and RESTORE copy values, also to and from Redis";
-const INSIDE: &str = "it is about the inside of Redis's own process";
+    "clients cannot stop a node; send it SIGTERM, or remove it with `moim node leave`";
+const HOLDING: &str = "a node cannot pause the writes that clients send to other nodes";
+const COMPACTION: &str = "the commit log is compacted automatically";
+const COPYING: &str = "use DUMP and RESTORE to copy values, also to and from Redis";
+const INSIDE: &str = "it concerns the internals of Redis";
 const ATOMIC: &str =
-    "it would have to change all keys of two namespaces at one moment, on all nodes";
+    "it would have to change all keys of two namespaces on all nodes at the same moment";
 const TRACKING: &str =
     "a node does not see writes that other nodes take, so it cannot tell a client what has changed";
 

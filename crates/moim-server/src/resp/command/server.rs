@@ -1,4 +1,4 @@
-//! Small commands about the node, answered honestly where Redis's question has no meaning here.
+//! Small commands about the node, including those that have no effect in Moim but that clients expect to succeed.
 
 use moim_node::namespace::Namespace;
 

@@ -1,8 +1,10 @@
-//! Commands about all keys: they page through partitions, a bounded number of them at once.
+//! Commands about all keys, such as `SCAN` and `FLUSHDB`. They page through the partitions, a limited number at a time.
 //!
-//! A cursor is a partition and a hash, so the server remembers nothing between two calls of `SCAN`, any node takes up
-//! where another stopped, and a key that is there all the time is listed at least once, whatever moves meanwhile. On the
-//! cluster port these commands speak for the partitions this node leads, so that a client can add the nodes up.
+//! A cursor consists of a partition and a hash, so the server keeps no state between two calls of `SCAN`, and any node
+//! can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
+//!
+//! On the cluster port these commands cover only the partitions that this node leads, so that a client can add up the
+//! results of all nodes.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

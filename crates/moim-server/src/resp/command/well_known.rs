@@ -1,5 +1,5 @@
-//! Scripts that are known without having been sent: those with which locks are released and extended. Whoever asks for them
-//! by their SHA-1 alone is served by a node that has just started as well.
+//! The scripts that client libraries use to release and extend locks. They are built in, so that `EVALSHA` finds them
+//! even on a node that has just started.
 
 use super::script::NamedText;
 

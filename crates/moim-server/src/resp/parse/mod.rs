@@ -1,13 +1,14 @@
-//! Requests as they arrive: RESP arrays of bulk strings, and inline commands as people type them.
+//! Parses requests: RESP arrays of bulk strings, and inline commands as people type them.
 //!
-//! The parser owns no bytes. It walks over the connection's buffer as far as it has come, remembers where each argument
-//! lies, and goes on from there when more has arrived, so that a command cut at any byte is parsed once, not twice.
-//! Arguments are ranges into that buffer; whoever keeps one copies it.
+//! The parser owns no bytes. It scans the connection's buffer, records where each argument is, and continues from that
+//! point when more input arrives. A command that arrives in pieces is therefore parsed only once. Arguments are ranges
+//! of the buffer, so code that keeps an argument must copy it.
 //!
-//! A command that is too large is *spoiled*: it is followed to its end, so that the next one is found, and none of it is kept.
+//! A command that is too large is *spoiled*: the parser skips to its end without keeping any of it, so that it finds
+//! the next command.
 //!
-//! Invariants: nothing is allocated on a client's word (a declared length is checked against its limit and then only
-//! awaited); errors are Redis's own texts, because clients and their tests know them.
+//! The parser never allocates memory for a length that a client declares. It checks the length against its limit and
+//! waits for the bytes. Errors use Redis's texts, because clients and their tests recognise those.
 
 mod refusal;
 

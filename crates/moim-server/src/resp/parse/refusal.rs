@@ -1,4 +1,4 @@
-//! Why bytes are no request, or one that is not kept.
+//! The reasons why the parser rejects input: protocol errors, and commands that are too large.
 
 use std::fmt;
 
@@ -68,7 +68,8 @@ impl fmt::Display for Spoiled {
             ),
             Self::Command(limit) => write!(
                 f,
-                "TOOLARGE the command takes more than {limit} bytes, the limit for all its arguments together; send several"
+                "TOOLARGE the command takes more than {limit} bytes, which is the limit for all its arguments together; \
+                split it into several commands"
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! What the parser makes of whole, cut, wrong and arbitrary bytes.
+//! Tests of the parser with complete, split, invalid and random input.
 
 use super::*;
 use proptest::prelude::*;

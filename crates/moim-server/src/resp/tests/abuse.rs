@@ -1,4 +1,4 @@
-//! Clients that are slow, greedy, broken or hostile: each hurts itself and nobody else.
+//! Slow, greedy, broken and hostile clients must not affect other clients.
 
 use std::cell::Cell;
 use std::rc::Rc;

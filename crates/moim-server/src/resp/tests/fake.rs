@@ -1,6 +1,7 @@
-//! A map that answers as a node would, for scripts. It fails on demand (keys that begin with `!`), its clock stands still
-//! until it is told otherwise, and it is slower with writes than with reads, so that a pipeline which relies on the node
-//! for its order is found out.
+//! A fake node for the conversation tests, backed by a map.
+//!
+//! Requests for keys that begin with `!` fail. The clock moves only when a test moves it. Writes are slower than reads,
+//! so that tests notice a pipeline that relies on the node to keep its order.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

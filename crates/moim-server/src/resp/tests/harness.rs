@@ -1,4 +1,4 @@
-//! Servers to talk to, and a client that shows what they say.
+//! Test servers, and a client that turns their replies into readable text.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Whole conversations over real sockets.
+//! Tests of the Redis protocol over real sockets.
 
 mod abuse;
 mod atomicity;

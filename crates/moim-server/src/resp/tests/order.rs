@@ -1,4 +1,4 @@
-//! A pipeline is executed as if its commands came one by one.
+//! Pipelined commands must give the same results as commands that are sent one by one.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};

@@ -1,4 +1,4 @@
-//! How long a client is waited for, and from when on.
+//! Tests of the timeouts for idle and slow clients, and of when each timeout starts.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Clients that write before they read, or write more than is taken: as most libraries do.
+//! Tests with clients that write a whole pipeline before they read, as most libraries do, and with commands that are
+//! too large.
 
 use std::time::{Duration, Instant};
 
@@ -186,7 +187,7 @@ fn who_stops_in_the_middle_of_a_command_is_told() {
     with(settings, |ports| async move {
         let mut client = Client::connect(ports.plain).await;
         let answers = client.say(b"*2\r\n$3\r\nGET\r\n$5\r\nab", 2).await;
-        let told = "-ERR Protocol error: the rest of a command did not come within 100 ms";
+        let told = "-ERR Protocol error: the rest of a command did not arrive within 100 ms";
         assert_eq!(answers, [told, "<closed>"]);
     });
 }

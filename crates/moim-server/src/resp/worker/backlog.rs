@@ -1,9 +1,11 @@
-//! What waits while a client writes and does not read: replies behind those that are being written, and bytes that came
-//! behind the last command that could be executed.
+//! Buffers for a client that keeps writing without reading its replies.
 //!
-//! Most libraries write a pipeline whole before they read the first reply. Whoever stopped reading until replies are taken
-//! would have such a client wait for ever. So both are kept, in pieces of one buffer each: no piece is moved when it leaves,
-//! and the replies of a piece are whole, so that what a client does not take in time can end with a word.
+//! Most libraries write a whole pipeline before they read the first reply. If the server stopped reading until the
+//! client took its replies, both would wait forever. So the server keeps two queues: replies that it cannot write yet,
+//! and input that it cannot execute yet.
+//!
+//! Both queues consist of separate buffers, so nothing has to be copied when a buffer leaves. Each reply buffer holds
+//! only whole replies. The server can therefore drop the rest of the queue and still send a well-formed error.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,12 @@
-//! How a connection ends: when all is answered, behind a reply on a node that stops, or with a last word.
+//! Closes a connection: after all replies are sent, after the next reply if the node is stopping, or with a final
+//! error.
 //!
-//! A client that is still writing when its connection is closed sees a reset, and not the word. So what it writes is read
-//! and thrown away until it has heard the word and closes, within limits. Without a word end: who has left, who was killed
-//! by name (`CLIENT KILL`), who speaks HTTP, and who said nothing for longer than `timeout` allows. The last has asked
-//! nothing, and would take a word for the answer to its next command; as with Redis, it finds the connection closed.
+//! A client that is still writing when the server closes the socket gets a reset and loses the error. So the server
+//! reads and discards its input until the client closes, up to a time limit.
+//!
+//! No error is sent if the client has gone, was killed with `CLIENT KILL`, speaks HTTP, or was idle for longer than
+//! `timeout`. An idle client would mistake the error for the reply to its next command. As with Redis, it finds the
+//! connection closed instead.
 
 use std::net::Shutdown;
 use std::rc::Rc;
@@ -133,8 +136,8 @@ impl Worker {
         connection.abandon();
         connection.forget_kept();
         self.say_last(
-            "ERR the buffers of all clients are full, and this connection is ended for it; what was not answered before may \
-             or may not have been done. Send less at once, and read replies while sending",
+            "ERR the buffers of all clients are full, so this connection is being closed; commands without a reply \
+             may or may not have been executed. Send less at once, and read replies while sending",
         );
     }
 

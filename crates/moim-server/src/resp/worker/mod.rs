@@ -1,12 +1,18 @@
-//! The task of a connection: reads what is there, executes all of it, writes once.
+//! The task of a connection. It reads all available input, executes the commands, and writes the replies together.
 //!
-//! A poll has at most a few rounds of: send replies that are ready, execute commands that have arrived, write, read. The
-//! node's turn runs after all ready connections were polled, and every reply of a turn is there when its connection is
-//! polled next: so a pipeline costs one read, one turn and one write, and no timer, channel or task of its own.
+//! Each poll repeats these steps a few times at most: collect finished replies, execute new commands, write, read. The
+//! node's turn runs after all ready connections were polled, so all replies of that turn are ready at the connection's
+//! next poll. A pipeline therefore costs one read, one turn and one write, and needs no timer, channel or task of its
+//! own.
 //!
-//! A command waits in the buffer, and all behind it, while an earlier one of the same connection must end first (see
-//! `order`), while too many are in progress (see `pacing`), or while more replies wait than the connection has room for. The
-//! socket is read on only if the client takes no replies: it may want to write all of its pipeline first (see `backlog`).
+//! A command and all commands behind it stay in the input buffer while:
+//!
+//! - an earlier command of the connection must finish first (`order`);
+//! - too many commands are in progress (`pacing`); or
+//! - the connection has no room for more replies.
+//!
+//! During such a wait, the task reads from the socket only if the client is not taking its replies. That client may be
+//! writing its whole pipeline first (`backlog`).
 
 mod backlog;
 mod ending;

@@ -1,4 +1,4 @@
-//! How long a connection waits for its client.
+//! Timeouts for clients that are idle, do not log in, stop in the middle of a command, or do not read their replies.
 
 use std::future::Future;
 use std::task::{Context, Poll};
@@ -110,8 +110,8 @@ impl Worker {
         let settings = &self.connection.server.settings;
         match awaited {
             Awaited::Reading => format!(
-                "TOOLARGE more than {} bytes of commands and replies wait, and none was read for {} ms; nothing from here \
-                 on was done: read replies while sending, or send less at once",
+                "TOOLARGE more than {} bytes of commands and replies are waiting, and no reply was read for {} ms; no \
+                further command was executed. Read replies while sending, or send less at once",
                 self.connection.room_bytes(),
                 settings.unread_timeout_ms
             ),
@@ -120,7 +120,7 @@ impl Worker {
                 settings.login_timeout_ms
             ),
             Awaited::Rest | Awaited::Command | Awaited::End | Awaited::Resume => format!(
-                "ERR Protocol error: the rest of a command did not come within {} ms",
+                "ERR Protocol error: the rest of a command did not arrive within {} ms",
                 settings.unfinished_timeout_ms
             ),
         }

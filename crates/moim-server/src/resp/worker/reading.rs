@@ -1,4 +1,5 @@
-//! Reading the socket: for the next command, ahead of a client that only writes, and to no purpose behind a last word.
+//! Reads from the socket: to get the next command, to buffer the input of a client that only writes, and to discard
+//! input after a final error.
 
 use std::io::ErrorKind;
 use std::pin::{Pin, pin};
