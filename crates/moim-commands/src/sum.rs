@@ -154,12 +154,16 @@ impl Decimal {
         Self { negative: large.negative, digits: digits.collect(), exponent }.trimmed()
     }
 
-    /// The number with exactly [`PLACES`] digits after the point. A half is rounded away from zero.
+    /// The number with exactly [`PLACES`] digits after the point. A half is rounded to the even digit, as `printf` does.
     fn rounded(&self) -> Self {
         let exponent = 0_i64.saturating_sub_unsigned(PLACES as u64);
         let digits = (exponent..self.order()).map(|power| self.digit(power)).collect();
         let mut rounded = Self { negative: self.negative, digits, exponent };
-        rounded.multiply_and_add(1, (self.digit(exponent - 1) >= 5).into());
+        let first_dropped = self.digit(exponent - 1);
+        let is_half =
+            first_dropped == 5 && (self.exponent..exponent - 1).all(|power| self.digit(power) == 0);
+        let is_up = if is_half { self.digit(exponent) % 2 == 1 } else { first_dropped >= 5 };
+        rounded.multiply_and_add(1, is_up.into());
         rounded.trimmed()
     }
 
@@ -245,6 +249,16 @@ mod tests {
         assert_eq!(add("1e-4950", "2").as_deref(), Ok("2"));
         assert_eq!(add("0.999999999999999996", "9").as_deref(), Ok("10"));
         assert_eq!(add("3e-18", "3e-18").as_deref(), Ok("0.00000000000000001"));
+    }
+
+    #[test]
+    fn adding_and_subtracting_a_number_with_eighteen_places_gives_zero() {
+        for last_digits in 0..100 {
+            let number = format!("0.0243902439024390{last_digits:02}");
+            let first = add("0", &number).unwrap();
+            assert_eq!(add(&first, &format!("-{number}")).as_deref(), Ok("0"), "{number}");
+        }
+        assert_eq!(add("5.1e-18", "0").as_deref(), Ok("0.00000000000000001"));
     }
 
     #[test]

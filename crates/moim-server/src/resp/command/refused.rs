@@ -122,13 +122,20 @@ const NEVER: &[(&[&str], &str)] = &[
     (&["client|tracking", "client|caching", "client|trackinginfo", "client|getredir"], TRACKING),
 ];
 
-pub(super) fn never(name: &str) -> Option<Reply> {
-    let named = |(names, _): &&(&[&str], &str)| names.contains(&name);
-    let (_, why) = NEVER.iter().find(named)?;
-    Some(Reply::error(format!(
-        "ERR {} is not served: {why}",
-        name.to_ascii_uppercase().replace('|', " ")
-    )))
+fn never(name: &str) -> Option<Reply> {
+    Some(Reply::error(format!("ERR {}", explain(name)?)))
+}
+
+fn explain(name: &str) -> Option<String> {
+    let (_, why) = NEVER.iter().find(|(names, _)| names.contains(&name))?;
+    Some(format!("{} is not served: {why}", name.to_ascii_uppercase().replace('|', " ")))
+}
+
+/// Says why Moim does not support this command or subcommand, if it is one of the listed ones.
+pub(super) fn explanation(arguments: Arguments<'_>) -> Option<String> {
+    let name = lower_case(arguments.get(0));
+    let subcommand = || explain(&format!("{name}|{}", lower_case(arguments.skip(1).next()?)));
+    explain(&name).or_else(subcommand)
 }
 
 fn quoted(bytes: &[u8], bytes_max: usize) -> &[u8] {

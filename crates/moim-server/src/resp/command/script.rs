@@ -258,9 +258,9 @@ pub(crate) fn script_runner(limits: Limits) -> ScriptRunner {
 /// Runs a command of a script. A command that Redis would run here and Moim cannot refuses the whole script.
 fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) -> Reply {
     let Ok((_, command)) = table::find(arguments) else {
-        return match refused::never(&String::from_utf8_lossy(arguments.get(0)).to_ascii_lowercase())
-        {
-            Some(error) => keys.refuse(moim_commands::Refusal::Other(error)),
+        return match refused::explanation(arguments) {
+            Some(why) => keys
+                .refuse_with(format!("ERR This Redis command is not allowed from script: {why}")),
             None => Reply::error("ERR Unknown Redis command called from script"),
         };
     };
