@@ -16,6 +16,8 @@ use crate::resp::{Bytes, Connection, Reply};
 pub(crate) const DATABASES: Range<u8> = 0..4;
 /// Each server receives the other server's latest `DUMP` payload in place of this argument.
 pub(crate) const OTHER_DUMP: &str = "(payload-from-the-other-server)";
+/// Redis gets this in place of `DBSIZE`, which counts expired keys until Redis happens to reclaim them.
+const COUNT_LIVE_KEYS: [&str; 3] = ["EVAL", "return #redis.call('keys', '*')", "0"];
 const SCAN_PAGES_MAX: usize = 100_000;
 /// The connection that reads the final contents. Steps use the connections before it.
 const READER: usize = 2;
@@ -190,6 +192,7 @@ struct Side {
     connections: Vec<Connection>,
     /// The latest payload that `DUMP` returned.
     dump: Bytes,
+    is_redis: bool,
 }
 
 impl Side {
@@ -207,7 +210,8 @@ impl Side {
             }
             connections.push(connection);
         }
-        Ok(Self { connections, dump: Bytes::new() })
+        let is_redis = connections[READER].call(vec!["MOIM.LEVEL".into()]).as_error().is_some();
+        Ok(Self { connections, dump: Bytes::new(), is_redis })
     }
 
     fn send(&mut self, connection: usize, commands: &[&Command], other_dump: &[u8]) -> Vec<Reply> {
@@ -217,7 +221,12 @@ impl Side {
         };
         let requests: Vec<Vec<_>> = commands
             .iter()
-            .map(|command| command.arguments.iter().map(resolve).collect())
+            .map(|command| {
+                if self.is_redis && command.is("DBSIZE") && command.arguments.len() == 1 {
+                    return COUNT_LIVE_KEYS.map(Bytes::from).to_vec();
+                }
+                command.arguments.iter().map(resolve).collect()
+            })
             .collect();
         let mut replies = connection.pipeline(&requests);
         match (commands, &mut replies[..]) {

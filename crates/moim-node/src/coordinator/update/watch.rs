@@ -21,9 +21,9 @@ pub(super) fn is_unchanged(
     }
     // The key may have been written, deleted and forgotten since the watch. That is impossible only
     // if the time up to which deletions can be forgotten is earlier than the watch.
-    let forgotten_ms = turn.copies.complete_until(partition).millis();
-    let is_remembered =
-        forgotten_ms.saturating_add(turn.options.max_clock_skew_ms) < watched.since_ms;
+    let is_before_watch =
+        |time: Hlc| time.millis().saturating_add(turn.options.max_clock_skew_ms) < watched.since_ms;
+    let is_remembered = is_before_watch(turn.copies.complete_until(partition));
     let Some(held) = held else { return is_remembered };
     if watched.context == Some(held.context()) {
         return true;
@@ -31,6 +31,47 @@ pub(super) fn is_unchanged(
     match (held.unchanged_since(), &watched.context) {
         (Some(Hlc::ZERO), _) => is_remembered,
         (Some(changed), Some(Context::Lww(seen))) => changed <= *seen,
+        // The replicas that the client asked had already forgotten this deletion or expired value.
+        (_, None) => is_remembered && is_before_watch(held.last_change()),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::clock::Dot;
+    use moim_core::object::{Content, Version};
+    use moim_core::ring::PartitionCount;
+
+    use super::*;
+    use crate::coordinator::tests::turn;
+
+    #[test]
+    fn an_old_deletion_that_only_some_replicas_remember_is_no_change() {
+        let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
+        let (turn, since_ms) = (turn(), 100_000);
+        let watched = Watched { key: 0, context: None, live: None, since_ms };
+        let earliest_concurrent_ms = since_ms - turn.options.max_clock_skew_ms;
+        for content in [Content::Deleted, Content::Dropped] {
+            for (written_ms, expected) in [
+                (earliest_concurrent_ms - 1, true),
+                (earliest_concurrent_ms, false),
+                (since_ms + 1, false),
+            ] {
+                let held = Header::Lww(Version {
+                    written: Hlc::from_millis(written_ms),
+                    dot: Dot::LAST,
+                    created_ms: written_ms,
+                    expires_ms: 0,
+                    content: content.clone(),
+                    base: None,
+                });
+                assert_eq!(
+                    is_unchanged(&watched, Some(&held), partition, &turn),
+                    expected,
+                    "{held:?}"
+                );
+            }
+        }
     }
 }
