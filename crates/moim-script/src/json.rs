@@ -387,7 +387,9 @@ impl Reader<'_> {
             _ if rest.starts_with(b"true") => (4, Token::Boolean(true)),
             _ if rest.starts_with(b"false") => (5, Token::Boolean(false)),
             _ if rest.starts_with(b"null") => (4, Token::Null),
-            _ if self.settings.reads_invalid => return self.number_or("invalid token"),
+            _ if self.settings.reads_invalid && (rest[0] == b'+' || word_length(rest) > 0) => {
+                return self.any_number();
+            }
             _ => (0, Token::Wrong("invalid token")),
         };
         self.at += taken;
@@ -404,11 +406,11 @@ impl Reader<'_> {
         if odd && !self.settings.reads_invalid {
             return (self.at, Token::Wrong("invalid number"));
         }
-        self.number_or("invalid number")
+        self.any_number()
     }
 
     /// Reads the longest number at the current offset, as C's `strtod` does.
-    fn number_or(&mut self, otherwise: &'static str) -> Placed {
+    fn any_number(&mut self) -> Placed {
         let begin = self.at;
         let rest = &self.text[begin..];
         let sign = usize::from(matches!(rest, [b'-' | b'+', ..]));
@@ -416,19 +418,15 @@ impl Reader<'_> {
             self.at += sign + length;
             return (begin, Token::Number(if rest[0] == b'-' { -number } else { number }));
         }
-        let word = rest[sign..].iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
-        let is_word = word > 0
-            && ["inf", "nan", "infinity"]
-                .iter()
-                .any(|name| rest[sign..sign + word].eq_ignore_ascii_case(name.as_bytes()));
-        let length = if is_word { sign + word } else { decimal_length(rest) };
+        let word = word_length(&rest[sign..]);
+        let length = if word > 0 { sign + word } else { decimal_length(rest) };
         let number = std::str::from_utf8(&rest[..length]).ok().and_then(|text| text.parse().ok());
         match number {
             Some(number) => {
                 self.at += length;
                 (begin, Token::Number(number))
             }
-            None => (begin, Token::Wrong(otherwise)),
+            None => (begin, Token::Wrong("invalid number")),
         }
     }
 
@@ -553,6 +551,14 @@ impl Reader<'_> {
         }
         Ok(table)
     }
+}
+
+/// The length of the word for infinity or "not a number" at the start of the text, or 0.
+fn word_length(text: &[u8]) -> usize {
+    let is_prefix = |word: &&str| {
+        text.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    ["infinity", "inf", "nan"].into_iter().find(is_prefix).map_or(0, str::len)
 }
 
 /// The length of the decimal number at the start of the text.

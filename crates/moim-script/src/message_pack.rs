@@ -79,6 +79,8 @@ fn put(call: &Call<'_>, value: &Value, depth: u32, out: &mut Vec<u8>) -> Given<(
     match value {
         Value::Boolean(truth) => out.push(if *truth { 0xc3 } else { 0xc2 }),
         Value::Integer(number) => put_integer(out, *number),
+        // mlua reports every other whole number as an integer.
+        Value::Number(number) if *number == 0.0 => put_integer(out, 0),
         Value::Number(number) => put_float(out, *number),
         Value::String(text) => {
             put_length(out, text.as_bytes().len(), (0xa0, 31), [0xd9, 0xda, 0xdb]);
