@@ -269,7 +269,7 @@ fn mistakes_are_explained() {
         (&["autoscale"], 2, "--policy"),
         (&["autoscale", "--policy", "/nonexistent"], 2, "/nonexistent: cannot be read"),
         (&["plan", "--reads", "1M"], 2, "--keys"),
-        (&["plan", "--keys", "1M", "--disk", "1XB"], 2, "'1XB' is no size"),
+        (&["plan", "--keys", "1M", "--disk", "1XB"], 2, "'1XB' is not a size"),
         (&["fly"], 2, "fly"),
     ] {
         let output = run(arguments);

@@ -203,6 +203,6 @@ mod tests {
         assert!(parse(without).unwrap_err().contains("without --redis"));
         let nothing = without
             .replace("\"seconds\": 1", "\"cpu\": {\"seconds\": 0, \"servers\": 1}, \"seconds\": 1");
-        assert!(parse(&nothing).unwrap_err().contains("measure longer"));
+        assert!(parse(&nothing).unwrap_err().contains("measure for longer"));
     }
 }

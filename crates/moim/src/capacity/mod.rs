@@ -272,7 +272,9 @@ mod tests {
     fn mistakes_say_what_to_do() {
         assert!(plan("--reads 5").unwrap_err().contains("--keys"));
         assert!(plan("--keys 5 --used 2TB").unwrap_err().contains("cannot be used with"));
-        assert!(plan("--keys 5 --disk 0").unwrap_err().contains("--disk: more than nothing"));
+        assert!(
+            plan("--keys 5 --disk 0").unwrap_err().contains("--disk: must be greater than zero")
+        );
         let small = plan("--keys 5 --disk 10GB").unwrap_err();
         assert!(small.contains("the commit log alone takes 16 GB"), "{small}");
     }

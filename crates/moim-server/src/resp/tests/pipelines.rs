@@ -78,7 +78,10 @@ fn who_writes_more_than_there_is_room_for_reads_a_word() {
         let word = answers.windows(9).position(|bytes| bytes == b"-TOOLARGE").unwrap();
         assert_eq!(word % (10_000 + 10), 0, "replies before it are whole");
         let word = String::from_utf8_lossy(&answers[word..]);
-        assert!(word.contains("nothing from here on was done") && word.ends_with("\r\n"), "{word}");
+        assert!(
+            word.contains("no further command was executed") && word.ends_with("\r\n"),
+            "{word}"
+        );
         assert_eq!(client.say(b"", 1).await, ["<closed>"]);
     });
 }
