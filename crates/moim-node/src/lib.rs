@@ -30,11 +30,13 @@
 //! | `drain` | telling peers that the server is stopping |
 //! | [`heat`] | a node's load, and its hottest keys and partitions |
 //! | [`rate_limiter`], `overload` | throttling background work, and shedding load |
+//! | [`redundancy`], [`availability`] | how many copies are live, and whether the node can serve |
 //! | [`status`] | snapshots of the node's state |
 
 mod admitted;
 mod anti_entropy;
 pub mod api;
+pub mod availability;
 mod boot;
 mod cache;
 mod coordinator;
@@ -57,6 +59,7 @@ mod placement;
 pub mod program;
 pub mod rate_limiter;
 pub mod recovery;
+pub mod redundancy;
 mod replica;
 mod ring_change;
 mod stability;

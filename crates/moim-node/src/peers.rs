@@ -293,6 +293,14 @@ impl Peers {
         self.by_id.get(&node).is_some_and(|peer| peer.state == PeerState::Up && !peer.leaving)
     }
 
+    /// Whether a peer counts as up in status figures. Unlike [`Self::is_reachable`], this tolerates
+    /// a short silence.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.by_id
+            .get(&node)
+            .is_some_and(|peer| peer.connected && !peer.is_overdue && !peer.leaving)
+    }
+
     /// Whether a peer has sent nothing since this time on the monotonic clock.
     pub(crate) fn is_silent_since(&self, node: NodeId, mono_ms: u64) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.heard_mono_ms <= mono_ms)
@@ -346,6 +354,11 @@ impl Peers {
 impl Peer {
     pub(crate) fn state(&self) -> PeerState {
         self.state
+    }
+
+    /// Whether this node has been connected to it since the start.
+    pub(crate) fn was_met(&self) -> bool {
+        self.protocol.is_some()
     }
 
     /// The peer's protocol version, if it is connected.

@@ -691,7 +691,7 @@ impl World {
                     };
                 }
             }
-            "present" | "ready" | "forgotten" | "settled" | "tasks" => {
+            "present" | "ready" | "serves" | "copies" | "forgotten" | "settled" | "tasks" => {
                 return self.state(node, words[0]);
             }
             _ => return self.ask(words, option),
@@ -716,6 +716,18 @@ impl World {
                 }
                 Err(failure) => format!("{failure:?}"),
             },
+            "serves" => node.outage().map_or_else(|| "serves".to_owned(), |why| why.to_string()),
+            "copies" => {
+                let describe = |counts: &moim_node::redundancy::CopyCounts| {
+                    let (all, some, none) =
+                        (counts.complete(), counts.lacking(), counts.without_copy());
+                    format!(
+                        "{}: {all} complete, {some} lacking, {none} without",
+                        counts.namespaces[0]
+                    )
+                };
+                node.copy_counts().iter().map(describe).collect::<Vec<_>>().join("; ")
+            }
             "forgotten" => format!(
                 "{} forgotten, {} refused, {} pairs pruned",
                 stats.forgotten, stats.forgotten_refused, stats.clock_pairs_pruned

@@ -29,7 +29,10 @@ impl AntiEntropy {
         let passed_ms = turn.store.trees().passed_ms();
         let answer = match ask {
             Ask::Object { .. } => unreachable!("the replica handles objects"),
-            Ask::Begin => Answer::Begun(Self::comparison_start(turn)),
+            Ask::Begin => {
+                turn.note_clock_lead(asker.node, terms.since);
+                Answer::Begun(Self::comparison_start(turn))
+            }
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
             Ask::Spans(spans) => Self::differing_spans(asker.node, terms, &spans, turn),
             Ask::Slices(partition, theirs) => {

@@ -42,6 +42,9 @@ pub struct PublishedState {
     pub raised: u64,
     /// Whether the member is shutting down and accepts no new requests.
     pub stopping: bool,
+    /// Whether the member has lost its data and is refilling. Releases 1 and 2 neither set nor
+    /// relay this.
+    pub refilling: bool,
     /// The number of requests that it is coordinating.
     pub load: u32,
     /// The member will send nothing with a timestamp earlier than this.

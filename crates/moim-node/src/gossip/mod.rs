@@ -88,6 +88,8 @@ pub struct Own {
     pub load: u32,
     /// Whether it has stopped accepting new requests.
     pub stopping: bool,
+    /// Whether it has lost its data and is refilling.
+    pub refilling: bool,
 }
 
 /// The consequences of a received list that the caller must act on.
@@ -174,6 +176,11 @@ impl Gossip {
     pub fn with_durable(mut self, durable: BatchId) -> Self {
         self.durable = durable;
         self
+    }
+
+    /// Whether another member said in its latest heartbeat that it is refilling.
+    pub fn is_refilling(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.published.refilling)
     }
 
     /// Replaces the set of members with those of the cluster record. The list may include this node.

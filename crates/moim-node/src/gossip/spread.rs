@@ -82,6 +82,7 @@ impl Gossip {
         self.published.low_watermark = own.low_watermark;
         self.published.load = own.load;
         self.published.stopping = own.stopping;
+        self.published.refilling = own.refilling;
         debug_assert!(self.durable <= own.durable, "the durable batch moved backwards");
         self.durable = own.durable;
         self.published.suspects = self.suspects(options.gossip_suspects_max);

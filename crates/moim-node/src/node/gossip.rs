@@ -173,6 +173,7 @@ impl Node {
             durable: self.turn.durable(),
             load: u32::try_from(self.operations()).unwrap_or(u32::MAX),
             stopping: self.turn.drain.is_announced(),
+            refilling: self.turn.copies.refill.is_some(),
         }
     }
 

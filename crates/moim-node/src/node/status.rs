@@ -8,12 +8,14 @@ use moim_core::merkle::Place;
 use super::Node;
 use crate::anti_entropy::tree_roots;
 use crate::api::DiskRoom;
+use crate::availability::{self, Outage};
 use crate::copies::Refill;
 use crate::membership::Change;
 use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::peers::Peer;
 use crate::rate_limiter::RateLimiterView;
+use crate::redundancy::{self, CopyCounts};
 use crate::ring_change::level_view;
 use crate::status::{
     ExchangeView, LevelView, NodeStats, PeerView, RepairView, RingChangeView, StabilityView,
@@ -66,6 +68,46 @@ impl Node {
             PeerView { info: peer.info.clone(), state, since_mono_ms, tasks, hints }
         };
         self.turn.peers.iter().map(view).collect()
+    }
+
+    /// Whether a node is up, as seen from here. A peer may be silent for one request timeout and
+    /// still count.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        if node == self.turn.own() {
+            self.turn.halted.is_none()
+        } else {
+            self.turn.peers.is_up(node)
+        }
+    }
+
+    /// The version of the peer protocol that a connected peer speaks.
+    pub fn peer_protocol(&self, node: NodeId) -> Option<u16> {
+        self.turn.peers.get(node)?.connected_protocol()
+    }
+
+    /// Counts the live copies of all partitions, for each group of namespaces with the same owners.
+    /// The first group includes namespace 0. There are no groups before the node is in a cluster.
+    pub fn copy_counts(&self) -> Vec<CopyCounts> {
+        self.copy_counts_without(&[])
+    }
+
+    /// Returns what [`Self::copy_counts`] would be if these nodes were down as well.
+    pub fn copy_counts_without(&self, nodes: &[NodeId]) -> Vec<CopyCounts> {
+        redundancy::count(&self.turn.placement, |owner, partition| {
+            !nodes.contains(&owner) && redundancy::is_live(owner, partition, &self.turn)
+        })
+    }
+
+    /// The reason why this node cannot serve even though [`Self::readiness`] has no objection, if
+    /// there is one.
+    pub fn outage(&self) -> Option<Outage> {
+        availability::outage(&self.turn)
+    }
+
+    /// How far this node's timestamps are ahead of its clock, in milliseconds. They stay ahead
+    /// after a clock that was too fast has been corrected, because timestamps never go back.
+    pub fn timestamps_ahead_ms(&self) -> u64 {
+        self.turn.clock.last().millis().saturating_sub(self.turn.now.wall_ms)
     }
 
     /// The oldest `limit` write retries, oldest first.

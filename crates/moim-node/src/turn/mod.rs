@@ -353,6 +353,16 @@ impl Turn {
         self.peer_clocks.pass(now);
     }
 
+    /// Records the time with which a peer has started a comparison.
+    pub(crate) fn note_clock_lead(&mut self, peer: NodeId, time: Hlc) {
+        self.peer_clocks.note_lead(peer, time);
+    }
+
+    /// How far this node's clock is ahead of a peer's, in milliseconds, if that is known.
+    pub(crate) fn clock_lead_ms(&self, peer: NodeId) -> Option<u64> {
+        self.peer_clocks.lead_ms(peer)
+    }
+
     /// Records the time that a peer reported.
     pub(crate) fn hear_time(&mut self, peer: NodeId, time: Hlc) {
         self.peer_clocks.hear(peer, time);

@@ -26,6 +26,8 @@ const PROFILE_BYTES_MAX: usize = 8 * 1024;
 
 const STOPPING: u8 = 1;
 const PROFILE: u8 = 2;
+/// Releases 1 and 2 ignore this flag.
+const REFILLING: u8 = 4;
 
 pub(super) fn put_entries(out: &mut Vec<u8>, entries: &[GossipEntry]) {
     debug_assert!(entries.len() <= ENTRIES_MAX, "list exceeds the length that peers accept");
@@ -41,11 +43,20 @@ pub(super) fn entries(reader: &mut Reader) -> Result<Vec<GossipEntry>, DecodeErr
 }
 
 fn put_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
-    let PublishedState { heartbeat, run, raised, stopping, load, low_watermark, suspects } =
-        &entry.published;
+    let PublishedState {
+        heartbeat,
+        run,
+        raised,
+        stopping,
+        refilling,
+        load,
+        low_watermark,
+        suspects,
+    } = &entry.published;
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     out.put_u64(entry.member.0);
-    out.put_u8(flag(*stopping, STOPPING) | flag(entry.profile.is_some(), PROFILE));
+    let state = flag(*stopping, STOPPING) | flag(*refilling, REFILLING);
+    out.put_u8(state | flag(entry.profile.is_some(), PROFILE));
     put_heartbeat(out, *heartbeat);
     out.put_u32(*run);
     out.put_varint(*raised);
@@ -73,9 +84,17 @@ fn entry(reader: &mut Reader) -> Result<GossipEntry, DecodeError> {
     let count = reader.count("suspicions", SUSPECTS_MAX)?;
     let suspects = (0..count).map(|_| suspicion(reader)).collect::<Result<Vec<_>, _>>()?;
     let profile = if flags & PROFILE == 0 { None } else { Some(Box::new(profile(reader)?)) };
-    let stopping = flags & STOPPING != 0;
-    let published =
-        PublishedState { heartbeat, run, raised, stopping, load, low_watermark, suspects };
+    let (stopping, refilling) = (flags & STOPPING != 0, flags & REFILLING != 0);
+    let published = PublishedState {
+        heartbeat,
+        run,
+        raised,
+        stopping,
+        refilling,
+        load,
+        low_watermark,
+        suspects,
+    };
     Ok(GossipEntry { member, published, durable, profile })
 }
 

@@ -347,6 +347,7 @@ fn gossip_entries() -> Vec<GossipEntry> {
         run: 7,
         raised: 1,
         stopping: true,
+        refilling: true,
         load: 500,
         low_watermark,
         suspects,

@@ -1,0 +1,120 @@
+//! Counts the live copies of each partition.
+//!
+//! A copy is live if its owner is up and has the partition's data. Only the owners in force count:
+//! a node that is receiving a partition in a ring change has no copy until the change ends. Hints
+//! on fallbacks are not copies either, because a fallback has only the keys that were written while
+//! an owner was away.
+
+use moim_core::NodeId;
+use moim_core::ring::Partition;
+
+use crate::namespace::Namespace;
+use crate::placement::Placement;
+use crate::turn::Turn;
+
+/// The live copies of the partitions of one or more namespaces that have the same owners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyCounts {
+    /// The names of the namespaces, in the order of their ids.
+    pub namespaces: Vec<String>,
+    /// The copies that each partition should have: the namespaces' `n`.
+    pub wanted: u8,
+    /// The copies that each partition has when all members are up. This is less than `wanted` if
+    /// there are too few machines.
+    pub possible: u8,
+    /// The element at index `i` is the number of partitions with `i` live copies. The last index is
+    /// `wanted`.
+    pub by_copies: Vec<u32>,
+}
+
+impl CopyCounts {
+    /// The number of partitions. A namespace with one slot has one.
+    pub fn partitions(&self) -> u32 {
+        self.by_copies.iter().sum()
+    }
+
+    /// The number of partitions that have all wanted copies.
+    pub fn complete(&self) -> u32 {
+        self.by_copies.last().copied().unwrap_or(0)
+    }
+
+    /// The number of partitions that have at least one live copy, but fewer than wanted.
+    pub fn lacking(&self) -> u32 {
+        self.partitions() - self.complete() - self.without_copy()
+    }
+
+    /// The number of partitions that have no live copy.
+    pub fn without_copy(&self) -> u32 {
+        self.by_copies.first().copied().unwrap_or(0)
+    }
+
+    /// The live copies of the partition that has the fewest.
+    pub fn fewest(&self) -> usize {
+        self.by_copies.iter().position(|&partitions| partitions > 0).unwrap_or(0)
+    }
+}
+
+/// Counts the copies for which `is_live` holds. The result is empty before there is a ring.
+/// Otherwise its first element includes namespace 0.
+pub(crate) fn count(
+    placement: &Placement,
+    is_live: impl Fn(NodeId, Partition) -> bool,
+) -> Vec<CopyCounts> {
+    if placement.ring().is_none() {
+        return Vec::new();
+    }
+    let mut groups: Vec<(&Namespace, CopyCounts)> = Vec::new();
+    for policy in placement.namespaces().all() {
+        let has_same_owners =
+            |other: &Namespace| other.n == policy.n && other.only_slot() == policy.only_slot();
+        match groups.iter_mut().find(|(first, _)| has_same_owners(first)) {
+            Some((_, counts)) => counts.namespaces.push(policy.name.clone()),
+            None => groups.push((policy, count_namespace(placement, policy, &is_live))),
+        }
+    }
+    groups.into_iter().map(|(_, counts)| counts).collect()
+}
+
+fn count_namespace(
+    placement: &Placement,
+    policy: &Namespace,
+    is_live: &impl Fn(NodeId, Partition) -> bool,
+) -> CopyCounts {
+    let wanted = policy.n.total();
+    let mut counts = CopyCounts {
+        namespaces: vec![policy.name.clone()],
+        wanted,
+        possible: wanted,
+        by_copies: vec![0; usize::from(wanted) + 1],
+    };
+    for partition in partitions_of(placement, policy) {
+        let (owners, sets) = placement.owners_for(partition, policy);
+        let in_force = owners.iter().take(usize::from(sets.in_force));
+        let live = in_force.filter(|&&owner| is_live(owner, partition)).count();
+        counts.by_copies[live.min(usize::from(wanted))] += 1;
+        counts.possible = counts.possible.min(sets.in_force);
+    }
+    counts
+}
+
+/// The partitions in which a namespace can have keys.
+pub(crate) fn partitions_of(
+    placement: &Placement,
+    policy: &Namespace,
+) -> impl Iterator<Item = Partition> {
+    let count = placement.ring().map(moim_core::ring::Ring::partitions);
+    let home = count.zip(policy.only_slot()).map(|(count, slot)| count.of(slot));
+    let all = count.into_iter().flat_map(moim_core::ring::PartitionCount::all);
+    all.filter(move |&partition| home.is_none_or(|home| home == partition))
+}
+
+/// Whether an owner's copy of a partition is live, as far as this node knows.
+///
+/// Gossip says only that a peer is refilling, and not how far it is. So no copy of that peer counts
+/// until it is done.
+pub(crate) fn is_live(owner: NodeId, partition: Partition, turn: &Turn) -> bool {
+    if owner == turn.own() {
+        return turn.halted.is_none() && turn.copies.is_filled(partition);
+    }
+    turn.peers.is_up(owner) && !turn.placement.is_gone(owner) && !turn.gossip.is_refilling(owner)
+}
