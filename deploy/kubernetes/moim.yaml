@@ -77,6 +77,18 @@ spec:
             - {name: cluster, containerPort: 6479}
             - {name: http, containerPort: 7379}
             - {name: peer, containerPort: 8379}
+          # A server opens its ports only after it has replayed its log or converted its data. This allows six hours for that.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 5
+            failureThreshold: 4320
+          # This restarts a server that has halted, for example after a failed sync. It does not depend on other servers.
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          # A rolling update stops at a server that cannot serve, for example because it has another password.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5

@@ -1,5 +1,6 @@
 //! Reads the wall clock and the monotonic clock to give a node its [`Now`], once per turn.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use moim_node::Now;
@@ -28,15 +29,28 @@ impl Clock {
     }
 }
 
-/// Unix milliseconds by the machine's clock; 0 for a clock set before 1970, which the node then refuses to trust.
+/// The largest shift that an experiment may ask for: 365 days, in milliseconds.
+pub(crate) const SHIFT_MS_MAX: u64 = 365 * 86_400_000;
+
+/// The milliseconds that are added to the machine's wall clock. Only experiments set this.
+static SHIFT_MS: AtomicI64 = AtomicI64::new(0);
+
+/// Makes the wall clock of this process wrong by this many milliseconds.
+pub(crate) fn shift(by_ms: i64) {
+    SHIFT_MS.store(by_ms, Ordering::Relaxed);
+}
+
+/// The wall clock in Unix milliseconds. It is 0 for a clock set before 1970, which the node then
+/// does not trust.
 pub(crate) fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis)
+    wall_micros() / 1_000
 }
 
 /// The same in microseconds.
 pub(crate) fn wall_micros() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    let micros = since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
+    micros.saturating_add_signed(SHIFT_MS.load(Ordering::Relaxed) * 1_000)
 }
 
 fn millis(duration: Duration) -> u64 {

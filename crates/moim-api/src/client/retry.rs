@@ -1,9 +1,10 @@
-//! When a command asks again: a node that refuses for now may take it a moment later, and a crowd of clients that ask
-//! again at once keeps it from doing so (retry storms; "Exponential Backoff and Jitter", Brooker 2015).
+//! Retries requests that a node has rejected for the moment.
 //!
-//! So: at most [`RETRIES_MAX`] times, after a wait that doubles and is drawn at random, only when the node says that
-//! this may help, and never a write that may have been done: a second one would count twice, or be a false sibling.
-//! A node that is overloaded says when to come again, and is obeyed.
+//! Clients that all retry at once keep a node from recovering ("Exponential Backoff and Jitter",
+//! Brooker 2015). A request is therefore retried at most [`RETRIES_MAX`] times, after a random wait
+//! that doubles, and only if the node's error says that a retry may help. An overloaded node
+//! chooses the wait itself. A write that may have been applied is never retried, because it could
+//! count twice or create a false sibling.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,14 +12,14 @@ use std::time::Duration;
 use super::{Call, Client, Error, Method, Reply};
 use crate::document::Problem;
 
-/// How often a request is repeated at the most.
+/// The most retries of one request.
 const RETRIES_MAX: u32 = 2;
 
-/// The longest wait before the first repetition, in milliseconds; it doubles with each, unless the node says when.
+/// The longest wait before the first retry, in milliseconds. It doubles with each retry.
 const WAIT_MS: u64 = 200;
 
 impl Client {
-    /// Asks, and again if the node cannot serve at the moment.
+    /// Sends a request, and retries it if the node cannot serve at the moment.
     pub fn call_with_retries(&self, call: Call<'_>) -> Result<Reply, Error> {
         for retry in 0..RETRIES_MAX {
             let reply = self.call(call.clone())?;
@@ -33,12 +34,14 @@ impl Client {
     }
 }
 
-/// Whether a level is asked for that all copies together cannot reach: then none is missing, and waiting does not help.
+/// Whether the request's level needs more copies than exist. No replica is missing then, and a
+/// retry cannot help.
 pub fn is_beyond_copies(problem: &Problem) -> bool {
     problem.needed.is_some() && problem.got == Some(0) && problem.missing.is_empty()
 }
 
-/// How long to wait before asking again, in milliseconds; `None` if that must not be.
+/// Returns the range of the wait before a retry, in milliseconds, or `None` if the request must not
+/// be retried.
 fn wait_ms(method: &Method, problem: &Problem, retry: u32) -> Option<RangeInclusive<u64>> {
     let harmless = *method == Method::GET || problem.maybe_applied == Some(false);
     if !harmless {
@@ -71,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_not_done_and_may_be_done_soon_is_repeated() {
+    fn only_harmless_requests_with_temporary_errors_are_retried() {
         let wait = |method: &Method, kind, maybe| wait_ms(method, &problem(kind, maybe), 1);
         assert_eq!(wait(&Method::GET, "unavailable", None), Some(200..=400));
         assert_eq!(wait(&Method::GET, "overloaded", None), Some(1_000..=1_500));
@@ -86,7 +89,8 @@ mod tests {
         assert_eq!(wait_ms(&Method::PUT, &hopeless, 0), None);
     }
 
-    /// Refuses so many requests, then answers; returns the status that came back and how many requests were made.
+    /// Runs a server that rejects the first `refusals` requests. Returns the final status and the
+    /// number of requests.
     fn ask(method: Method, refusals: usize, maybe_applied: bool) -> (u16, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let node =

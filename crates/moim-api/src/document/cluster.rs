@@ -1,9 +1,10 @@
-//! The cluster, its members, and what each of them holds and does.
+//! The documents that describe the cluster, its namespaces and its members.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::health::{CopyCounts, Loss, Server};
 use super::ring_change::RingChange;
 use super::upgrade::Upgrade;
 
@@ -14,7 +15,7 @@ pub struct Namespace {
     pub name: String,
     /// Copies wanted.
     pub n: Copies,
-    /// Copies that it will have when what moves for that has moved.
+    /// The copies that it will have when the running ring change ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_n: Option<Copies>,
     /// Default read level.
@@ -30,11 +31,11 @@ pub struct Namespace {
     pub mode: String,
     /// Whether fallbacks count in quorums.
     pub sloppy: bool,
-    /// Life of values written without an expiry.
+    /// The default time to live of values, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// The longest life a value may be given.
+    /// The longest time to live that a value may have, in milliseconds.
     pub max_ttl_ms: Option<u64>,
-    /// Key and value together.
+    /// The size limit of a key and its value together, in bytes.
     pub max_pair_bytes: u64,
 }
 
@@ -46,9 +47,9 @@ fn by_key() -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Copies {
-    /// So many, whatever data centres there are.
+    /// This many copies, regardless of data centres.
     Anywhere(u8),
-    /// So many in each of these.
+    /// This many copies in each data centre.
     Within(BTreeMap<String, u8>),
 }
 
@@ -81,7 +82,7 @@ pub struct Namespaces {
     pub configured: Option<Vec<Namespace>>,
 }
 
-/// The cluster at a glance, as this node sees it.
+/// A summary of the cluster, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
@@ -91,9 +92,9 @@ pub struct Status {
     pub node: String,
     /// The cluster's id, once it is founded.
     pub cluster: Option<String>,
-    /// Whether this node serves.
+    /// Whether all nodes of this server can serve. `/readyz` gives the same answer.
     pub ready: bool,
-    /// Why it does not.
+    /// The reason why they cannot.
     pub reason: Option<String>,
     /// Milliseconds since the process started.
     pub uptime_ms: u64,
@@ -103,16 +104,22 @@ pub struct Status {
     pub partitions: Option<u16>,
     /// Members of the ring.
     pub nodes: usize,
-    /// Members that this node is connected to, itself included.
+    /// Members that are connected to this node and answer, including itself unless it has halted.
     pub nodes_up: usize,
-    /// Members that are agreed to be down.
+    /// Members that are not up, and that gossip has declared down.
     pub nodes_down: usize,
     /// Distinct machines among them.
     pub machines: usize,
     /// Copies wanted by the default namespace.
     pub copies_wanted: u8,
-    /// Copies that there can be with these machines.
+    /// Copies of the default namespace when all members are up. `redundancy` counts the live ones.
     pub copies: u8,
+    /// The live copies, for each group of namespaces with the same owners. The first group includes
+    /// namespace 0. The list is empty before the node is in a cluster, and releases 1 and 2 omit
+    /// it.
+    pub redundancy: Vec<CopyCounts>,
+    /// The removals of the last week that left partitions without a copy.
+    pub losses: Vec<Loss>,
     /// Named and numbered namespaces.
     pub namespaces: usize,
     /// The change of the ring that is under way or was asked for, if one is.
@@ -120,13 +127,26 @@ pub struct Status {
     pub ring_change: Option<RingChange>,
     /// The feature level, once the cluster is founded. Releases 1 and 2 do not say.
     pub upgrade: Option<Upgrade>,
-    /// What this node alone holds and does.
+    /// This node's own data and traffic.
     pub local: Local,
-    /// All nodes of this server, this one included. Those that do not run are missing.
+    /// The server's process. Releases 1 and 2 omit it.
+    pub server: Option<Server>,
+    /// All running nodes of this server, including this one.
     pub shards: Vec<Shard>,
 }
 
-/// A node of a server, and what it alone holds and does.
+impl Status {
+    /// The server's version for people. It includes the peer protocol, because builds with one
+    /// version number can differ in it.
+    pub fn version_in_words(&self) -> String {
+        match &self.server {
+            Some(server) => format!("{} (protocol {})", self.version, server.peer_protocol),
+            None => format!("{} (older protocol)", self.version),
+        }
+    }
+}
+
+/// One node of a server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shard {
@@ -136,13 +156,16 @@ pub struct Shard {
     pub node: String,
     /// Whether it serves.
     pub ready: bool,
-    /// Why it does not.
+    /// The reason why it does not.
     pub reason: Option<String>,
-    /// What it holds and does.
+    /// Whether it has stopped serving until the server is restarted, for example after a failed
+    /// sync.
+    pub halted: bool,
+    /// Its data and traffic.
     pub local: Local,
 }
 
-/// What one node holds and does.
+/// The data and traffic of one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Local {
@@ -152,62 +175,68 @@ pub struct Local {
     pub disk_bytes: u64,
     /// Room on its disk: `enough`, `low` (no new values are taken) or `exhausted` (writes wait).
     pub disk_room: String,
-    /// What is left on the file system of its data directory; 0 with an engine that keeps nothing.
+    /// The free bytes on the file system of its data directory. It is 0 with the `memory` engine.
     pub disk_available_bytes: u64,
     /// The size of that file system.
     pub disk_size_bytes: u64,
-    /// When damaged data was set aside that nobody has removed since, in Unix seconds.
+    /// When each remaining directory of damaged data was set aside, in Unix seconds.
     pub set_aside_s: Vec<u64>,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
-    /// Reads coordinated here a second, over the last ten seconds.
+    /// Reads coordinated here per second, over the last ten seconds.
     pub reads_per_second: f64,
-    /// Writes coordinated here a second, over the last ten seconds.
+    /// Writes coordinated here per second, over the last ten seconds.
     pub writes_per_second: f64,
-    /// Requests refused, timed out or unavailable a second, over the last ten seconds.
+    /// Requests that were rejected, timed out or were unavailable, per second, over the last ten
+    /// seconds.
     pub failures_per_second: f64,
-    /// The 99th percentile of how long requests coordinated here took lately, in milliseconds; nothing if there were few.
+    /// The 99th percentile of the recent latency of requests coordinated here, in milliseconds. It
+    /// is null if there were few.
     pub p99_ms: Option<u32>,
     /// Requests in progress.
     pub operations: u64,
-    /// Copies still owed to owners.
+    /// Write retries for owners that missed a write.
     pub tasks: u64,
-    /// How far behind now deletions and expired values are forgotten, in milliseconds. A minute or two is usual.
+    /// How long deletions and expired values currently wait to be reclaimed, in milliseconds. A
+    /// minute or two is usual.
     pub settled_lag_ms: u64,
     /// The member that they wait for, if one holds them back.
     pub settled_held_back_by: Option<String>,
-    /// Objects kept for owners that are away.
+    /// Hints kept for owners that are away.
     pub hints: u64,
     /// Bytes of those.
     pub hints_bytes: u64,
     /// How long the oldest of them has been kept, in milliseconds.
     pub hints_oldest_ms: u64,
-    /// What is being brought to somebody: a lost disk filled, repairs, copies handed over to owners that are back.
+    /// Running refills, repairs and handoffs of hints.
     #[serde(default)]
     pub transfers: Vec<Transfer>,
+    /// How far its timestamps are ahead of its clock, in milliseconds. They stay ahead after the
+    /// clock is set back.
+    pub timestamps_ahead_ms: u64,
     /// Resident memory of the process.
     pub memory_bytes: u64,
 }
 
-/// Something that is being brought to somebody.
+/// A running refill, repair or handoff of hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     /// Why: `refill` (of this node), `repair` or `hint`.
     pub reason: String,
-    /// To which node, if to another.
+    /// The receiver, if it is another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// Partitions that are left, of hints objects.
+    /// The partitions that are left, or the hints for a handoff.
     pub left: u64,
-    /// The most of them that there were.
+    /// The highest value that `left` has had.
     pub total: u64,
     /// Bytes sent and received so far, about; 0 for hints.
     pub bytes: u64,
     /// How long it has been under way, in milliseconds.
     pub running_ms: u64,
-    /// How long it has not got on, in milliseconds.
+    /// The time since it last made progress, in milliseconds.
     pub idle_ms: u64,
-    /// Whether that is so long that somebody should know.
+    /// Whether it has made no progress for a minute.
     pub stalled: bool,
 }
 
@@ -240,14 +269,16 @@ pub struct Node {
     pub phi: f64,
     /// Live members that report its latest heartbeat as the last.
     pub reporters: Vec<String>,
-    /// Grows with each of its starts; 0 if nothing was heard of it.
+    /// Increases each time it starts. It is 0 if no heartbeat has arrived.
     pub generation: u64,
     /// Its heartbeat counter.
     pub heartbeat: u64,
     /// How long ago its heartbeat last grew here, in milliseconds.
     pub heartbeat_age_ms: u64,
-    /// Requests that it coordinated when it said so last.
+    /// The requests that it was coordinating at its latest heartbeat.
     pub load: u32,
+    /// The version of the peer protocol that it speaks, such as `0x0106`, if it is connected.
+    pub peer_protocol: Option<String>,
     /// Its failure domain.
     pub machine: String,
     /// Its data centre.
@@ -260,9 +291,9 @@ pub struct Node {
     pub partitions: u32,
     /// Its part of all copies, from 0 to 1.
     pub share: f64,
-    /// Copies that the answering node owes it.
+    /// The answering node's write retries for it.
     pub tasks: u64,
-    /// Objects that the answering node keeps for it as long as it is away.
+    /// The answering node's hints for it.
     pub hints: u64,
     /// Where clients and peers reach it.
     pub addresses: Addresses,

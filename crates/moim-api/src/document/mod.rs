@@ -4,6 +4,7 @@
 //! Version numbers are texts: they have 64 bits, and JavaScript's numbers keep 53.
 
 mod cluster;
+mod health;
 mod hot;
 mod problem;
 mod recovery;
@@ -16,6 +17,7 @@ mod value;
 pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
+pub use self::health::{CopyCounts, Loss, Server};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};

@@ -1,5 +1,6 @@
 //! `/v1/status`, `/v1/nodes`, `/v1/tasks`: the cluster as this node sees it.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,17 +9,18 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use moim_core::ring::Copies;
 use moim_node::Node;
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL, Record};
+use moim_node::redundancy::CopyCounts;
 use moim_node::status::{
     MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
 };
 use moim_storage::EngineStats;
 
 use super::document::{self, Addresses, Local, Nodes, Status, Task, Tasks};
-use super::failure;
 use super::neighbours;
 use super::problem::{Kind, Refusal};
 use super::query::Query;
+use super::readiness;
 use super::reply::{self, HttpResult};
 use super::ring::Shares;
 use super::ring_change;
@@ -26,52 +28,84 @@ use super::site::Site;
 use super::upgrade;
 use crate::metrics;
 
-/// Tasks shown at the most.
+/// The most write retries that `/v1/tasks` lists.
 const TASKS_MAX: usize = 1_000;
 
-/// Answers a request for the cluster at a glance.
+/// Answers `/v1/status`.
 pub(super) async fn status(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let shards = neighbours::everywhere(site, |site| async move { shard(&site).await }).await;
-    let shards = shards.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
-    let uptime_ms = u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let mut status = site.context.handle.view(glance);
-    status.uptime_ms = uptime_ms;
-    if let Some(reason) = &mut status.reason {
-        site.explain(reason);
-    }
-    status.ring_change = ring_change::under_way(site);
-    let number = site.context.shard.number();
-    if let Some(own) = shards.iter().find(|shard| shard.shard == number) {
-        status.local = own.local.clone();
-    }
-    if let Some(waiting) = shards.iter().find(|shard| !shard.ready).filter(|_| status.ready) {
-        let reason = waiting.reason.as_deref().unwrap_or_default();
-        (status.ready, status.reason) = (false, Some(format!("shard {}: {reason}", waiting.shard)));
-    }
-    status.shards = shards;
+    let shards = shards.into_iter().map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
+    let server = server(site).await?;
+    let own = site.context.shard.number();
+    let reason = reason_of_server(&shards, own);
+    let status = Status {
+        ready: reason.is_none(),
+        reason,
+        uptime_ms: u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+        ring_change: ring_change::under_way(site),
+        local: shards[own].as_ref().map(|shard| shard.local.clone()).unwrap_or_default(),
+        losses: site.context.handle.view(|node| losses(node, server.time_ms)),
+        server: Some(server),
+        shards: shards.into_iter().flatten().collect(),
+        ..site.context.handle.view(glance)
+    };
     Ok(reply::json(&status))
 }
 
-/// What the node of this thread holds and does.
+/// Returns why the server is not ready. That is the reason of the answering shard, or else of the
+/// first shard that has one.
+fn reason_of_server(shards: &[Option<document::Shard>], own: usize) -> Option<String> {
+    let of_other = |(number, shard): (usize, &Option<document::Shard>)| match shard {
+        Some(shard) => Some(format!("shard {number}: {}", shard.reason.as_ref()?)),
+        None => Some(neighbours::silent(number).detail),
+    };
+    let of_own = shards[own].as_ref().and_then(|shard| shard.reason.clone());
+    of_own.or_else(|| shards.iter().enumerate().find_map(of_other))
+}
+
+/// Describes this thread's node.
 async fn shard(site: &Site) -> Result<document::Shard, Refusal> {
     let local = local(site, &engine_stats(site).await?);
-    let readiness = site.context.handle.readiness();
+    let reason = readiness::check(site).err().map(|refusal| refusal.detail);
     Ok(document::Shard {
         shard: site.context.shard.number(),
         node: site.context.handle.view(|node| node.info().member.node.to_string()),
-        ready: readiness.is_ok(),
-        reason: readiness.err().map(|failure| failure::waiting(&failure)),
+        ready: reason.is_none(),
+        reason,
+        halted: readiness::halt(site).is_some(),
         local,
     })
 }
 
-/// The engine's stats; gathering them may block, so it happens on another thread.
+/// Describes the process. Counting thousands of open files takes milliseconds, so it happens on
+/// another thread.
+async fn server(site: &Site) -> Result<document::Server, Refusal> {
+    let files_open = tokio::task::spawn_blocking(metrics::open_files).await.map_err(|error| {
+        Kind::Internal.because(format!("failed to count the open files: {error}"))
+    })?;
+    let (handle, settings) = (&site.context.handle, &site.context.settings);
+    Ok(document::Server {
+        peer_protocol: protocol(PROTOCOL),
+        time_ms: handle.now().wall_ms,
+        max_clock_skew_ms: handle.view(|node| node.options().max_clock_skew_ms),
+        disk_used_percent_max: handle.view(|node| node.options().disk_used_percent_max),
+        files_open,
+        files_max: settings.files_max,
+        connections_reduced: settings.connections_reduced,
+    })
+}
+
+fn protocol(version: u16) -> String {
+    format!("{version:#06x}")
+}
+
+/// Reads the storage engine's statistics. That may block, so it happens on another thread.
 pub(super) async fn engine_stats(site: &Site) -> Result<EngineStats, Refusal> {
     let engine = Arc::clone(&site.context.engine);
-    tokio::task::spawn_blocking(move || engine.stats())
-        .await
-        .map_err(|error| Kind::Internal.because(format!("the engine's figures: {error}")))
+    tokio::task::spawn_blocking(move || engine.stats()).await.map_err(|error| {
+        Kind::Internal.because(format!("failed to read the storage engine's statistics: {error}"))
+    })
 }
 
 fn local(site: &Site, engine: &EngineStats) -> Local {
@@ -102,6 +136,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
             let mono_ms = site.context.handle.now().mono_ms;
             node.transfers().iter().map(|view| transfer(view, mono_ms)).collect()
         }),
+        timestamps_ahead_ms: site.context.handle.view(Node::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
     }
 }
@@ -119,33 +154,62 @@ fn transfer(view: &TransferView, mono_ms: u64) -> document::Transfer {
     }
 }
 
+/// The parts of the status that this thread's node knows by itself.
 fn glance(node: &Node) -> Status {
-    let readiness = node.readiness();
     let record = node.record();
     let ring = record.map(|record| &record.ring);
     let copies_wanted = node.namespaces().by_name("0").map_or(0, |namespace| namespace.n.total());
-    let connected = |peer: &PeerView| peer.state != PeerState::Unreachable;
+    let members = known_members(record, node.info(), &node.peers());
+    let ids = members.iter().map(|info| info.member.node);
+    let (up, away): (Vec<_>, Vec<_>) = ids.partition(|&member| node.is_up(member));
+    let machines: BTreeSet<_> = members.iter().map(|info| info.member.machine).collect();
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         node: node.info().member.node.to_string(),
         cluster: record.map(|record| format!("{:016x}", record.cluster)),
-        ready: readiness.is_ok(),
-        reason: readiness.err().map(|failure| failure::waiting(&failure)),
         ring_version: ring.map(moim_core::ring::Ring::version),
         partitions: ring.map(|ring| ring.partitions().get()),
-        nodes: record.map_or(1, |record| record.members.len()),
-        nodes_up: 1 + node.peers().iter().filter(|peer| connected(peer)).count(),
-        nodes_down: node.members().iter().filter(|one| one.state == MemberState::Down).count(),
-        machines: ring.map_or(1, moim_core::ring::Ring::machines),
+        nodes: members.len(),
+        nodes_up: up.len(),
+        nodes_down: away.iter().filter(|&&it| node.member_state(it) == MemberState::Down).count(),
+        machines: machines.len(),
         copies_wanted,
         copies: ring.map_or(1, |ring| ring.copies(copies_wanted)),
+        redundancy: node.copy_counts().into_iter().map(copy_counts).collect(),
         namespaces: node.namespaces().all().count(),
         upgrade: upgrade::describe(node),
         ..Status::default()
     }
 }
 
-/// Answers a request for the members.
+fn losses(node: &Node, now_ms: u64) -> Vec<document::Loss> {
+    let describe = |loss: &Loss| {
+        let policies = loss.namespaces.iter().filter_map(|&id| node.namespaces().get(id));
+        document::Loss {
+            namespaces: policies.map(|policy| policy.name.clone()).collect(),
+            partitions: loss.partitions.len(),
+            holders: loss.holders.iter().map(ToString::to_string).collect(),
+            accepted_for_ms: loss.since_ms.saturating_add(LOSS_WAIT_MS).saturating_sub(now_ms),
+        }
+    };
+    let listed = node.record().into_iter().flat_map(|record| &record.losses);
+    listed.map(describe).filter(|loss| !loss.namespaces.is_empty()).collect()
+}
+
+fn copy_counts(counts: CopyCounts) -> document::CopyCounts {
+    document::CopyCounts {
+        copies_wanted: counts.wanted,
+        copies_possible: counts.possible,
+        partitions: counts.partitions(),
+        complete: counts.complete(),
+        lacking: counts.lacking(),
+        without_copy: counts.without_copy(),
+        namespaces: counts.namespaces,
+        by_copies: counts.by_copies,
+    }
+}
+
+/// Answers `/v1/nodes`.
 pub(super) fn nodes(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let uptime_ms = u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -171,6 +235,12 @@ pub(super) fn nodes(site: &Site, request: &Parts) -> HttpResult {
                 weight: weighed.map_or(info.member.weight, |member| member.weight),
                 state: name(state).to_owned(),
                 state_for_ms,
+                peer_protocol: if own {
+                    Some(PROTOCOL)
+                } else {
+                    node.peer_protocol(info.member.node)
+                }
+                .map(protocol),
                 tasks: peer.map_or(0, |peer| peer.tasks),
                 hints: peer.map_or(0, |peer| peer.hints),
                 ..described
@@ -181,7 +251,7 @@ pub(super) fn nodes(site: &Site, request: &Parts) -> HttpResult {
     Ok(reply::json(&Nodes { nodes }))
 }
 
-/// Adds what members agree on.
+/// Adds the member's state according to gossip.
 fn gossiped(node: document::Node, told: Option<&MemberView>, now_mono_ms: u64) -> document::Node {
     let Some(told) = told else { return document::Node { agreed: "unknown".to_owned(), ..node } };
     document::Node {
@@ -197,7 +267,7 @@ fn gossiped(node: document::Node, told: Option<&MemberView>, now_mono_ms: u64) -
     }
 }
 
-/// What members agree on, in a word.
+/// The name of a gossip state.
 pub(super) fn agreed(of: MemberState) -> &'static str {
     match of {
         MemberState::Unknown => "unknown",
@@ -213,7 +283,8 @@ pub(super) fn copies(node: &Node) -> Copies {
     node.namespaces().by_name("0").map_or(Copies::Anywhere(1), |namespace| namespace.n.clone())
 }
 
-/// The ring's members; before there is a ring, those that were met.
+/// The cluster's members. Before there is a cluster, these are this node and the nodes that it has
+/// met.
 fn known_members(record: Option<&Record>, own: &MemberInfo, peers: &[PeerView]) -> Vec<MemberInfo> {
     match record {
         Some(record) => record.members.clone(),
@@ -250,7 +321,7 @@ fn member(info: &MemberInfo, shares: Option<&Shares>) -> document::Node {
     }
 }
 
-/// Answers a request for the copies that are still owed.
+/// Answers `/v1/tasks`, which lists the write retries.
 pub(super) fn tasks(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;

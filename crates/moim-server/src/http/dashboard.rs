@@ -1,6 +1,7 @@
-//! `/`: a page that shows the cluster, made of three small files without a build step or anything from outside.
+//! Serves the status page at `/`, and the `OpenAPI` document.
 //!
-//! It uses the public paths only (INV-10).
+//! The page consists of three static files. It needs no build step, loads nothing from other sites,
+//! and uses only the public API (INV-10).
 
 use hyper::header::{self, HeaderName};
 use hyper::{Response, StatusCode};
@@ -38,7 +39,7 @@ pub(super) fn script() -> HttpReply {
     )
 }
 
-/// The description of this interface.
+/// The description of the HTTP API.
 pub(super) fn openapi() -> HttpReply {
     let mut reply = Response::new(http_body_util::Full::default());
     *reply.body_mut() = include_str!("assets/openapi.json").into();
@@ -47,10 +48,11 @@ pub(super) fn openapi() -> HttpReply {
     reply
 }
 
-/// Nothing but this server's own files, and answers of the cluster's members.
+/// The content security policy. It allows only this server's own files, and requests to the
+/// cluster's members.
 fn policy(members: &[String]) -> String {
     let spelled = |address: &String| match address.strip_prefix("127.0.0.1:") {
-        // Who came by `localhost` stays there: a browser takes the two for different sites.
+        // Browsers treat `localhost` and `127.0.0.1` as different sites, so both are allowed.
         Some(port) => format!(" http://127.0.0.1:{port} http://localhost:{port}"),
         None => format!(" http://{address}"),
     };

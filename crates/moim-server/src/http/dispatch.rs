@@ -14,9 +14,10 @@ use super::reply::{self, HttpReply, HttpResult};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
-    batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, recovery, repair,
-    ring, ring_change, upgrade, value,
+    batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, readiness,
+    recovery, repair, ring, ring_change, upgrade, value,
 };
+use crate::clock;
 use crate::links::Cut;
 
 /// Answers one request.
@@ -76,7 +77,7 @@ async fn options(site: &Rc<Site>, path: &str) -> HttpResult {
     let (route, _) =
         found.filter(|(route, _)| exists(site, route.page)).ok_or_else(no_such_path)?;
     if matches!(route.page, Page::Dashboard | Page::Ready) {
-        health::ready(site).await?;
+        readiness::ready(site).await?;
     }
     let mut reply = reply::empty(StatusCode::NO_CONTENT);
     reply::set(&mut reply, header::ALLOW, route.allow());
@@ -115,7 +116,8 @@ async fn guarded(site: &Site, parts: &Parts) -> Result<Pass, Refusal> {
 
 /// The paths for experiments exist only in servers started for them.
 fn exists(site: &Site, page: Page) -> bool {
-    !matches!(page, Page::Cut | Page::Heal | Page::SlowDisk) || site.context.experiments.is_some()
+    !matches!(page, Page::Cut | Page::Heal | Page::SlowDisk | Page::Clock)
+        || site.context.experiments.is_some()
 }
 
 fn no_such_path() -> Refusal {
@@ -152,9 +154,10 @@ async fn handle(
         Page::Cut => cut(site, request, Cut::All).await,
         Page::Heal => cut(site, request, Cut::None).await,
         Page::SlowDisk => slow_disk(site, request).await,
+        Page::Clock => shift_clock(request),
         Page::Metrics => health::stats(site, request).await,
-        Page::Health => Ok(health::alive()),
-        Page::Ready => health::ready(site).await,
+        Page::Health => readiness::alive(site).await,
+        Page::Ready => readiness::ready(site).await,
         Page::OpenApi => Ok(dashboard::openapi()),
         Page::Dashboard => Ok(dashboard::page(site)),
         Page::DashboardStyle => Ok(dashboard::style()),
@@ -194,6 +197,18 @@ async fn cut(site: &Rc<Site>, request: &Parts, away: Cut) -> HttpResult {
         Ok::<(), Refusal>(())
     });
     cut.await.into_iter().flatten().collect::<Result<Vec<()>, _>>()?;
+    Ok(reply::empty(StatusCode::NO_CONTENT))
+}
+
+/// Makes this server's clock run ahead of the machine's or behind it. Without parameters, it
+/// restores the machine's time.
+fn shift_clock(request: &Parts) -> HttpResult {
+    let query = Query::parse(request.uri.query(), &["ahead", "behind"])?;
+    let by_ms = |name| match query.delay_ms(name)? {
+        ms @ 0..=clock::SHIFT_MS_MAX => Ok(ms.cast_signed()),
+        _ => Err(Kind::BadRequest.because(format!("{name} must be at most 365d"))),
+    };
+    clock::shift(by_ms("ahead")? - by_ms("behind")?);
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 

@@ -21,11 +21,6 @@ pub(super) fn problem(
     build(failure, intent, context)
 }
 
-/// The reason why a node is not ready.
-pub(super) fn waiting(failure: &Failure) -> String {
-    describe(failure, Context { protocol: Protocol::Http, namespace: None, address: &|_| None })
-}
-
 /// The problem that a key and its value exceed a namespace's limit.
 pub(super) fn too_large(pair_bytes: u64, limit_bytes: u64, namespace: &str) -> Refusal {
     let context =

@@ -1,47 +1,23 @@
-//! `/healthz`, `/readyz` and `/metrics`: for those who watch from outside.
+//! `/metrics`: collects the metrics of all nodes of this server.
 
 use std::rc::Rc;
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_node::Node;
-use moim_node::api::Intent;
+use moim_node::redundancy::CopyCounts;
 use moim_node::status::{MemberState, MemberView};
 
 use super::cluster::engine_stats;
 use super::neighbours;
 use super::problem::Refusal;
 use super::query::Query;
-use super::reply::{self, HttpReply, HttpResult};
+use super::readiness;
+use super::reply::{self, HttpResult};
 use super::site::Site;
 use crate::metrics::{self, Metric, MetricKind, Sample, count};
 
-const TEXT: &str = "text/plain; charset=utf-8";
-
-/// The process turns its loop: that this is answered shows it.
-pub(super) fn alive() -> HttpReply {
-    reply::body(StatusCode::OK, TEXT, "alive\n")
-}
-
-/// Whether all nodes of this server serve. It does not depend on other nodes once the cluster is founded: one bad node must not take
-/// all the others out of a load balancer.
-pub(super) async fn ready(site: &Rc<Site>) -> HttpResult {
-    let readiness = neighbours::everywhere(site, |site| async move {
-        let readiness = site.context.handle.readiness();
-        readiness.map_err(|failure| {
-            let mut refusal = site.refuse(&failure, Intent::Read);
-            site.explain(&mut refusal.detail);
-            refusal
-        })
-    });
-    for (number, readiness) in readiness.await.into_iter().enumerate() {
-        readiness.ok_or_else(|| neighbours::silent(number))??;
-    }
-    site.context.handle.shared().readiness.note();
-    Ok(reply::body(StatusCode::OK, TEXT, "ready\n"))
-}
-
-/// All stats, of all nodes of this server.
+/// Answers `/metrics`.
 pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;
@@ -49,7 +25,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
     let several = site.context.shard.count() > 1;
     let shards = neighbours::everywhere(site, |site| async move { of_shard(&site).await }).await;
     for (number, metrics) in shards.into_iter().enumerate() {
-        // One that does not run has none.
+        // A shard that is not running has no metrics.
         let Some((node, metrics)) = metrics.transpose()? else { continue };
         let labels = several.then(|| [("shard", number.to_string()), ("node", node)]);
         metrics::merge(&mut all, metrics, labels.as_ref().map_or(&[], |labels| labels.as_slice()));
@@ -63,7 +39,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
     ))
 }
 
-/// The stats of the node of this thread, and its id.
+/// The id and the metrics of this thread's node.
 async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     let engine = engine_stats(site).await?;
     let mut all = vec![ready_gauge(site)];
@@ -74,6 +50,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     all.extend(metrics::of_transfers(&transfers, site.context.handle.now().mono_ms));
     all.push(peers(site));
     all.extend(ring(site));
+    all.extend(copies(site));
     all.extend(feature_level(site));
     all.extend(members(site));
     all.extend(metrics::of_engine(&engine));
@@ -90,8 +67,12 @@ fn build() -> Metric {
 }
 
 fn ready_gauge(site: &Site) -> Metric {
-    let ready = site.context.handle.readiness().is_ok();
-    Metric::gauge("moim_ready", "1 if this node serves.", f64::from(u8::from(ready)))
+    let ready = readiness::check(site).is_ok();
+    Metric::gauge(
+        "moim_ready",
+        "1 if this node can serve; otherwise /readyz gives the reason.",
+        f64::from(u8::from(ready)),
+    )
 }
 
 fn uptime(site: &Site) -> Metric {
@@ -109,15 +90,48 @@ fn peers(site: &Site) -> Metric {
     });
     Metric {
         samples,
-        ..Metric::gauge(
-            "moim_peer_up",
-            "1 if the peer is connected and talking, seen from here.",
-            0.0,
-        )
+        ..Metric::gauge("moim_peer_up", "1 if the peer is connected to this node and answers.", 0.0)
     }
 }
 
-/// The cluster record, and how much is still to move.
+/// The counts of live copies, labelled with namespace 0 and with each namespace that has other
+/// owners than it.
+fn copies(site: &Site) -> [Metric; 4] {
+    let groups = site.context.handle.view(Node::copy_counts);
+    let gauge = |name, help, value: fn(&CopyCounts) -> u32| {
+        let samples = groups.iter().enumerate().flat_map(|(at, counts)| {
+            let named = counts.namespaces.iter().take(if at == 0 { 1 } else { usize::MAX });
+            named.map(move |name| Sample::new(f64::from(value(counts))).label("namespace", name))
+        });
+        Metric { samples: samples.collect(), ..Metric::gauge(name, help, 0.0) }
+    };
+    [
+        gauge(
+            "moim_partitions",
+            "Partitions of the namespace. Namespace 0 stands for all namespaces that are not \
+             listed.",
+            CopyCounts::partitions,
+        ),
+        gauge(
+            "moim_partitions_complete",
+            "Partitions with all n copies live. A copy is live if this node reaches its owner \
+             and the owner is not refilling.",
+            CopyCounts::complete,
+        ),
+        gauge(
+            "moim_partitions_lacking_copies",
+            "Partitions with at least one live copy, but fewer than n.",
+            CopyCounts::lacking,
+        ),
+        gauge(
+            "moim_partitions_without_copy",
+            "Partitions with no live copy.",
+            CopyCounts::without_copy,
+        ),
+    ]
+}
+
+/// The cluster record, and the progress of a ring change.
 fn ring(site: &Site) -> [Metric; 3] {
     let (version, members, left) = site.context.handle.view(|node| {
         let record = node.record();
@@ -140,7 +154,7 @@ fn ring(site: &Site) -> [Metric; 3] {
         Metric::gauge("moim_members", "Members of the cluster.", count(members)),
         Metric::gauge(
             "moim_ring_copies_left",
-            "Copies of partitions that are still to come to this node because the ring changes.",
+            "Copies of partitions that this node has yet to receive in the running ring change.",
             count(left),
         ),
     ]
@@ -163,7 +177,7 @@ fn feature_level(site: &Site) -> [Metric; 2] {
     ]
 }
 
-/// What gossip says of the other members.
+/// The state of the other members according to gossip.
 fn members(site: &Site) -> [Metric; 3] {
     let members = site.context.handle.view(Node::members);
     let gauge = |name, help, value: &dyn Fn(&MemberView) -> f64| {
@@ -184,7 +198,7 @@ fn members(site: &Site) -> [Metric; 3] {
         ),
         gauge(
             "moim_member_reporters",
-            "Live members that report the member's latest heartbeat as the last.",
+            "Live members that report the member as silent since its latest heartbeat.",
             &|member| count(member.reporters.len() as u64),
         ),
     ]
@@ -202,9 +216,10 @@ fn traffic(site: &Site) -> Vec<Metric> {
             kind: MetricKind::Counter,
             samples: by_class.collect(),
         },
-        traffic
-            .durations
-            .metric("moim_http_request_seconds", "Time from a request's head to its reply."),
+        traffic.durations.metric(
+            "moim_http_request_seconds",
+            "Time from receiving an HTTP request's headers to sending the response.",
+        ),
         Metric::gauge(
             "moim_http_connections",
             "HTTP connections.",
@@ -212,7 +227,7 @@ fn traffic(site: &Site) -> Vec<Metric> {
         ),
         Metric::counter(
             "moim_http_connections_refused_total",
-            "HTTP connections turned away for lack of room.",
+            "HTTP connections rejected at the connection limit.",
             traffic.connections_refused.get(),
         ),
     ]

@@ -1,7 +1,8 @@
-//! `/v1/hot`: which keys and partitions are asked for most, and what each member has to do beside its fair share.
+//! `/v1/hot`: the busiest keys and partitions, and each member's load compared with its fair share.
 //!
-//! Every member names the hottest that its own clients ask for, and the lists are added up. What is not among the hottest
-//! at some member is missing from the sum, by no more than what the last of that member's list has.
+//! Each member reports the keys that its own clients request most, and this node adds the lists up.
+//! A key that is missing from a member's list is undercounted, by at most the rate of the last
+//! entry in that list.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,18 +25,19 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 use crate::metrics::count;
 
-/// Keys and partitions that are shown.
+/// The number of keys, and of partitions, in the response.
 const SHOWN_MAX: usize = 16;
 
-/// Keys with a smaller part of all requests are not told apart from chance.
+/// Keys with a smaller share of all requests are omitted, because they may be in the list by
+/// chance.
 const KEY_SHARE_MIN: f64 = 0.005;
 
-/// How long members may take, in milliseconds.
-const PATIENCE_MS: u32 = 1_000;
+/// The timeout for the members' reports, in milliseconds.
+const TIMEOUT_MS: u32 = 1_000;
 
 type Reports = Vec<(NodeId, HeatAnswer)>;
 
-/// Answers a request for what is hot.
+/// Answers `GET /v1/hot`.
 pub(super) async fn show(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;
@@ -45,7 +47,7 @@ pub(super) async fn show(site: &Site, request: &Parts) -> HttpResult {
         action: Action::Heat,
         r: None,
         w: None,
-        timeout_ms: Some(PATIENCE_MS),
+        timeout_ms: Some(TIMEOUT_MS),
     };
     match site.context.handle.request(asked).await {
         Outcome::Heat(reports) => {
@@ -72,7 +74,7 @@ fn document(node: &Node, reports: &Reports) -> Hot {
         policy.map_or_else(|| format!("#{}", namespace.0), |policy| policy.name.clone())
     };
     let keys = hottest(heard().flat_map(|report| &report.keys).map(|key| {
-        // Told apart by what all members say alike.
+        // The fingerprint identifies a key even if members report it truncated.
         ((key.namespace, key.fingerprint), key.rate, key)
     }));
     let partitions = hottest(
@@ -104,7 +106,7 @@ fn document(node: &Node, reports: &Reports) -> Hot {
     }
 }
 
-/// What several members name is added up.
+/// Adds up the rates of equal items, and returns those with the highest sums.
 fn hottest<K: Ord, T>(named: impl Iterator<Item = (K, u64, T)>) -> Vec<(u64, T)> {
     let mut sums = BTreeMap::<K, (u64, T)>::new();
     for (what, rate, shown) in named {
@@ -116,7 +118,7 @@ fn hottest<K: Ord, T>(named: impl Iterator<Item = (K, u64, T)>) -> Vec<(u64, T)>
     sums
 }
 
-/// A key as text, if it is; one that was cut within a letter, without that.
+/// Returns a key as text if it is UTF-8. A character that was cut in two by truncation is dropped.
 fn shown(key: &Bytes, key_bytes: u64) -> HotKey {
     let cut = key_bytes > key.len() as u64;
     let text = match str::from_utf8(key) {
@@ -163,7 +165,8 @@ fn nodes(ring: Option<&Ring>, copies: &Copies, reports: &Reports) -> Vec<HotNode
     reports.iter().zip(&told).map(describe).collect()
 }
 
-/// What a member's weight would give it of everything. Where copies are counted by data centre, each has its own part.
+/// The share of all copies that follows from a member's weight. If `n` is set per data centre,
+/// weights count within each.
 fn fair_share(member: &Member, members: &[Member], copies: &Copies) -> f64 {
     let weight = u64::from(member.weight);
     let sum = |members: &mut dyn Iterator<Item = &Member>| {
@@ -175,7 +178,7 @@ fn fair_share(member: &Member, members: &[Member], copies: &Copies) -> f64 {
     share(part(&member.dc), u64::from(copies.total())) * share(weight, sum(beside))
 }
 
-/// Thousandths as people read them.
+/// Converts a rate from thousandths per second.
 fn per_second(rate: u64) -> f64 {
     count(rate) / 1_000.0
 }

@@ -8,7 +8,7 @@
 //! | `value`, `keys`, `batch` | keys and values |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade` | the cluster's state |
 //! | `neighbours` | what only the other nodes of this server know |
-//! | `health`, `dashboard` | for machines and people who watch |
+//! | `health`, `readiness`, `dashboard` | for machines and people who watch |
 //! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
 //! | `query`, `body`, `reply`, `patience`, [`Settings`] | the parts that requests are made of |
 //!
@@ -33,6 +33,7 @@ mod operation;
 mod patience;
 mod problem;
 mod query;
+mod readiness;
 mod recovery;
 mod repair;
 mod reply;

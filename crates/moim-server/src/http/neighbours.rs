@@ -1,7 +1,8 @@
-//! What only the other nodes of this server know: each is on a thread of its own, and the port is the first one's.
+//! Runs parts of a request on the other shards of this server.
 //!
-//! A task is work that one node has another do there. Its result comes back; should the other end meanwhile, nothing
-//! does. `?node=ID` has a question that is about one node answered by another node of the server.
+//! Each shard's node lives on its own thread, and only the first one listens on the HTTP port. It
+//! sends a task to another shard and waits for the result. There is no result if that shard ends or
+//! hangs. `?node=ID` sends a whole request about one node to that node's shard.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,16 +12,16 @@ use hyper::http::request::Parts;
 use moim_core::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::{Kind, Refusal};
 use super::site::Site;
 use crate::shards::ShardTask;
 
-/// How long another node's thread may take. One that stands still must not hold up what the others have to say.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for a task, so that a shard that hangs does not block the answers of the others.
+const TASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs tasks until nobody can send any more, which is when this node ends.
+/// Runs the tasks that other shards send, until this node ends.
 pub(super) async fn run(site: &Rc<Site>, mut tasks: mpsc::Receiver<ShardTask>) {
     while let Some(task) = tasks.recv().await {
         spawn_local(task.start(Rc::clone(site)));
@@ -28,8 +29,8 @@ pub(super) async fn run(site: &Rc<Site>, mut tasks: mpsc::Receiver<ShardTask>) {
     std::future::pending::<()>().await;
 }
 
-/// Does something at a node of this server, this one or another, and answers with the result; nothing if it does not run
-/// or has too much to do.
+/// Runs `work` on the shard with this number. Returns `None` if that shard is not running or is
+/// overloaded.
 pub(super) async fn at<T, F>(
     site: &Rc<Site>,
     number: usize,
@@ -39,22 +40,32 @@ where
     T: Send + 'static,
     F: Future<Output = T> + 'static,
 {
-    let shard = &site.context.shard;
-    if number == shard.number() {
+    if number == site.context.shard.number() {
         return Some(work(Rc::clone(site)).await);
     }
+    timeout(TASK_TIMEOUT, send(site, number, work)?).await.ok()?.ok()
+}
+
+/// Sends `work` to another shard. Returns the channel for its result, or `None` if the shard does
+/// not accept it.
+fn send<T, F>(
+    site: &Site,
+    number: usize,
+    work: impl FnOnce(Rc<Site>) -> F + Send + 'static,
+) -> Option<oneshot::Receiver<T>>
+where
+    T: Send + 'static,
+    F: Future<Output = T> + 'static,
+{
     let (done, result) = oneshot::channel();
     let task = ShardTask::new(move |site| async move {
         // The caller may have timed out.
         drop(done.send(work(site).await));
     });
-    if !shard.ask(number, task) {
-        return None;
-    }
-    timeout(PATIENCE, result).await.ok()?.ok()
+    site.context.shard.ask(number, task).then_some(result)
 }
 
-/// Does something at every node of this server; the results in the order of their numbers.
+/// Runs `work` on every shard at the same time, and returns the results in the order of the shards.
 pub(super) async fn everywhere<T, F>(
     site: &Rc<Site>,
     work: impl FnOnce(Rc<Site>) -> F + Clone + Send + 'static,
@@ -63,14 +74,23 @@ where
     T: Send + 'static,
     F: Future<Output = T> + 'static,
 {
+    let (own, count) = (site.context.shard.number(), site.context.shard.count());
+    let deadline = Instant::now() + TASK_TIMEOUT;
+    let pending: Vec<_> = (0..count)
+        .map(|number| if number == own { None } else { send(site, number, work.clone()) })
+        .collect();
     let mut results = Vec::new();
-    for number in 0..site.context.shard.count() {
-        results.push(at(site, number, work.clone()).await);
+    for (number, pending) in pending.into_iter().enumerate() {
+        results.push(match pending {
+            Some(result) => timeout_at(deadline, result).await.ok().and_then(Result::ok),
+            None if number == own => Some(work.clone()(Rc::clone(site)).await),
+            None => None,
+        });
     }
     results
 }
 
-/// Which other node of this server a request is for, and the request without saying so.
+/// Returns the shard that `?node=` names, and the request without that parameter.
 pub(super) fn addressee(site: &Site, request: &Parts) -> Result<Option<(usize, Parts)>, Refusal> {
     let query = request.uri.query().unwrap_or_default();
     let Some(named) = query.split('&').find_map(|pair| pair.strip_prefix("node=")) else {
@@ -80,7 +100,7 @@ pub(super) fn addressee(site: &Site, request: &Parts) -> Result<Option<(usize, P
     let found = u64::from_str_radix(named, 16).ok().and_then(|id| shard.find(NodeId(id)));
     let Some(number) = found else {
         let shown: String = named.chars().take(32).collect();
-        return Err(Kind::BadRequest.because(format!("node={shown} is no node of this server")));
+        return Err(Kind::BadRequest.because(format!("node={shown} is not a node of this server")));
     };
     let rest: Vec<_> = query.split('&').filter(|pair| !pair.starts_with("node=")).collect();
     let mut request = request.clone();
@@ -90,8 +110,8 @@ pub(super) fn addressee(site: &Site, request: &Parts) -> Result<Option<(usize, P
     Ok(Some((number, request)))
 }
 
-/// The problem that a node of this server does not answer.
+/// The error for a shard that does not answer.
 pub(super) fn silent(number: usize) -> Refusal {
     Kind::NotReady
-        .because(format!("node {number} of this server does not run, or has too much to do"))
+        .because(format!("shard {number} of this server is not running, or is overloaded"))
 }

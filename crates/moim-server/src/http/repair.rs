@@ -1,4 +1,4 @@
-//! `/v1/repair`: comparisons with other owners, those that run and those that were asked for.
+//! `/v1/repair`: starts a repair, and lists repairs and running anti-entropy exchanges.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
 
-/// The loop takes what it is told within a turn; this often is looked whether it has.
-const LOOK: Duration = Duration::from_millis(2);
+/// The polling interval while the node starts a repair, which takes it one turn.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Looks until something must be wrong.
-const LOOKS_MAX: usize = 2_500;
+/// The number of polls after which the request fails.
+const POLLS_MAX: usize = 2_500;
 
-/// Answers a request to repair, or to see how repairs go.
+/// Answers `GET` and `POST /v1/repair`.
 pub(super) async fn answer(site: &Site, request: &Parts) -> HttpResult {
     if request.method == Method::POST {
         return begin(site, request).await;
@@ -41,19 +41,20 @@ async fn begin(site: &Site, request: &Parts) -> HttpResult {
         return Err(site.refuse(&failure, moim_node::api::Intent::Read));
     }
     if let Some(limit) = handle.view(Node::repairs_exhausted) {
-        let why = format!("{limit} repairs run already, the most at once: wait for one to end");
+        let why =
+            format!("{limit} repairs are already running, which is the limit: wait for one to end");
         return Err(Kind::Overloaded.because(why));
     }
     let last = || handle.view(|node| node.repairs().1.last().map(|repair| repair.id));
     let before = last();
     handle.input(Input::Repair(repair));
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if last() != before {
             let mut reply = reply::json(&handle.view(|node| state(site, node)));
             *reply.status_mut() = StatusCode::ACCEPTED;
             return Ok(reply);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(unexpected())
 }
@@ -76,8 +77,9 @@ fn wanted(site: &Site, query: &Query) -> Result<Repair, Refusal> {
             let found = text.parse().ok().zip(partitions).and_then(|(at, all)| all.partition(at));
             let last = partitions.map_or(0, |all| all.get() - 1);
             let unknown = || {
-                Kind::BadRequest
-                    .because(format!("there is no partition '{text}': they are 0 to {last}"))
+                Kind::BadRequest.because(format!(
+                    "there is no partition '{text}': partitions are numbered 0 to {last}"
+                ))
             };
             Some(found.ok_or_else(unknown)?)
         }

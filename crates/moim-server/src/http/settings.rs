@@ -13,6 +13,10 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// Connections at once; beyond it they are answered 503 and closed.
     pub connections_max: usize,
+    /// The process's limit of open files, if it has one. It is only reported.
+    pub files_max: Option<u64>,
+    /// Whether the limits of connections were lowered to fit `files_max`. It is only reported.
+    pub connections_reduced: bool,
     /// Connections from this machine that are let in beyond `connections_max`, so that an operator can still look.
     pub connections_reserved: usize,
     /// Lists and batches at once, until they are sent, and as many reports (metrics, the ring); beyond it they are refused as
@@ -38,6 +42,8 @@ impl Default for Settings {
             password: None,
             hosts: Vec::new(),
             connections_max: 1_000,
+            files_max: None,
+            connections_reduced: false,
             connections_reserved: 8,
             gatherings_max: 32,
             head_bytes_max: 128 << 10,

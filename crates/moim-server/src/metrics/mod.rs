@@ -14,7 +14,7 @@ pub(crate) use background::{of_rate_limiter, of_transfers};
 pub(crate) use catalog::{of_engine, of_node};
 pub use histogram::Histogram;
 pub(crate) use process::program_bytes;
-pub(crate) use process::{memory_bytes, of_process};
+pub(crate) use process::{memory_bytes, of_process, open_files};
 pub(crate) use rates::{RecentTotals, Totals};
 pub(crate) use staleness::of_staleness;
 

@@ -9,7 +9,6 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) fn of_process() -> Vec<Metric> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return Vec::new() };
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     vec![
         Metric::gauge(
             "moim_process_resident_memory_bytes",
@@ -29,8 +28,13 @@ pub(crate) fn of_process() -> Vec<Metric> {
             "Threads of the process.",
             count(kilobytes(&status, "Threads:")),
         ),
-        Metric::gauge("moim_process_open_files", "Open files and sockets.", count(files as u64)),
+        Metric::gauge("moim_process_open_files", "Open files and sockets.", count(open_files())),
     ]
+}
+
+/// The open files and sockets of the process, or 0 where there is no `/proc`.
+pub(crate) fn open_files() -> u64 {
+    std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as u64
 }
 
 /// Resident memory of the process, 0 where there is no `/proc`.

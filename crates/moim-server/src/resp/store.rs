@@ -293,6 +293,25 @@ impl Store {
         }
     }
 
+    /// The reason why the node cannot serve although it has started and has its data.
+    pub(crate) fn outage(&self) -> Option<moim_node::availability::Outage> {
+        match self {
+            Self::Node(handle) => handle.view(moim_node::Node::outage),
+            #[cfg(test)]
+            Self::Fake(_) => None,
+        }
+    }
+
+    /// The live copies of a namespace's partitions, once there is a ring.
+    pub(crate) fn copy_counts(&self, name: &str) -> Option<moim_node::redundancy::CopyCounts> {
+        let groups = match self {
+            Self::Node(handle) => handle.view(moim_node::Node::copy_counts),
+            #[cfg(test)]
+            Self::Fake(_) => Vec::new(),
+        };
+        groups.into_iter().find(|counts| counts.namespaces.iter().any(|known| known == name))
+    }
+
     /// Whether the node coordinates requests. It may do so before it has all that it owns.
     pub(crate) fn admission(&self) -> Result<(), Failure> {
         match self {

@@ -341,6 +341,8 @@ fn http_context(
             password: (!node.password.is_empty()).then(|| node.password.clone()),
             connections_max: node.http_connections_max as usize,
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
+            files_max: super::descriptors::limit(),
+            connections_reduced: super::descriptors::are_connections_reduced(),
             ..http::Settings::default()
         },
         experiments: node.experiments.then_some(experiments),

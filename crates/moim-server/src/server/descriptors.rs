@@ -3,6 +3,8 @@
 //! A connection that finds no descriptor can wait. A file of the commit log cannot: without it the disk counts as failed,
 //! and the node ends. So clients never get the last ones.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
@@ -13,6 +15,10 @@ const KEPT_MIN: u64 = 256;
 
 /// Tables that a storage engine needs at the most: of a larger store they are larger.
 const TABLES_MAX: u64 = 512;
+
+/// Whether [`provide`] had to lower the limits of connections. Like the limit of open files, this
+/// belongs to the process.
+static CONNECTIONS_REDUCED: AtomicBool = AtomicBool::new(false);
 
 /// Lets this process open as much as the system allows it, and clients connect as far as that suffices.
 pub(super) fn provide(node: &mut NodeConfig) {
@@ -26,6 +32,7 @@ pub(super) fn provide(node: &mut NodeConfig) {
     let most = most();
     let wanted = (node.redis_connections_max, node.http_connections_max);
     if bound(node, most) {
+        CONNECTIONS_REDUCED.store(true, Ordering::Relaxed);
         warn!(
             "this process may open {most} files, which are too few for {} connections of Redis clients and {} of HTTP \
              clients: it takes {} and {}. Raise the limit (ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of \
@@ -35,9 +42,20 @@ pub(super) fn provide(node: &mut NodeConfig) {
     }
 }
 
+/// Whether the server accepts fewer connections than configured, because the limit of open files is
+/// too low.
+pub(super) fn are_connections_reduced() -> bool {
+    CONNECTIONS_REDUCED.load(Ordering::Relaxed)
+}
+
+/// The limit of open files, if there is one.
+pub(super) fn limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// What this process may have open.
 fn most() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+    limit().unwrap_or(u64::MAX)
 }
 
 /// What clients leave of so many descriptors.

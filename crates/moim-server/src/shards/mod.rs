@@ -143,6 +143,11 @@ impl Shard {
         self.shards.nodes.iter().position(|&known| known == node)
     }
 
+    /// Whether the node with this number has halted.
+    pub(crate) fn has_retired(&self, number: usize) -> bool {
+        self.shards.is_retired(number)
+    }
+
     /// The first node from this number on, in a circle, that has not retired; this one if all have.
     pub(crate) fn next_serving(&self, from: usize) -> usize {
         let numbers = (from..from + self.count()).map(|number| number % self.count());

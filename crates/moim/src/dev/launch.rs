@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use moim_api::document::Problem;
+
 use super::plan::Plan;
 use super::process::{Process, Seen};
 use super::state::Home;
@@ -64,6 +66,8 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Ready,
+    /// It has started, but reaches too few other nodes to serve. The text says which are missing.
+    CutOff(String),
     /// It is not ready, and why.
     Waits(String),
     Silent,
@@ -74,7 +78,10 @@ pub(super) fn ask(plan: &Plan, number: u16) -> Answer {
     let node = Node::at(plan.address("http", number), ANSWER_PATIENCE);
     match node.call(Call { path: "/readyz".to_owned(), ..Call::default() }) {
         Ok(reply) if reply.status == 200 => Answer::Ready,
-        Ok(reply) => Answer::Waits(node.refused(&reply).to_string()),
+        Ok(reply) => match serde_json::from_slice::<Problem>(&reply.body) {
+            Ok(problem) if problem.kind.ends_with(":unavailable") => Answer::CutOff(problem.detail),
+            _ => Answer::Waits(node.refused(&reply).to_string()),
+        },
         Err(_) => Answer::Silent,
     }
 }
@@ -95,7 +102,10 @@ pub(super) fn wait_until_ready(
             check_alive(home, node)?;
             match ask(plan, node.number) {
                 Answer::Ready => {}
-                Answer::Waits(reason) => waiting.push((node.number, reason)),
+                Answer::CutOff(_) if are_nodes_missing(home)? => {}
+                Answer::CutOff(reason) | Answer::Waits(reason) => {
+                    waiting.push((node.number, reason))
+                }
                 Answer::Silent => waiting.push((node.number, "does not answer yet".to_owned())),
             }
         }
@@ -115,6 +125,14 @@ pub(super) fn wait_until_ready(
         }
         std::thread::sleep(LOOK);
     }
+}
+
+/// Whether the user has killed, paused or cut off a node. A node that starts then may have to stay
+/// without its peers.
+fn are_nodes_missing(home: &Home) -> Result<bool, Trouble> {
+    let state = home.state()?;
+    Ok(!state.cut.is_empty()
+        || state.plan.numbers().any(|number| state.look(number) != Seen::Running))
 }
 
 fn late(home: &Home, number: u16, reason: &str, patience: Duration) -> Trouble {

@@ -106,7 +106,13 @@ pub(super) fn start(data: &Path, nodes: &[u16]) -> Ended {
     drop(lock);
     wait_until_ready(&home, &state.plan, &mut launched, READY_PATIENCE, || false)?;
     for node in launched {
-        print::note(&format!("node {} is ready again, process {}", node.number, node.process.pid));
+        let (number, pid) = (node.number, node.process.pid);
+        print::note(&match ask(&state.plan, number) {
+            Answer::CutOff(reason) => {
+                format!("node {number} runs again, process {pid}, but {reason}")
+            }
+            _ => format!("node {number} is ready again, process {pid}"),
+        });
     }
     Ok(Ending::Done)
 }
@@ -201,7 +207,7 @@ pub(super) fn status(data: &Path, output: Output) -> Ended {
     for node in &nodes {
         let mut words = node.state.to_owned();
         words.push_str(match (node.state, node.ready, node.cut) {
-            ("running", true, true) => ", cut off",
+            ("running", _, true) => ", cut off",
             ("running", false, _) => ", not ready",
             _ => "",
         });

@@ -1,9 +1,12 @@
-// Shows the cluster from the public paths: /v1/status, /v1/nodes, /v1/hot and /v1/ring/change of this node, /v1/status of
-// the others, /metrics.
+// The status page. It reads /v1/status, /v1/nodes, /v1/namespaces, /v1/hot, /v1/ring/change and
+// /metrics from this node, and /v1/status from the other servers. All text enters the page as text
+// nodes, never as HTML.
 "use strict";
 
 const REFRESH_MS = 2000;
-const PATIENCE_MS = 1500;
+const TIMEOUT_MS = 1500;
+// This node may wait five seconds for one of its shards before it answers.
+const OWN_TIMEOUT_MS = 7000;
 const HISTORY = 90;
 const COLOURS = ["#3b6ef5", "#12a07a", "#e58a1f", "#a25ddc", "#d94f70", "#1f9fc2", "#7d8f1f", "#8a6a4f"];
 const SVG = "http://www.w3.org/2000/svg";
@@ -12,7 +15,8 @@ const history = { reads: [], writes: [], failures: [] };
 const $ = (id) => document.getElementById(id);
 
 async function load(url) {
-  const reply = await fetch(url, { signal: AbortSignal.timeout(PATIENCE_MS), cache: "no-store" });
+  const signal = AbortSignal.timeout(url.startsWith("/") ? OWN_TIMEOUT_MS : TIMEOUT_MS);
+  const reply = await fetch(url, { signal, cache: "no-store" });
   if (!reply.ok) throw new Error(`${url}: ${reply.status}`);
   return reply;
 }
@@ -21,8 +25,9 @@ async function json(url) {
   return (await load(url)).json();
 }
 
-// The members' own figures; a member that does not answer has none. A server answers for all of its nodes.
-async function everybody(nodes, own) {
+// Returns each member's own report, or null if it did not answer. A server answers for all of its
+// nodes. Reports are matched by node id, because another server may have taken a member's address.
+async function reports(nodes, own) {
   const servers = new Map(nodes.filter((node) => node.self).map((node) => [node.addresses.http, own]));
   for (const { addresses: { http } } of nodes) {
     if (!servers.has(http)) servers.set(http, json(`http://${http}/v1/status`).catch(() => null));
@@ -30,7 +35,8 @@ async function everybody(nodes, own) {
   return Promise.all(nodes.map(async (node) => {
     const status = await servers.get(node.addresses.http);
     const shard = status?.shards?.find((other) => other.node === node.node);
-    return shard ? { ...status, local: shard.local } : status;
+    if (shard) return { ...status, local: shard.local, reason: shard.reason };
+    return status?.node === node.node ? status : null;
   }));
 }
 
@@ -48,6 +54,7 @@ function bytes(value) {
 }
 
 function duration(ms) {
+  if (ms < 1000) return `${ms} ms`;
   const seconds = Math.floor(ms / 1000);
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
@@ -71,9 +78,38 @@ function drawing(name, attributes) {
 function verdict(status) {
   const shown = $("verdict");
   const missing = status.nodes - status.nodes_up;
+  const lacksCopies = (counts) => fewest(counts) < counts.copies_possible;
   if (!status.ready) say(shown, "bad", `not ready: ${status.reason ?? "no reason given"}`);
+  else if (status.redundancy.some((counts) => counts.without_copy > 0)) say(shown, "bad", "serving, but some keys have no live copy");
   else if (missing > 0) say(shown, "warn", `serving; ${missing} of ${status.nodes} nodes cannot be reached from here`);
+  else if (status.redundancy.some(lacksCopies)) say(shown, "warn", "serving; some partitions lack a copy");
   else say(shown, "good", "serving");
+}
+
+// The live copies of the partition that has the fewest.
+function fewest(counts) {
+  return counts.by_copies.findIndex((partitions) => partitions > 0);
+}
+
+function copiesState(counts) {
+  if (counts.without_copy > 0) return "bad";
+  return counts.lacking > 0 ? "warn" : "good";
+}
+
+// Shows the group of namespaces that is worst off. The table of namespaces shows all groups.
+function copiesTile(groups) {
+  const counts = ["bad", "warn", "good"].flatMap((state) => groups.filter((it) => copiesState(it) === state))[0];
+  if (!counts) {
+    say($("tile-copies"), "unknown", "–");
+    $("tile-copies-note").textContent = "no ring yet";
+    return;
+  }
+  say($("tile-copies"), copiesState(counts), `${fewest(counts)} of ${counts.copies_wanted}`);
+  const scope = groups.length > 1 ? ` (namespace ${visible(counts.namespaces[0])})` : "";
+  const limit = counts.copies_possible < counts.copies_wanted ? "; too few machines" : "";
+  $("tile-copies-note").textContent = counts.complete === counts.partitions
+    ? `in every partition${scope}`
+    : `at worst${scope}: ${number(counts.lacking)} partitions lack a copy, ${number(counts.without_copy)} have none${limit}`;
 }
 
 function say(where, state, words) {
@@ -88,10 +124,11 @@ function sum(statuses, figure) {
 function tiles(status, statuses) {
   const silent = statuses.filter((other) => other === null).length;
   $("tile-nodes").textContent = `${status.nodes_up} of ${status.nodes}`;
-  $("tile-nodes-note").textContent = silent ? `${silent} gave no figures` : `on ${status.machines} machines`;
-  $("tile-copies").textContent = `${status.copies} of ${status.copies_wanted}`;
-  $("tile-copies-note").textContent =
-    status.copies < status.copies_wanted ? "too few machines for more" : "of every key";
+  $("tile-nodes-note").textContent = `on ${status.machines} ${status.machines === 1 ? "machine" : "machines"}`;
+  $("partial").hidden = silent === 0;
+  $("partial").textContent =
+    `Rates, write retries and hints leave out ${silent} of ${statuses.length} nodes, which did not answer this browser.`;
+  copiesTile(status.redundancy);
   for (const kind of ["reads", "writes", "failures"]) {
     const rate = sum(statuses, `${kind}_per_second`);
     $(`tile-${kind}`).textContent = number(rate);
@@ -148,7 +185,30 @@ function place(node, nodes) {
   return (several ? [node.dc, node.zone] : [node.zone]).filter(Boolean).join(" / ") || "–";
 }
 
-function row(node, status, at, nodes) {
+// A node's own report is preferred. If this browser got none, for example because of a password,
+// the figures that the node sent to its peers are used.
+function disk(local, heard) {
+  const figures = local ?? (heard?.silent ? null : heard);
+  if (!figures?.disk_size_bytes) return "–";
+  const free = figures.disk_available_bytes / figures.disk_size_bytes;
+  const room = { low: ", rejects new values", exhausted: ", full" }[local?.disk_room] ?? "";
+  const shown = element("span", `${bytes(figures.disk_available_bytes)} free (${Math.floor(free * 100)} %)${room}`);
+  if (room) shown.dataset.state = "bad";
+  return shown;
+}
+
+function version(node, status) {
+  return [status?.version, node.peer_protocol && `protocol ${node.peer_protocol}`].filter(Boolean).join(", ") || "–";
+}
+
+function remarks(nodes, statuses) {
+  $("remarks").replaceChildren(...nodes.flatMap((node, at) => {
+    const reason = statuses[at]?.reason;
+    return reason ? [element("li", [element("code", node.node.slice(0, 8)), ` is not ready: ${reason}`])] : [];
+  }));
+}
+
+function row(node, status, heard, at, nodes) {
   const chip = element("span", "", "chip");
   chip.style.background = COLOURS[at % COLOURS.length];
   const name = element("code", node.node.slice(0, 8));
@@ -158,24 +218,27 @@ function row(node, status, at, nodes) {
   const fill = element("i");
   fill.style.width = `${node.share * 100}%`;
   fill.style.background = COLOURS[at % COLOURS.length];
-  const state = element("span", `${node.state} ${duration(node.state_for_ms)}`);
-  state.dataset.state = { up: "good", silent: "warn", skipped: "warn" }[node.state] ?? "bad";
+  const state = element("span", status?.reason ? "not ready" : `${node.state} ${duration(node.state_for_ms)}`);
+  state.dataset.state = status?.reason ? "warn" : { up: "good", silent: "warn", skipped: "warn" }[node.state] ?? "bad";
   const local = status?.local;
   return element("tr", [
     element("td", [chip, link, node.self ? " (this)" : ""]),
     element("td", state),
-    element("td", place(node, nodes)),
+    element("td", visible(place(node, nodes))),
     element("td", [element("span", fill, "bar"), `${(node.share * 100).toFixed(1)} %`]),
+    element("td", disk(local, heard)),
     element("td", number(local?.keys_estimate), "number"),
     element("td", number(local?.reads_per_second), "number"),
     element("td", number(local?.writes_per_second), "number"),
     element("td", bytes(local?.memory_bytes), "number"),
     element("td", node.self ? "–" : number(node.tasks), "number"),
+    element("td", version(node, status)),
     element("td", element("code", node.addresses.redis)),
   ]);
 }
 
-// Metrics as a map from name and labels to value; those of a server's nodes are summed.
+// Parses metrics into a map from name and labels to value. The values of a server's shards are
+// summed.
 function parse(text) {
   const figures = new Map();
   for (const line of text.split("\n")) {
@@ -194,20 +257,20 @@ function part(of, rest) {
 function inside(figures) {
   const at = (name) => figures.get(`moim_${name}`);
   const rows = [
-    ["Found in memory", part(at("cache_hits_total"), at("cache_misses_total"))],
-    ["Objects in memory", `${number(at("cache_objects"))}, ${bytes(at("cache_bytes"))}`],
-    ["Syncs of the commit log", number(at("storage_log_syncs_total"))],
+    ["Cache hit rate", part(at("cache_hits_total"), at("cache_misses_total"))],
+    ["Cached objects", `${number(at("cache_objects"))}, ${bytes(at("cache_bytes"))}`],
+    ["Commit log syncs", number(at("storage_log_syncs_total"))],
     ["Memory table", bytes(at("storage_memtable_bytes"))],
     ["Tables on disk", `${number(at("storage_tables"))}, ${bytes(at("storage_tables_bytes"))}`],
-    ["Bloom filters: spared, in vain",
+    ["Bloom filters: hits, false positives",
       `${number(at("storage_filter_hits_total"))}, ${number(at("storage_filter_false_hits_total"))}`],
     ["Waiting to be compacted", bytes(at("storage_compaction_pending_bytes"))],
     ["Waiting for the disk", bytes(at("unsynced_bytes"))],
-    ["Reads that repaired a copy", number(at("read_repairs_total"))],
+    ["Read repairs", number(at("read_repairs_total"))],
     ["Concurrent lww writes discarded", number(at("lww_discarded_total"))],
-    ["Requests unavailable, timed out, shed",
+    ["Requests unavailable, timed out, rejected as overload",
       ["unavailable_total", "timeouts_total", "overloaded_total"].map((name) => number(at(name))).join(", ")],
-    ["Processor time", `${number(at("process_cpu_seconds_total"))} s`],
+    ["CPU time", `${number(at("process_cpu_seconds_total"))} s`],
   ];
   $("inside").replaceChildren(...rows.map(([name, value]) =>
     element("div", [element("dt", name), element("dd", value)])));
@@ -217,11 +280,54 @@ function percent(value) {
   return `${(value * 100).toFixed(1)} %`;
 }
 
-// Keys are users' text: it stays text, and what cannot be seen is spelled out.
+// Escapes the characters of users' text that are invisible or change the direction of writing.
+function visible(text) {
+  return text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
+}
+
 function keyName(hot) {
-  const text = hot.key ?? `base64 ${hot.key_base64}`;
-  const visible = text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
-  return visible + (hot.cut ? `… (${number(hot.key_bytes)} bytes)` : "");
+  return visible(hot.key ?? `base64 ${hot.key_base64}`) + (hot.cut ? `… (${number(hot.key_bytes)} bytes)` : "");
+}
+
+function losses(all) {
+  $("losses").replaceChildren(...all.map((loss) => element("li",
+    `${number(loss.partitions)} partitions of ${visible(loss.namespaces.join(", "))} lost all copies with the removal of `
+    + `${loss.holders.join(", ")}. Their older keys are missing unless a removed node has handed them over.`)));
+}
+
+function copiesOf(n) {
+  return typeof n === "number" ? String(n) : Object.entries(n).map(([dc, copies]) => `${visible(dc)}: ${copies}`).join(", ");
+}
+
+// Consecutive numbered namespaces with the same policy share a row.
+function namespaces(all, groups) {
+  const policy = ({ name, ...rest }) => JSON.stringify(rest);
+  const countsOf = (namespace) => groups.find((counts) => counts.namespaces.includes(namespace.name));
+  const runs = [];
+  for (const namespace of all) {
+    const run = runs.at(-1);
+    const continues = run && namespace.name === String(Number(run.last.name) + 1) && policy(namespace) === policy(run.last)
+      && countsOf(namespace) === countsOf(run.last);
+    if (continues) run.last = namespace;
+    else runs.push({ first: namespace, last: namespace });
+  }
+  $("namespaces").replaceChildren(...runs.map(({ first, last }) => {
+    const counts = countsOf(first);
+    const count = (value, state) => {
+      const cell = element("td", number(value), "number");
+      if (value > 0 && state) cell.dataset.state = state;
+      return cell;
+    };
+    const settings = [
+      copiesOf(first.n) + (first.next_n ? ` → ${copiesOf(first.next_n)}` : ""), first.r, first.w, first.conflict,
+      first.sloppy ? "yes" : "no", first.ttl_ms === null ? "–" : duration(first.ttl_ms),
+    ];
+    return element("tr", [
+      element("td", element("code", visible(first === last ? first.name : `${first.name}–${last.name}`))),
+      ...settings.map((setting) => element("td", setting)),
+      count(counts?.partitions), count(counts?.complete), count(counts?.lacking, "warn"), count(counts?.without_copy, "bad"),
+    ]);
+  }));
 }
 
 function hotRow(it, name, namespace) {
@@ -240,7 +346,7 @@ function hot(hot) {
   const keys = hot.keys.slice(0, HOT_SHOWN);
   const partitions = hot.partitions.slice(0, HOT_SHOWN);
   $("hot").replaceChildren(
-    ...keys.map((key) => hotRow(key, element("code", keyName(key)), key.namespace)),
+    ...keys.map((key) => hotRow(key, element("code", keyName(key)), visible(key.namespace))),
     ...partitions.map((it) => hotRow(it, `partition ${it.partition}`, "–")),
   );
   $("balance").replaceChildren(...hot.nodes.map((node) => {
@@ -261,7 +367,7 @@ function hot(hot) {
 
 const ROLES = { joins: "joins", leaves: "leaves", stays: "takes over" };
 
-// A change of the ring that is under way: who joins or leaves, how far it is, and what it waits for.
+// Shows a running ring change: the nodes that join or leave, its progress, and what it waits for.
 function change(change) {
   const moves = change.stage === "moving";
   $("change").hidden = !moves && change.asked.length === 0;
@@ -270,39 +376,47 @@ function change(change) {
   const done = change.copies - change.copies_left;
   $("change-words").textContent = moves
     ? `${members}${number(done)} of ${number(change.copies)} copies of partitions have arrived`
-    : `asked for: ${change.asked.join(", ")}`;
+    : `requested: ${change.asked.join(", ")}`;
   $("change-bar").hidden = !moves;
   $("change-bar").max = Math.max(change.copies, 1);
   $("change-bar").value = done;
   $("change-waits").textContent = change.waits_for ? `waits: ${change.waits_for}` : "";
   const parts = change.nodes.filter((node) => node.role !== "stays" || node.left > 0);
   $("change-nodes").replaceChildren(...parts.map((node) => {
-    const unit = node.role === "leaves" ? "objects to hand over" : "copies to get";
-    const left = node.heard ? `${number(node.left)} ${unit}` : "has not said how far it is";
+    const unit = node.role === "leaves" ? "objects to hand over" : "copies to receive";
+    const left = node.heard ? `${number(node.left)} ${unit}` : "has not reported its progress";
     return element("li", [element("code", node.node.slice(0, 8)), ` ${ROLES[node.role] ?? node.role}: ${left}`]);
   }));
 }
 
-// What a node of an older version does not have, or cannot say while it starts, is left as it was.
-async function optional(url, show) {
-  const found = await json(url).catch(() => null);
-  if (found) show(found);
-}
+// A node that is starting or halted cannot answer some requests. Their sections are then emptied,
+// so that they show no old figures.
+const NO_HOT = { keys: [], partitions: [], nodes: [] };
+const NO_CHANGE = { stage: "rests", asked: [], nodes: [], copies: 0, copies_left: 0 };
 
 async function refresh() {
   try {
-    const [status, { nodes }] = await Promise.all([json("/v1/status"), json("/v1/nodes")]);
-    const statuses = await everybody(nodes, status);
+    const [status, { nodes }, policies] = await Promise.all([json("/v1/status"), json("/v1/nodes"), json("/v1/namespaces")]);
+    const [statuses, heat, moving] = await Promise.all([
+      reports(nodes, status),
+      json("/v1/hot").catch(() => NO_HOT),
+      json("/v1/ring/change").catch(() => NO_CHANGE),
+    ]);
     verdict(status);
     $("about").textContent = `version ${status.version}, up ${duration(status.uptime_ms)}`;
     tiles(status, statuses);
     ring(status, nodes);
-    $("nodes").replaceChildren(...nodes.map((node, at) => row(node, statuses[at], at, nodes)));
-    await Promise.all([optional("/v1/hot", hot), optional("/v1/ring/change", change)]);
+    const heard = (node) => heat.nodes.find((other) => other.node === node.node);
+    $("nodes").replaceChildren(...nodes.map((node, at) => row(node, statuses[at], heard(node), at, nodes)));
+    remarks(nodes, statuses);
+    namespaces(policies.namespaces, status.redundancy);
+    losses(status.losses);
+    hot(heat);
+    change(moving);
     inside(parse(await (await load("/metrics")).text()));
     $("freshness").textContent = `as of ${new Date().toLocaleTimeString()}`;
   } catch (error) {
-    say($("verdict"), "bad", `this node does not answer (${error.message})`);
+    say($("verdict"), "bad", `this node does not answer (${error.message}); the figures below are out of date`);
   }
   setTimeout(refresh, document.hidden ? REFRESH_MS * 5 : REFRESH_MS);
 }

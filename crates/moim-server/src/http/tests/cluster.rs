@@ -19,6 +19,10 @@ fn a_node_alone_describes_its_cluster() {
         assert_eq!((status.ring_version, status.partitions), (Some(1), Some(256)));
         assert_eq!((status.node.as_str(), status.namespaces), ("0000000000000a11", 17));
         assert!(status.local.memory_bytes > 0);
+        let [counts] = status.redundancy.as_slice() else { panic!("{status:?}") };
+        assert_eq!((counts.complete, counts.lacking, counts.without_copy), (0, 256, 0));
+        assert_eq!((counts.copies_possible, counts.namespaces.len()), (1, 17));
+        assert!(status.server.unwrap().files_open > 0);
 
         let nodes: document::Nodes = read(server.get("/v1/nodes").await.json());
         let [own] = nodes.nodes.as_slice() else { panic!("{nodes:?}") };
@@ -263,6 +267,42 @@ fn a_node_that_waits_for_others_is_alive_and_not_ready() {
 }
 
 #[test]
+fn a_halted_node_fails_both_probes_and_counts_no_copies() {
+    with_server(|server| async move {
+        server.handle.input(moim_node::Input::DiskFailed("sync failed".to_owned()));
+        while server.get("/healthz").await.status == 200 {}
+        for path in ["/healthz", "/readyz"] {
+            let reply = server.get(path).await;
+            assert!(reply.status == 503 && reply.text().contains("sync failed"), "{reply:?}");
+        }
+        let status: document::Status = read(server.get("/v1/status").await.json());
+        assert!(!status.ready && status.shards[0].halted);
+        assert_eq!((status.nodes_up, status.redundancy[0].without_copy), (0, 256));
+    });
+}
+
+#[test]
+fn metrics_count_copies_for_each_namespace_with_its_own_n() {
+    with_server(|server| async move {
+        assert_eq!(server.ask("PUT /v1/namespaces/one", "", r#"{"n": 1}"#).await.status, 201);
+        let reply = server.get("/metrics").await;
+        let text = reply.text();
+        let lines: Vec<_> = text.lines().filter(|it| it.starts_with("moim_partitions")).collect();
+        let expected = [
+            r#"moim_partitions{namespace="0"} 256"#,
+            r#"moim_partitions{namespace="one"} 256"#,
+            r#"moim_partitions_complete{namespace="0"} 0"#,
+            r#"moim_partitions_complete{namespace="one"} 256"#,
+            r#"moim_partitions_lacking_copies{namespace="0"} 256"#,
+            r#"moim_partitions_lacking_copies{namespace="one"} 0"#,
+            r#"moim_partitions_without_copy{namespace="0"} 0"#,
+            r#"moim_partitions_without_copy{namespace="one"} 0"#,
+        ];
+        assert_eq!(lines, expected);
+    });
+}
+
+#[test]
 fn a_change_of_the_ring_is_planned_and_refused_with_a_remedy() {
     with_server(|server| async move {
         let rests: document::RingChange = read(server.get("/v1/ring/change").await.json());
@@ -329,9 +369,11 @@ fn links_are_cut_only_where_experiments_are_allowed() {
         assert_eq!(server.slow_disk.get(), (50, 0));
         let unclear = server.ask("POST /v1/dev/slow-disk?commit=much", "", "").await;
         unclear.problem(400, "bad-request");
+        server.ask("POST /v1/dev/clock?ahead=366d", "", "").await.problem(400, "bad-request");
     });
     with_server(|server| async move {
         server.ask("POST /v1/dev/cut", "", "").await.problem(404, "no-such-path");
+        server.ask("POST /v1/dev/clock?ahead=1h", "", "").await.problem(404, "no-such-path");
         assert_eq!(server.cut.get(), Cut::None);
     });
 }

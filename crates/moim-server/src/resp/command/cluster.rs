@@ -150,10 +150,17 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     let table = table(call)?;
     let leading = led_by(&table).iter().filter(|(_, slots)| !slots.is_empty()).count();
     let (epoch, own_epoch) = (table.epoch, table.epoch_of(table.own()));
+    let store = &call.server().store;
+    let state = if store.outage().is_some() { "fail" } else { "ok" };
+    // A slot has failed if its partition has no live copy in namespace 0.
+    let failed = store
+        .copy_counts("0")
+        .map_or(0, |counts| counts.without_copy() * u32::from(SLOTS) / counts.partitions().max(1));
+    let ok = u32::from(SLOTS) - failed;
     // Fewer nodes than members may be known here; the slots of the others are led by those that are.
     let text = format!(
-        "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
-         cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{leading}\r\ncluster_current_epoch:{epoch}\r\n\
+        "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
+         cluster_slots_fail:{failed}\r\ncluster_known_nodes:{}\r\ncluster_size:{leading}\r\ncluster_current_epoch:{epoch}\r\n\
          cluster_my_epoch:{own_epoch}\r\ncluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n",
         table.members.len()

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use moim_node::api::DiskRoom;
+use moim_node::status::PeerState;
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
@@ -137,7 +138,9 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
 
 fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("connected_clients", server.connections());
-    lines.put("cluster_connections", server.store.peers().len());
+    let peers = server.store.peers();
+    let connected = peers.iter().filter(|peer| peer.state != PeerState::Unreachable);
+    lines.put("cluster_connections", connected.count());
     lines.put("maxclients", server.settings.clients_max);
     let (mut input, mut output) = (0, 0);
     server.each(|connection| {

@@ -290,13 +290,17 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
     let namespace = call.connection.session.borrow().namespace;
     let policy = store.namespaces(|namespaces| namespaces.get(namespace).cloned());
     let machines = store.record(|record| record.map(|record| record.ring.machines()));
+    let live = policy.as_ref().and_then(|policy| store.copy_counts(&policy.name));
     let copies = store.record(|record| {
         let wanted = policy.as_ref()?.n.total();
-        Some((record?.ring.copies(wanted), wanted))
+        let possible = usize::from(record?.ring.copies(wanted));
+        Some((live.map_or(possible, |counts| counts.fewest()), wanted))
     });
     let text = |text: String| Reply::text(text);
     let ready = match store.readiness() {
-        Ok(()) => Reply::word("yes"),
+        Ok(()) => store
+            .outage()
+            .map_or_else(|| Reply::word("yes"), |why| text(format!("UNAVAILABLE {why}"))),
         Err(why) => failure::reply(&why, namespace, store),
     };
     let ready = if let Reply::Error(why) = ready { Reply::Bulk(why) } else { ready };

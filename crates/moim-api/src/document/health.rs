@@ -1,0 +1,68 @@
+//! The parts of `/v1/status` that describe the live copies and the server's process.
+
+use serde::{Deserialize, Serialize};
+
+/// The live copies of the partitions of namespaces that have the same owners.
+///
+/// A copy is live if the answering node reaches its owner, and the owner is not refilling after
+/// data loss. A node that receives a partition in a ring change counts when the change has ended.
+/// `complete`, `lacking` and `without_copy` add up to `partitions`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyCounts {
+    /// The names of the namespaces.
+    pub namespaces: Vec<String>,
+    /// The copies that each partition should have: the namespaces' `n`.
+    pub copies_wanted: u8,
+    /// The copies that each partition has when all members are up. This is less than
+    /// `copies_wanted` if there are too few machines.
+    pub copies_possible: u8,
+    /// The number of partitions. A namespace with one slot has one.
+    pub partitions: u32,
+    /// The partitions that have all wanted copies.
+    pub complete: u32,
+    /// The partitions that have at least one live copy, but fewer than wanted.
+    pub lacking: u32,
+    /// The partitions that have no live copy.
+    pub without_copy: u32,
+    /// The element at index `i` is the number of partitions with `i` live copies.
+    pub by_copies: Vec<u32>,
+}
+
+/// Partitions that lost all their copies because their owners were removed.
+///
+/// They have new owners, so their copies count as live. But they lack their older keys unless a
+/// removed node has returned and handed them over. A loss is listed for a week in either case.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Loss {
+    /// The names of the affected namespaces.
+    pub namespaces: Vec<String>,
+    /// The number of partitions.
+    pub partitions: usize,
+    /// The removed nodes that had the copies.
+    pub holders: Vec<String>,
+    /// How much longer the cluster accepts their data, in milliseconds.
+    pub accepted_for_ms: u64,
+}
+
+/// Facts about the server's process, and the limits that they are judged by.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Server {
+    /// The version of the peer protocol, such as `0x0106`.
+    pub peer_protocol: String,
+    /// The server's clock when it answered, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The setting `cluster.max_clock_skew_ms`.
+    pub max_clock_skew_ms: u64,
+    /// The setting `node.disk_used_percent_max`.
+    pub disk_used_percent_max: u8,
+    /// The open files and sockets. It is 0 on systems that do not report them.
+    pub files_open: u64,
+    /// The limit of open files and sockets, if there is one.
+    pub files_max: Option<u64>,
+    /// Whether the server accepts fewer client connections than configured, because that limit is
+    /// too low.
+    pub connections_reduced: bool,
+}

@@ -1,0 +1,69 @@
+//! `/healthz` and `/readyz`, the probes of orchestrators and load balancers.
+//!
+//! `/healthz` fails only if restarting the server is the remedy. It never depends on other servers,
+//! because a restart would not help then. `/readyz` succeeds only if every node of this server can
+//! serve. [`moim_node::availability`] explains how that depends on the other members.
+
+use std::rc::Rc;
+
+use hyper::StatusCode;
+use moim_node::Node;
+use moim_node::api::{Failure, Intent, NotReady};
+use moim_node::availability::Outage;
+
+use super::neighbours;
+use super::problem::{Kind, Refusal};
+use super::reply::{self, HttpResult};
+use super::site::Site;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// Answers `/healthz`.
+pub(super) async fn alive(site: &Rc<Site>) -> HttpResult {
+    let shard = &site.context.shard;
+    // Shards that have not halted are not asked, so that a busy one cannot make the probe time out.
+    let suspects = (0..shard.count()).filter(|&it| it == shard.number() || shard.has_retired(it));
+    for number in suspects {
+        let halt = neighbours::at(site, number, |site| async move { halt(&site) }).await;
+        if let Some(refusal) = halt.flatten() {
+            return Err(refusal);
+        }
+    }
+    Ok(reply::body(StatusCode::OK, TEXT, "alive\n"))
+}
+
+/// Answers `/readyz`.
+pub(super) async fn ready(site: &Rc<Site>) -> HttpResult {
+    let shards = neighbours::everywhere(site, |site| async move { check(&site) }).await;
+    for (number, readiness) in shards.into_iter().enumerate() {
+        readiness.ok_or_else(|| neighbours::silent(number))??;
+    }
+    site.context.handle.shared().readiness.note();
+    Ok(reply::body(StatusCode::OK, TEXT, "ready\n"))
+}
+
+/// Returns the reason why this thread's node has halted, if it has.
+pub(super) fn halt(site: &Site) -> Option<Refusal> {
+    match site.context.handle.view(Node::readiness) {
+        Err(failure @ Failure::Stopped(_)) => Some(site.refuse(&failure, Intent::Read)),
+        _ => None,
+    }
+}
+
+/// Checks whether this thread's node can serve.
+pub(super) fn check(site: &Site) -> Result<(), Refusal> {
+    let handle = &site.context.handle;
+    let mut refusal = match (handle.readiness(), handle.view(Node::outage)) {
+        (Ok(()), None) => return Ok(()),
+        (Ok(()), Some(outage @ Outage::TooFewMembers { .. })) => {
+            Kind::Unavailable.because(outage.to_string())
+        }
+        (Ok(()), Some(outage))
+        | (Err(Failure::NotReady(NotReady::Stopping)), Some(outage @ Outage::Removed)) => {
+            Kind::NotReady.because(outage.to_string())
+        }
+        (Err(failure), _) => site.refuse(&failure, Intent::Read),
+    };
+    site.explain(&mut refusal.detail);
+    Err(refusal)
+}
