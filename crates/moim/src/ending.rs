@@ -1,4 +1,4 @@
-//! How a command ends: an exit code, and for the bad ones words on standard error.
+//! The result of a command: an exit code and, after a failure, a message on standard error.
 
 use std::process::ExitCode;
 
@@ -7,9 +7,9 @@ use crate::print;
 /// The exit codes; scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It was done.
+    /// The command succeeded.
     Done = 0,
-    /// It failed.
+    /// The command failed.
     Failed = 1,
     /// The command line or configuration is wrong.
     Usage = 2,
@@ -17,7 +17,7 @@ pub(crate) enum Ending {
     NotFound = 3,
     /// The key has siblings.
     Siblings = 4,
-    /// A quorum was not reached, or the node does not serve now: trying again may help.
+    /// A quorum was not reached, or the node is not serving. A retry may succeed.
     Unavailable = 5,
 }
 
@@ -27,13 +27,13 @@ impl From<Ending> for ExitCode {
     }
 }
 
-/// Why a command did not end well.
+/// The failure of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub(crate) ending: Ending,
-    /// What happened to what, and what to do.
+    /// The cause and the remedy.
     words: String,
-    /// The same for machines, when they asked for it.
+    /// The message to print instead if `--json` was given.
     json: Option<String>,
 }
 
@@ -42,7 +42,7 @@ impl Trouble {
         Self { ending, words: words.into(), json: None }
     }
 
-    /// It failed, whatever the command was.
+    /// A failure that has no exit code of its own.
     pub(crate) fn failed(words: impl Into<String>) -> Self {
         Self::new(Ending::Failed, words)
     }
@@ -52,19 +52,19 @@ impl Trouble {
         Self::new(Ending::Usage, words)
     }
 
-    /// Says it in JSON instead.
+    /// Makes the failure print this JSON instead of its message.
     pub(crate) fn in_json(mut self, json: String) -> Self {
         self.json = Some(json);
         self
     }
 
-    /// What happened.
+    /// The message.
     #[cfg(test)]
     pub(crate) fn words(&self) -> &str {
         &self.words
     }
 
-    /// Says it on standard error.
+    /// Prints the failure on standard error.
     pub(crate) fn report(&self) {
         match &self.json {
             Some(json) => print::note(json),

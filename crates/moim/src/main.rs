@@ -1,13 +1,15 @@
-//! The one program of Moim: a server, a whole cluster to try out, and the commands of users and operators.
+//! The `moim` program: the server, a local cluster for trying things out, and the commands for
+//! users and operators.
 //!
-//! Commands of clients speak HTTP and nothing else (INV-10). Standard output carries what was asked for, standard
-//! error everything else; the exit code says how it ended (see `ending.rs`).
+//! Client commands use only public interfaces (INV-10). Results go to standard output, and
+//! everything else to standard error. `ending.rs` lists the exit codes.
 
 mod autoscale;
 mod bench;
 mod capacity;
 mod client;
 mod dev;
+mod doctor;
 mod ending;
 mod options;
 mod print;
@@ -21,7 +23,7 @@ use clap::{Parser, Subcommand};
 
 use crate::ending::{Ending, Trouble};
 
-/// How long freed memory is kept for what comes next.
+/// How long the allocator keeps freed memory for reuse.
 const FREED_KEPT: Duration = Duration::from_secs(10);
 
 /// Moim: a leaderless, always-writable key-value store that speaks the Redis protocol.
@@ -29,7 +31,7 @@ const FREED_KEPT: Duration = Duration::from_secs(10);
 #[command(name = "moim", version, arg_required_else_help = true)]
 #[command(after_help = "\
 Exit codes: 0 done, 1 failed, 2 usage, 3 not found, 4 siblings, 5 unavailable.
-Begin with `moim dev`: a cluster of three nodes on this machine.")]
+To get started, run `moim dev`, which starts a cluster of three nodes on this machine.")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -43,9 +45,13 @@ enum Command {
     Server(Box<server::Arguments>),
     /// Run a whole cluster on this machine, to try things out.
     ///
-    /// Ctrl-C stops it; run again with the same --data, it goes on where it was.
+    /// Ctrl-C stops the cluster. Run the command again with the same --data to continue with the
+    /// same data.
     Dev(dev::Arguments),
-    /// Read a value. With siblings, prints all of them with the context that resolves them, and exits 4.
+    /// Read a value.
+    ///
+    /// If the key has siblings, the command prints all of them with the context that resolves them,
+    /// and exits with 4.
     Get(client::value::Get),
     /// Write a value.
     Put(client::value::Put),
@@ -53,40 +59,43 @@ enum Command {
     Del(client::value::Del),
     /// List keys.
     ///
-    /// They come in no particular order; without --limit, all of them.
+    /// The keys are in no particular order. Without --limit, all keys are listed.
     Keys(client::keys::Keys),
-    /// Show the cluster at a glance.
+    /// Show the state of the cluster: nodes, copies, traffic and disks.
     Status(client::status::Status),
-    /// Say what to do about load that is uneven or too much.
+    /// Check the cluster for problems, and print a remedy for each.
+    ///
+    /// It checks disks, clocks, file limits, advertised addresses, versions, copies, zones, the
+    /// majority, ring changes, and servers that are down or halted. It changes nothing.
+    Doctor(doctor::Doctor),
+    /// Recommend what to do about uneven or excessive load.
     Advise(client::advise::Advise),
-    /// Show the members of the cluster, and where to reach them.
+    /// List the members of the cluster and their addresses.
     Nodes(client::status::Nodes),
-    /// Let the cluster grow and shrink while it serves.
+    /// Add, remove or reweight servers while the cluster serves.
     Node(client::members::Members),
     /// Emergency commands for the whole cluster.
     Cluster(client::recovery::Cluster),
-    /// Show who owns what, or with --key what each owner holds of a key.
-    ///
-    /// Of a key it also says slot and partition.
+    /// Show each node's share of the ring, or with --key the replicas of one key.
     Ring(client::ring::Ring),
-    /// Show, make, change and delete namespaces.
+    /// List, create, change and delete namespaces.
     Namespace(client::namespace::Namespace),
-    /// Make all owners hold the same, now.
+    /// Compare all replicas now, and repair the differences.
     ///
-    /// Nodes that are away are waited for. It goes on without this command, once begun; where the same repair runs already, it is
-    /// joined.
+    /// The repair waits for nodes that are down, and continues if this command is interrupted. If
+    /// the same repair is already running, the command follows that one.
     Repair(client::repair::Repair),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),
-    /// Put load on the cluster and measure.
+    /// Generate load, and measure throughput and latency.
     Bench(bench::Bench),
-    /// Add and take away servers by load.
+    /// Add and remove servers according to the load.
     ///
-    /// Ctrl-C ends it without harm; run again, it goes on with what there is.
+    /// It is safe to stop it with Ctrl-C. The next run continues from the cluster's current state.
     Autoscale(autoscale::Arguments),
-    /// Say how many servers a workload needs.
+    /// Estimate how many servers a workload needs.
     Plan(capacity::Arguments),
-    /// Show the versions of program, protocol and disk format.
+    /// Show the versions of the program, the peer protocol and the disk format.
     Version(version::Version),
 }
 
@@ -100,6 +109,7 @@ fn main() -> ExitCode {
         Command::Del(arguments) => arguments.run(),
         Command::Keys(arguments) => arguments.run(),
         Command::Status(arguments) => arguments.run(),
+        Command::Doctor(arguments) => arguments.run(),
         Command::Advise(arguments) => arguments.run(),
         Command::Nodes(arguments) => arguments.run(),
         Command::Node(arguments) => arguments.run(),
@@ -122,7 +132,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What a command comes to.
+/// The result of a command.
 type Ended = Result<Ending, Trouble>;
 
 #[cfg(test)]

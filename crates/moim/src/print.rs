@@ -1,4 +1,5 @@
-//! What people read: tables, sizes, and the only places that write to standard output and standard error.
+//! Formats tables, sizes and untrusted text. This is the only module that writes to standard output
+//! and standard error.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -7,22 +8,23 @@ use serde::Serialize;
 
 use crate::ending::Trouble;
 
-/// Whoever reads standard output.
+/// Whether standard output still has a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
     There,
-    /// It had enough, as `head` does. That is nobody's fault, but more need not be looked up for it.
+    /// The reader has closed the pipe, as `head` does. This is no error, but the command can stop.
     Gone,
 }
 
-/// Writes bytes to standard output. Where they do not arrive, as on a full disk, the command has failed.
+/// Writes bytes to standard output. The command fails if they cannot be written, for example to a
+/// full disk.
 pub(crate) fn raw(bytes: &[u8]) -> Result<Reader, Trouble> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(Reader::There),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
         Err(error) => Err(Trouble::failed(format!(
-            "standard output cannot be written, what it has of this is not whole: {error}"
+            "cannot write to standard output, so the output is incomplete: {error}"
         ))),
     }
 }
@@ -34,10 +36,7 @@ pub(crate) fn line(text: &str) -> Result<Reader, Trouble> {
 
 /// Writes a document to standard output, on one line.
 pub(crate) fn json(document: &impl Serialize) -> Result<Reader, Trouble> {
-    line(
-        &serde_json::to_string(document)
-            .expect("documents have no maps with other keys than texts"),
-    )
+    line(&serde_json::to_string(document).expect("all maps in documents have string keys"))
 }
 
 /// Writes a line to standard error.
@@ -45,14 +44,15 @@ pub(crate) fn note(text: &str) {
     io::stderr().lock().write_all(format!("{text}\n").as_bytes()).ok();
 }
 
-/// How something that takes a while goes on: one line that changes on a terminal, elsewhere a line now and then.
+/// Shows progress on standard error. A terminal gets one line that is updated, and a file gets a
+/// new line at intervals.
 #[derive(Debug)]
 pub(crate) struct Progress {
     is_terminal: bool,
     said: Instant,
 }
 
-/// How often a line is written where lines cannot change.
+/// The interval between progress lines when standard error is no terminal.
 const SAY_EVERY: Duration = Duration::from_secs(5);
 
 impl Progress {
@@ -78,7 +78,7 @@ impl Drop for Progress {
     }
 }
 
-/// Whether somebody sits at standard output.
+/// Whether standard output is a terminal.
 pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
@@ -114,7 +114,7 @@ fn column(rows: &[Vec<String>], at: usize) -> (usize, bool) {
     (width, !addresses && cells().skip(1).all(number))
 }
 
-/// A size that people can read.
+/// Formats a size with a binary unit.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let step =
@@ -126,17 +126,23 @@ pub(crate) fn bytes(count: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[step])
 }
 
-/// A part of a whole.
+/// Formats a count with a noun that takes an "s" in the plural.
+pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
+/// Formats a fraction as a percentage.
 pub(crate) fn percent(part: f64) -> String {
     format!("{:.1} %", part * 100.0)
 }
 
-/// A rate.
+/// Formats a rate, with one decimal if it is small.
 pub(crate) fn rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
 
-/// Bytes as people can read them on one line of a terminal: what could move its cursor is escaped.
+/// Formats bytes for one line of a terminal. Control characters and invalid UTF-8 are escaped.
 pub(crate) fn visible(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -154,7 +160,8 @@ pub(crate) fn visible(bytes: &[u8]) -> String {
     text
 }
 
-/// Whether a letter changes the direction of those that follow: with one a key could look like another.
+/// Whether a character changes the direction of the text after it, which could make one key look
+/// like another.
 fn turns_text(letter: char) -> bool {
     matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,20 +1,20 @@
-//! `moim version`.
+//! `moim version`: prints the versions of the program, the peer protocol and the disk format.
 
 use crate::Ended;
 use crate::ending::Ending;
 use crate::options::Output;
 use crate::print;
 
-/// The profile that ships, and that figures are taken from.
+/// The build profile of releases, which is the one to use for measurements.
 const SHIPPED: &str = "release";
 
-/// What to keep in mind of figures that this program takes part in, if it was built to be tried and not to be measured.
+/// Returns a warning to print with measurements if this is not a release build.
 pub(crate) fn caution() -> Option<String> {
     let profile = env!("MOIM_PROFILE");
     (profile != SHIPPED).then(|| {
         format!(
-            "built with the profile {profile}, which is compiled soon and runs slower: for figures, `cargo build --release -p \
-             moim`"
+            "built with the profile {profile}, which compiles quickly but runs slower; for \
+             measurements, use `cargo build --release -p moim`"
         )
     })
 }

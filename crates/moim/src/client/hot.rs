@@ -1,4 +1,4 @@
-//! `moim status --hot`: the keys, partitions and nodes that have most to do.
+//! `moim status --hot`: shows the busiest keys and partitions, and each node's share of the load.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use crate::Ended;
 use crate::ending::Ending;
 use crate::print;
 
-/// Prints them.
+/// Fetches the figures and prints them.
 pub(super) fn show(node: &Node) -> Ended {
     let hot: Hot = node.get("/v1/hot")?;
     if node.json() {
@@ -23,7 +23,7 @@ pub(super) fn show(node: &Node) -> Ended {
     Ok(Ending::Done)
 }
 
-/// A key as one line of a terminal shows it; of one that was cut, that it goes on.
+/// Formats a key for one line of a terminal. A truncated key is followed by its full length.
 pub(super) fn name(hot: &HotKey) -> String {
     let bytes = match (&hot.key, &hot.key_base64) {
         (Some(text), _) => text.as_bytes().to_vec(),
@@ -92,8 +92,8 @@ fn nodes(hot: &Hot) -> Vec<Vec<String>> {
         "fair share",
         "data",
         "keys",
-        "copies asked",
-        "clients ask",
+        "replica requests",
+        "client requests",
         "p99",
         "busy",
     ]);

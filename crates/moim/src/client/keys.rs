@@ -1,4 +1,4 @@
-//! `moim keys`.
+//! `moim keys`: lists the keys of a namespace, page by page.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,13 +17,13 @@ use crate::print::{self, Reader};
 pub(crate) struct Keys {
     #[command(flatten)]
     namespace: InNamespace,
-    /// Only keys that begin so.
+    /// List only the keys with this prefix.
     #[arg(long, allow_hyphen_values = true)]
     prefix: Option<String>,
-    /// Go on where an earlier page ended.
+    /// Continue from the cursor that an earlier page printed.
     #[arg(long, allow_hyphen_values = true)]
     cursor: Option<String>,
-    /// One page of about so many keys, and where the next begins.
+    /// Print one page of about this many keys, and the cursor of the next page.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     limit: Option<u16>,
     #[command(flatten)]
@@ -72,9 +72,9 @@ fn show(node: &Node, page: &KeysPage) -> Result<Reader, Trouble> {
         add(key.as_bytes());
     }
     for key in &page.keys_base64 {
-        let bytes = STANDARD
-            .decode(key)
-            .map_err(|error| Trouble::failed(format!("a damaged key: {error}")))?;
+        let bytes = STANDARD.decode(key).map_err(|error| {
+            Trouble::failed(format!("the node returned a key that is not valid base64: {error}"))
+        })?;
         add(&bytes);
     }
     print::raw(lines.as_bytes())

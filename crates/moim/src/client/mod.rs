@@ -1,6 +1,7 @@
-//! Commands of clients: each asks a node over HTTP and prints what it says.
+//! The client commands. Each sends HTTP requests to a node and prints the result.
 
 pub(crate) mod advise;
+pub(crate) mod copies;
 mod hot;
 pub(crate) mod keys;
 pub(crate) mod members;
@@ -14,3 +15,22 @@ pub(crate) mod upgrade;
 pub(crate) mod value;
 
 pub(crate) use moim_api::client::path;
+
+/// The number of servers that are asked at the same time.
+const PARALLEL_MAX: usize = 64;
+
+/// Applies `work` to all items on several threads, so that servers that hang do not delay each
+/// other. The results are in the order of the items.
+pub(crate) fn parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let mut results = Vec::with_capacity(items.len());
+    for group in items.chunks(PARALLEL_MAX) {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = group.iter().map(|item| scope.spawn(|| work(item))).collect();
+            for thread in threads {
+                results
+                    .push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            }
+        });
+    }
+    results
+}

@@ -68,6 +68,16 @@ impl Node {
         self.client.call(call).map_err(|error| self.as_asked(self.unreachable(&error)))
     }
 
+    /// Sends a `GET` request. A failure is described without the address and without advice.
+    pub(crate) fn probe(&self, path: &str) -> Result<Reply, String> {
+        let reply = self.client.call(Call { path: path.to_owned(), ..Call::default() });
+        reply.map_err(|error| match error {
+            Error::Timeout(_) => "the request timed out".to_owned(),
+            Error::Io(io) => io.to_string(),
+            other => other.to_string(),
+        })
+    }
+
     /// Sends a request, and retries it while the node is briefly unable to serve it.
     pub(crate) fn call_again(&self, call: Call<'_>) -> Result<Reply, Trouble> {
         self.client.call_with_retries(call).map_err(|error| self.as_asked(self.unreachable(&error)))

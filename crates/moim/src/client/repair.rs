@@ -1,4 +1,4 @@
-//! `moim repair`: makes all owners hold the same, now rather than in its time, and shows how far that is.
+//! `moim repair`: starts an immediate comparison of all replicas, and shows its progress.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -15,36 +15,36 @@ use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::print;
 
-/// Between two looks at the progress.
-const LOOK: Duration = Duration::from_millis(500);
+/// The interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long one look may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout of one request to another node.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `moim repair`.
 #[derive(Debug, Args)]
 pub(crate) struct Repair {
-    /// Only this namespace.
+    /// Repair only this namespace.
     #[arg(long)]
     namespace: Option<String>,
-    /// Only this partition.
+    /// Repair only this partition.
     #[arg(long)]
     partition: Option<u16>,
-    /// Only what this node owns, not what all nodes do.
+    /// Repair only the partitions that the node at --addr owns.
     #[arg(long)]
     here: bool,
-    /// Begin and do not wait for the end.
+    /// Start the repair and return without waiting for it.
     #[arg(long)]
     detach: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// A node that repairs, and under which number.
+/// A repair that runs on one node.
 #[derive(Debug)]
 struct Running {
     node: Node,
-    /// Its id, where its server has others.
+    /// The node's id, if its server has several shards.
     shard: Option<String>,
     id: u64,
     last: Progress,
@@ -58,7 +58,7 @@ impl Repair {
         let nodes = 1 + others.len();
         let mut running = vec![self.begin(node, None)?];
         for (address, shard) in others {
-            let other = running[0].node.beside(address.clone(), PATIENCE);
+            let other = running[0].node.beside(address.clone(), TIMEOUT);
             match self.begin(other, shard) {
                 Ok(begun) => running.push(begun),
                 Err(trouble) => print::note(&format!("{address}: {trouble}")),
@@ -80,7 +80,7 @@ impl Repair {
         }
     }
 
-    /// Shows how far all are, until all are done.
+    /// Shows the combined progress until all repairs are done.
     fn follow(running: &mut [Running], mut shown: print::Progress) -> Result<(), Trouble> {
         loop {
             running.iter_mut().try_for_each(Running::look)?;
@@ -89,12 +89,12 @@ impl Repair {
                 return Ok(());
             }
             shown.say(&bar(&all));
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
     }
 
-    /// The HTTP addresses of all other nodes, and the ids of those whose server has several. Those that the asked node
-    /// does not reach are among them: whom nobody can ask is to be told.
+    /// Returns the HTTP addresses of all other nodes, with a node's id if its server has several
+    /// shards. Unreachable nodes are included, so that the user learns that they were not repaired.
     fn others(node: &Node) -> Result<Vec<(String, Option<String>)>, Trouble> {
         let Nodes { nodes } = node.get("/v1/nodes")?;
         let at = |address: &str| nodes.iter().filter(|it| it.addresses.http == address).count();
@@ -123,14 +123,15 @@ impl Repair {
         Ok(Running { node, shard, id: last.id, last })
     }
 
-    /// Whether a repair that runs is the one that is asked for: somebody stopped looking at it.
+    /// Whether a running repair has the requested scope, so that this command can follow it instead
+    /// of starting another.
     fn is(&self, running: &Progress) -> bool {
         running.namespace == self.namespace && running.partition == self.partition
     }
 }
 
 impl Running {
-    /// Asks how far it is.
+    /// Fetches the progress.
     fn look(&mut self) -> Result<(), Trouble> {
         if self.last.done {
             return Ok(());
@@ -143,26 +144,28 @@ impl Running {
     }
 }
 
-/// Some nodes have not compared what they hold, whatever the others did.
+/// The failure when the repair could not be started on some nodes.
 fn incomplete(missed: usize, nodes: usize) -> Trouble {
     let words = format!(
-        "{missed} of {nodes} nodes could not be asked to repair: when they answer, begin again; what still runs is joined"
+        "{missed} of {nodes} nodes could not be asked to repair; run the command again when they \
+         are back (it follows repairs that are still running)"
     );
     Trouble::new(Ending::Unavailable, words)
 }
 
-/// Repairs are kept in memory only, and nobody knows how far this one was.
+/// The failure when a node has lost a repair. Nodes keep repairs only in memory.
 fn forgotten(address: &str) -> Trouble {
     let words = format!(
-        "{address} no longer knows of its repair, as after a restart: begin again; what still runs is joined"
+        "{address} no longer knows of its repair, probably because it restarted; run the command \
+         again (it follows repairs that are still running)"
     );
     Trouble::new(Ending::Unavailable, words)
 }
 
-/// Letters of the bar.
+/// The width of the progress bar, in characters.
 const BAR: u64 = 24;
 
-/// How far all nodes are together.
+/// Formats the combined progress of all nodes.
 fn bar(all: &[&Progress]) -> String {
     let sum = |figure: fn(&Progress) -> u64| all.iter().map(|it| figure(it)).sum::<u64>();
     let (done, total) = (sum(|it| it.partitions_done), sum(|it| it.partitions).max(1));
@@ -170,7 +173,7 @@ fn bar(all: &[&Progress]) -> String {
     let bar: String = (0..BAR).map(letter).collect();
     let (keys, bytes) = (sum(|it| it.keys), print::bytes(sum(|it| it.bytes)));
     let why = all.iter().find_map(|it| it.last_failure.as_ref().filter(|_| !it.done));
-    let why = why.map_or(String::new(), |why| format!("; tried again: {why}"));
+    let why = why.map_or(String::new(), |why| format!("; retrying after: {why}"));
     format!("[{bar}] {done} of {total} comparisons, {keys} keys differed, {bytes}{why}")
 }
 
@@ -179,7 +182,7 @@ fn line(progress: &Progress) -> String {
     let so_far = format!("{partitions_done}/{partitions} partitions, {keys} keys, {bytes} bytes");
     match (&progress.last_failure, progress.done) {
         (_, true) => format!("done in {}: {so_far}", print_ms(progress.running_ms)),
-        (Some(why), false) => format!("{so_far} (tried again: {why})"),
+        (Some(why), false) => format!("{so_far} (retrying after: {why})"),
         (None, false) => so_far,
     }
 }
@@ -189,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_speaks_for_all_nodes() {
+    fn the_bar_sums_all_nodes() {
         let one = Progress { partitions: 8, partitions_done: 3, keys: 2, ..Progress::default() };
         let other = Progress { partitions: 8, partitions_done: 8, bytes: 2_048, ..one.clone() };
         let words = "[#################.......] 11 of 16 comparisons, 4 keys differed, 2.0 KiB";

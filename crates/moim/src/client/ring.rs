@@ -1,4 +1,4 @@
-//! `moim ring`: who owns what, and what the owners hold of a key.
+//! `moim ring`: shows each node's share of the ring, or each replica's version of a key.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,7 +21,7 @@ const BAR_WIDTH: f64 = 30.0;
 /// `moim ring`.
 #[derive(Debug, Args)]
 pub(crate) struct Ring {
-    /// What the store thinks of this key.
+    /// Show this key's slot, partition and owners, and the version that each owner holds.
     #[arg(long, allow_hyphen_values = true)]
     key: Option<OsString>,
     #[command(flatten)]
@@ -62,8 +62,8 @@ fn members(ring: &document::Ring) -> Vec<Vec<String>> {
         rows.push(vec![
             member.node.clone(),
             member.machine.clone(),
-            member.dc.clone(),
-            member.zone.clone(),
+            print::visible(member.dc.as_bytes()),
+            print::visible(member.zone.as_bytes()),
             member.weight.to_string(),
             member.partitions.to_string(),
             print::percent(member.share),
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_replica_says_what_it_holds() {
+    fn each_replica_is_shown_with_its_versions() {
         let held = ReplicaVersion {
             dot: "a-1.0-1".to_owned(),
             version: "77".to_owned(),

@@ -1,36 +1,31 @@
-//! `moim status` and `moim nodes`: the cluster as one node sees it, with each node's own figures beside.
+//! `moim status` and `moim nodes`: show the cluster as one node sees it, together with each node's
+//! own figures.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use moim_api::document::{self, Local, Transfer};
+use moim_api::document::{self, Local, Shard, Transfer};
 use moim_api::duration::print_ms;
 use serde::Serialize;
 
 use super::node::Node;
-use super::{hot, members};
+use super::{copies, hot, members, parallel};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::print;
 
-/// How long another node may take to say what it holds.
-const NEIGHBOUR_PATIENCE: Duration = Duration::from_millis(1_500);
+/// The timeout for the status of another server.
+const SERVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Nodes asked at once.
-const NEIGHBOURS_AT_ONCE: usize = 32;
-
-/// The row of the summary that says what the ring is like.
-const RING_ROW: usize = 3;
-
-/// How long deletions are remembered where nobody holds them back, in milliseconds: a minute or two.
+/// How long deletions are kept when no member holds them back, in milliseconds.
 const DELETES_MS_USUAL: u64 = 120_000;
 
 /// `moim status`.
 #[derive(Debug, Args)]
 pub(crate) struct Status {
-    /// The keys and partitions that are asked for most, and what each node has to do beside its fair share.
+    /// Show the busiest keys and partitions, and each node's load compared with its fair share.
     #[arg(long)]
     hot: bool,
     #[command(flatten)]
@@ -44,19 +39,22 @@ pub(crate) struct Nodes {
     connection: Connection,
 }
 
-/// What `status --json` prints.
+/// The output of `status --json`.
 #[derive(Serialize)]
 struct Document {
     status: document::Status,
     nodes: Vec<Member>,
 }
 
-/// A member, and what it says of itself.
-#[derive(Serialize)]
+/// A member as the asked node sees it, with the member's own report if it answered.
+#[derive(Default, Serialize)]
 struct Member {
     #[serde(flatten)]
     node: document::Node,
     local: Option<Local>,
+    version: Option<String>,
+    /// The reason why it does not serve.
+    reason: Option<String>,
 }
 
 impl Status {
@@ -72,7 +70,7 @@ impl Status {
         } else {
             print::line(&summary(&status, &members))?;
             print::raw(print::table(&rows(&members)).as_bytes())?;
-            for line in transfers(&members) {
+            for line in remarks(&members) {
                 print::line(&line)?;
             }
         }
@@ -93,113 +91,133 @@ impl Nodes {
     }
 }
 
-/// The members, each with its own figures; a member that does not answer has none. Each server is asked once, for all of
-/// its nodes.
+/// Returns the members with their own reports. Each server is asked once, for all of its nodes.
 fn members(asked: &Node, own: &document::Status) -> Result<Vec<Member>, Trouble> {
     let document::Nodes { nodes } = asked.get("/v1/nodes")?;
-    let mut servers = BTreeMap::new();
-    for node in &nodes {
-        let server = servers.entry(node.addresses.http.as_str()).or_insert(None);
-        if node.own {
-            *server = Some(own.clone());
+    let others = nodes.iter().filter(|node| shard_of(own, &node.node).is_none());
+    let addresses =
+        Vec::from_iter(others.map(|node| &node.addresses.http).collect::<BTreeSet<_>>());
+    let statuses = parallel(&addresses, |&address| {
+        asked.beside(address.clone(), SERVER_TIMEOUT).get::<document::Status>("/v1/status").ok()
+    });
+    // Reports are matched by node id, because another server may have taken a member's address.
+    let member = |node: &document::Node| {
+        let mut all = std::iter::once(own).chain(statuses.iter().flatten());
+        let node = node.clone();
+        match all.find_map(|status| Some((status, shard_of(status, &node.node)?))) {
+            Some((status, Shard { local, reason, .. })) => Member {
+                node,
+                local: Some(local),
+                version: Some(status.version_in_words()),
+                reason,
+            },
+            None => Member { node, ..Member::default() },
         }
-    }
-    let unknown: Vec<_> =
-        servers.iter().filter(|(_, known)| known.is_none()).map(|(&at, _)| at).collect();
-    for group in unknown.chunks(NEIGHBOURS_AT_ONCE) {
-        let answers = std::thread::scope(|scope| {
-            let threads: Vec<_> =
-                group.iter().map(|at| scope.spawn(move || status_at(asked, at))).collect();
-            threads.into_iter().map(|thread| thread.join().ok().flatten()).collect::<Vec<_>>()
-        });
-        servers.extend(group.iter().copied().zip(answers));
-    }
-    let figures = |node: &document::Node| {
-        let status = servers.get(node.addresses.http.as_str())?.as_ref()?;
-        local_of(status, &node.node)
     };
-    Ok(nodes.iter().map(|node| Member { node: node.clone(), local: figures(node) }).collect())
+    Ok(nodes.iter().map(member).collect())
 }
 
-fn status_at(asked: &Node, address: &str) -> Option<document::Status> {
-    asked.beside(address.to_owned(), NEIGHBOUR_PATIENCE).get("/v1/status").ok()
-}
-
-/// What a node of a server holds. A program from before there were several tells of the one that answers.
-fn local_of(status: &document::Status, node: &str) -> Option<Local> {
-    let shard = status.shards.iter().find(|shard| shard.node == node);
-    let own = || (status.node == node).then(|| status.local.clone());
-    shard.map(|shard| shard.local.clone()).or_else(own)
+/// Finds a node's report in its server's status. A version without shards describes only the node
+/// that answers.
+fn shard_of(status: &document::Status, node: &str) -> Option<Shard> {
+    let own = || {
+        let (local, reason) = (status.local.clone(), status.reason.clone());
+        (status.node == node).then(|| Shard { local, reason, ..Shard::default() })
+    };
+    status.shards.iter().find(|shard| shard.node == node).cloned().or_else(own)
 }
 
 fn summary(status: &document::Status, members: &[Member]) -> String {
-    let total = |figure: fn(&Local) -> f64| -> f64 {
-        members.iter().filter_map(|member| member.local.as_ref()).map(figure).sum()
-    };
-    let ready = match &status.reason {
-        None => "serving".to_owned(),
-        Some(reason) => format!("not ready: {reason}"),
+    let locals = || members.iter().filter_map(|member| member.local.as_ref());
+    let rate =
+        |figure: fn(&Local) -> f64| print::rate(locals().map(figure).fold(0.0, |a, b| a + b));
+    let total = |figure: fn(&Local) -> u64| locals().map(figure).sum::<u64>();
+    let partial = match members.len() - locals().count() {
+        0 => String::new(),
+        silent => format!(" (without {} that did not answer)", print::counted(silent, "node")),
     };
     let ring = match (status.ring_version, status.partitions) {
         (Some(version), Some(partitions)) => format!("version {version}, {partitions} partitions"),
         _ => "none yet".to_owned(),
     };
-    let mut rows = vec![
-        ("state", ready),
-        ("nodes", nodes_in_words(status)),
-        ("copies", format!("{} of {}", status.copies, status.copies_wanted)),
-        ("ring", ring),
-        (
-            "traffic",
-            format!(
-                "{} reads/s, {} writes/s, {} failures/s",
-                print::rate(total(|local| local.reads_per_second)),
-                print::rate(total(|local| local.writes_per_second)),
-                print::rate(total(|local| local.failures_per_second)),
-            ),
-        ),
-        (
-            "owed",
-            format!("{:.0} copies to nodes that missed a write", total(|local| whole(local.tasks))),
-        ),
-        ("disks", disks_in_words(members)),
-        ("hints", format!("{:.0} kept for nodes that are away", total(|local| whole(local.hints)))),
+    let traffic = format!(
+        "{} reads/s, {} writes/s, {} failures/s{partial}",
+        rate(|local| local.reads_per_second),
+        rate(|local| local.writes_per_second),
+        rate(|local| local.failures_per_second),
+    );
+    let mut rows = vec![("state", state_in_words(status)), ("nodes", nodes_in_words(status))];
+    rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
+    rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
+    rows.push(("ring", ring));
+    rows.extend(status.ring_change.iter().map(|change| ("change", members::bar(change))));
+    rows.extend([
+        ("traffic", traffic),
+        ("retries", format!("{} for nodes that missed a write{partial}", total(|it| it.tasks))),
+        ("disks", format!("{}{partial}", disks_in_words(members))),
+        ("hints", format!("{} kept for nodes that are away{partial}", total(|it| it.hints))),
         ("deletes", deletes_in_words(members)),
-        (
-            "asked",
-            format!(
-                "node {}, version {}, up {}",
-                status.node,
-                status.version,
-                print_ms(status.uptime_ms)
-            ),
-        ),
-    ];
-    if let Some(upgrade) = &status.upgrade {
-        rows.insert(rows.len() - 1, ("level", super::upgrade::summary(upgrade)));
-    }
-    if let Some(change) = &status.ring_change {
-        rows.insert(RING_ROW + 1, ("change", members::bar(change)));
-    }
+    ]);
+    rows.extend(status.upgrade.iter().map(|upgrade| ("level", super::upgrade::summary(upgrade))));
+    let uptime = print_ms(status.uptime_ms);
+    rows.push(("asked", format!("node {}, version {}, up {uptime}", status.node, status.version)));
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
     print::table(&rows)
 }
 
-/// What is being brought to somebody, a line each; what does not get on says so.
-fn transfers(members: &[Member]) -> Vec<String> {
-    let of = |member: &Member| {
-        let transfers = member.local.iter().flat_map(|local| &local.transfers);
-        transfers.map(|it| format!("{}: {}", member.node.node, transfer(it))).collect::<Vec<_>>()
-    };
-    members.iter().flat_map(of).collect()
+fn state_in_words(status: &document::Status) -> String {
+    let has_gaps = status.redundancy.iter().any(|counts| counts.without_copy > 0);
+    match &status.reason {
+        Some(reason) => format!("not ready: {}", print::visible(reason.as_bytes())),
+        None if has_gaps => {
+            "serving, but some keys have no live copy; run `moim doctor`".to_owned()
+        }
+        None => "serving".to_owned(),
+    }
+}
+
+/// Returns one line for each group of namespaces that have the same owners.
+fn copies_in_words(status: &document::Status) -> Vec<String> {
+    match status.redundancy.as_slice() {
+        [] if status.cluster.is_none() => vec!["none yet".to_owned()],
+        [] => vec![format!(
+            "{} of {} if all nodes are up; this node runs an older version, which does not count \
+             live copies",
+            status.copies, status.copies_wanted
+        )],
+        [only] => vec![copies::describe(only)],
+        groups => {
+            let line = |counts: &document::CopyCounts| {
+                format!(
+                    "{} ({})",
+                    copies::describe(counts),
+                    copies::namespaces_of(&counts.namespaces)
+                )
+            };
+            groups.iter().map(line).collect()
+        }
+    }
+}
+
+/// Returns one line for each other node that is not ready, and one for each transfer.
+fn remarks(members: &[Member]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Member { node, local, reason, .. } in members {
+        let reason = reason.iter().filter(|_| !node.own);
+        let reason =
+            reason.map(|reason| format!("not ready: {}", print::visible(reason.as_bytes())));
+        let transfers = local.iter().flat_map(|local| &local.transfers).map(transfer);
+        lines.extend(reason.chain(transfers).map(|remark| format!("{}: {remark}", node.node)));
+    }
+    lines
 }
 
 fn transfer(it: &Transfer) -> String {
     let Transfer { left, total, bytes, .. } = it;
     let parts = format!("{left} of {total} partitions left, {} moved", print::bytes(*bytes));
     let what = match (it.reason.as_str(), &it.peer) {
-        ("refill", _) => format!("its lost disk is being filled, {parts}"),
-        ("hint", Some(peer)) => format!("hands {left} kept copies over to {peer}"),
+        ("refill", _) => format!("refilling after data loss, {parts}"),
+        ("hint", Some(peer)) => format!("handing off {left} hints to {peer}"),
         (reason, _) => format!("{reason}, {parts}"),
     };
     let alarm = if it.stalled {
@@ -210,47 +228,57 @@ fn transfer(it: &Transfer) -> String {
     format!("{what}, for {}{alarm}", print_ms(it.running_ms))
 }
 
+/// Members agree only after some seconds that a node is down. Until then it is unreachable.
 fn nodes_in_words(status: &document::Status) -> String {
-    let document::Status { nodes_up, nodes, nodes_down, machines, .. } = status;
-    let down = if *nodes_down > 0 { format!(", {nodes_down} down") } else { String::new() };
-    format!("{nodes_up} of {nodes} up{down}, on {machines} machines")
+    let document::Status { nodes_up, nodes, nodes_down, machines, .. } = *status;
+    let unreachable = nodes.saturating_sub(nodes_up + nodes_down);
+    let part = |count, state| if count > 0 { format!(", {count} {state}") } else { String::new() };
+    format!(
+        "{nodes_up} of {nodes} up{}{}, on {}",
+        part(nodes_down, "down"),
+        part(unreachable, "unreachable"),
+        print::counted(machines, "machine")
+    )
 }
 
-/// What an operator has to look after, by node; in a word if there is nothing.
+/// Names the nodes whose disks need attention.
 fn disks_in_words(members: &[Member]) -> String {
     let mut cares = Vec::new();
-    for Member { node, local } in members {
+    for Member { node, local, .. } in members {
         let Some(local) = local else { continue };
         let name = node.node.get(..8).unwrap_or(&node.node);
         let left = print::bytes(local.disk_available_bytes);
         match local.disk_room.as_str() {
-            "low" => cares.push(format!("{name} takes no new values, {left} left")),
-            "exhausted" => cares.push(format!("{name} is full, its writes wait")),
+            "low" => cares.push(format!("{name} rejects new values, {left} left")),
+            "exhausted" => cares.push(format!("{name} is full, and its writes are waiting")),
             _ => {}
         }
         if let Some(last_s) = local.set_aside_s.last() {
             let count = local.set_aside_s.len();
             cares.push(format!(
-                "{name} keeps {count} damaged data directories to look at and remove, the last data.corrupt-{last_s}"
+                "{name} keeps {count} damaged data directories (inspect and delete them; the \
+                 latest is data.corrupt-{last_s})"
             ));
         }
     }
     if cares.is_empty() { "enough room".to_owned() } else { cares.join("; ") }
 }
 
-/// Deletions are remembered until every member is known to have them: the one that they wait for is named.
+/// Deletions are kept until every member has them. This names the member that they have waited for
+/// longest.
 fn deletes_in_words(members: &[Member]) -> String {
     let figures = members.iter().filter_map(|member| member.local.as_ref());
     let late = figures.filter(|local| local.settled_lag_ms > DELETES_MS_USUAL);
     let held =
         late.filter_map(|local| Some((local.settled_lag_ms, local.settled_held_back_by.as_ref()?)));
     match held.max() {
-        None => "forgotten once all nodes have them".to_owned(),
-        Some((lag_ms, by)) => format!("remembered for {}, waiting for {by}", print_ms(lag_ms)),
+        None => "reclaimed once all nodes have them".to_owned(),
+        Some((lag_ms, by)) => format!("kept for {}, waiting for {by}", print_ms(lag_ms)),
     }
 }
 
-/// What members agree on of one, and if it is under suspicion, how much and by whom.
+/// Describes a member's state in gossip. For a suspected member, it adds the strength of the
+/// suspicion and the reporters.
 fn agreement(node: &document::Node) -> String {
     let since = format!("{} {}", node.agreed, print_ms(node.agreed_for_ms));
     match node.reporters.as_slice() {
@@ -263,26 +291,21 @@ fn agreement(node: &document::Node) -> String {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a count for people")]
-fn whole(count: u64) -> f64 {
-    count as f64
-}
-
 fn rows(members: &[Member]) -> Vec<Vec<String>> {
     let heading = [
         "node", "state", "for", "dc", "zone", "share", "keys", "reads/s", "writes/s", "p99",
-        "disk", "room", "memory", "owed", "hints", "agreed",
+        "disk", "room", "memory", "retries", "hints", "agreed",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
-    for Member { node, local } in members {
+    for Member { node, local, .. } in members {
         let figure =
             |shown: &dyn Fn(&Local) -> String| local.as_ref().map_or_else(|| "–".to_owned(), shown);
         rows.push(vec![
             format!("{}{}", node.node, if node.own { " *" } else { "" }),
             node.state.clone(),
             print_ms(node.state_for_ms),
-            node.dc.clone(),
-            node.zone.clone(),
+            print::visible(node.dc.as_bytes()),
+            print::visible(node.zone.as_bytes()),
             print::percent(node.share),
             figure(&|local| local.keys_estimate.to_string()),
             figure(&|local| print::rate(local.reads_per_second)),
@@ -309,8 +332,8 @@ fn addresses(nodes: &document::Nodes) -> Vec<Vec<String>> {
             format!("{}{}", node.node, if node.own { " *" } else { "" }),
             node.state.clone(),
             print_ms(node.state_for_ms),
-            node.dc.clone(),
-            node.zone.clone(),
+            print::visible(node.dc.as_bytes()),
+            print::visible(node.zone.as_bytes()),
             node.weight.to_string(),
             print::percent(node.share),
             node.addresses.redis.clone(),
@@ -327,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_that_does_not_get_on_is_an_alarm() {
+    fn a_stalled_transfer_is_an_alarm() {
         let mut it = Transfer {
             reason: "refill".to_owned(),
             left: 812,
@@ -337,7 +360,7 @@ mod tests {
             ..Transfer::default()
         };
         let words =
-            "its lost disk is being filled, 812 of 4096 partitions left, 3.0 MiB moved, for 1m 30s";
+            "refilling after data loss, 812 of 4096 partitions left, 3.0 MiB moved, for 1m 30s";
         assert_eq!(transfer(&it), words);
         it.stalled = true;
         it.idle_ms = 61_000;
@@ -345,9 +368,9 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_those_of_the_node() {
+    fn a_report_is_matched_by_node_id() {
         let local = |keys_estimate| Local { keys_estimate, ..Local::default() };
-        let shard = |node: &str, keys| document::Shard {
+        let shard = |node: &str, keys| Shard {
             node: node.to_owned(),
             local: local(keys),
             ..Default::default()
@@ -358,20 +381,39 @@ mod tests {
             shards: vec![shard("a", 1), shard("b", 2)],
             ..Default::default()
         };
-        let keys = |status: &_, node| local_of(status, node).map(|local| local.keys_estimate);
+        let keys = |status: &_, node| shard_of(status, node).map(|shard| shard.local.keys_estimate);
         assert_eq!((keys(&status, "b"), keys(&status, "c")), (Some(2), None));
         status.shards.clear();
         assert_eq!((keys(&status, "a"), keys(&status, "b")), (Some(1), None));
     }
 
     #[test]
-    fn a_member_without_figures_is_shown_all_the_same() {
+    fn the_counts_of_nodes_add_up() {
+        let status = document::Status {
+            nodes: 7,
+            nodes_up: 4,
+            nodes_down: 2,
+            machines: 7,
+            ..Default::default()
+        };
+        assert_eq!(nodes_in_words(&status), "4 of 7 up, 2 down, 1 unreachable, on 7 machines");
+    }
+
+    #[test]
+    fn a_peer_that_is_up_but_not_ready_is_named() {
+        let node = document::Node { node: "b".to_owned(), ..Default::default() };
+        let member = Member { node, reason: Some("refilling".to_owned()), ..Member::default() };
+        assert_eq!(remarks(&[member]), ["b: not ready: refilling"]);
+    }
+
+    #[test]
+    fn a_member_that_does_not_answer_is_listed_and_excluded_from_totals() {
         let node = document::Node {
             node: "a1".to_owned(),
             state: "unreachable".to_owned(),
             ..Default::default()
         };
-        let members = [Member { node, local: None }];
+        let members = [Member { node, ..Member::default() }];
         let table = print::table(&rows(&members));
         assert!(table.lines().nth(1).unwrap().contains("unreachable"), "{table}");
         assert!(table.contains('–'));
@@ -391,12 +433,12 @@ mod tests {
             ..Default::default()
         };
         let text = summary(&status, &members);
-        assert!(text.contains("enough room"), "{text}");
+        assert!(text.contains("enough room (without 1 node that did not answer)"), "{text}");
         assert!(text.contains("not ready: 1 of 3") && text.contains("1 of 3 up"), "{text}");
     }
 
     #[test]
-    fn whoever_holds_deletions_back_is_named() {
+    fn the_member_that_holds_deletions_back_is_named() {
         let of = |settled_lag_ms, by: Option<&str>| Member {
             node: document::Node::default(),
             local: Some(Local {
@@ -404,15 +446,16 @@ mod tests {
                 settled_held_back_by: by.map(str::to_owned),
                 ..Default::default()
             }),
+            ..Member::default()
         };
         let usual = [of(130_000, None), of(70_000, Some("c"))];
-        assert_eq!(deletes_in_words(&usual), "forgotten once all nodes have them");
+        assert_eq!(deletes_in_words(&usual), "reclaimed once all nodes have them");
         let words = deletes_in_words(&[of(240_000, Some("c")), of(180_000, Some("c"))]);
-        assert_eq!(words, "remembered for 4m, waiting for c");
+        assert_eq!(words, "kept for 4m, waiting for c");
     }
 
     #[test]
-    fn disks_that_want_looking_after_are_named() {
+    fn disks_that_need_attention_are_named() {
         let of = |name: &str, room: &str, set_aside_s: &[u64]| Member {
             node: document::Node { node: name.to_owned(), ..Default::default() },
             local: Some(Local {
@@ -421,11 +464,12 @@ mod tests {
                 set_aside_s: set_aside_s.to_vec(),
                 ..Default::default()
             }),
+            ..Member::default()
         };
         let well = of("a", "enough", &[]);
         assert_eq!(disks_in_words(&[well]), "enough room");
         let words = disks_in_words(&[of("a", "low", &[]), of("b", "exhausted", &[7, 9])]);
-        for part in ["a takes no new values", "b is full", "b keeps 2 damaged", "data.corrupt-9"] {
+        for part in ["a rejects new values", "b is full", "b keeps 2 damaged", "data.corrupt-9"] {
             assert!(words.contains(part), "{words}");
         }
     }

@@ -1,4 +1,4 @@
-//! `moim get`, `moim put`, `moim del`.
+//! `moim get`, `moim put` and `moim del`: read, write and delete one key.
 
 use std::ffi::OsString;
 use std::io::Read as _;
@@ -26,7 +26,8 @@ pub(crate) struct Get {
     key: OsString,
     #[command(flatten)]
     namespace: InNamespace,
-    /// Replicas to hear from, as 2, QUORUM, ALL or LOCAL_QUORUM; if not the namespace's.
+    /// How many replicas must answer, such as 2, QUORUM, ALL or LOCAL_QUORUM. Default: the
+    /// namespace's r.
     #[expect(clippy::doc_markdown, reason = "help is plain text")]
     #[arg(long, value_name = "LEVEL")]
     r: Option<String>,
@@ -42,19 +43,21 @@ pub(crate) struct Put {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: OsString,
-    /// The value, or - to read it from standard input. Other texts than numbers that begin with a minus go behind --.
+    /// The value, or - to read it from standard input. Put -- before a value that begins with a
+    /// minus sign and is not a number.
     #[arg(allow_negative_numbers = true)]
     value: OsString,
     #[command(flatten)]
     namespace: InNamespace,
-    /// Replicas that must hold the write, as 2, QUORUM, ALL or LOCAL_QUORUM; if not the namespace's.
+    /// How many replicas must store the write, such as 2, QUORUM, ALL or LOCAL_QUORUM. Default: the
+    /// namespace's w.
     #[expect(clippy::doc_markdown, reason = "help is plain text")]
     #[arg(long, value_name = "LEVEL")]
     w: Option<String>,
-    /// How long the value lives, as 30m; or never.
+    /// The time until the value expires, such as 30m, or never.
     #[arg(long, value_name = "DURATION", value_parser = lifetime, allow_hyphen_values = true)]
     ttl: Option<String>,
-    /// Replace exactly what a read with this context has seen.
+    /// Replace exactly the versions that the read which returned this context saw.
     #[arg(long, allow_hyphen_values = true)]
     context: Option<String>,
     #[command(flatten)]
@@ -71,13 +74,14 @@ pub(crate) struct Del {
     key: OsString,
     #[command(flatten)]
     namespace: InNamespace,
-    /// Replicas to hear from before deleting, where that matters; if not the namespace's.
+    /// How many replicas must answer if the key is read before it is deleted. Default: the
+    /// namespace's r.
     #[arg(long, value_name = "LEVEL")]
     r: Option<String>,
-    /// Replicas that must hold the deletion; if not the namespace's.
+    /// How many replicas must store the deletion. Default: the namespace's w.
     #[arg(long, value_name = "LEVEL")]
     w: Option<String>,
-    /// Delete exactly what a read with this context has seen.
+    /// Delete exactly the versions that the read which returned this context saw.
     #[arg(long, allow_hyphen_values = true)]
     context: Option<String>,
     #[command(flatten)]
@@ -128,7 +132,7 @@ impl Get {
     }
 }
 
-/// A value as the document that siblings are.
+/// Converts a reply with a single value to the form that a sibling has.
 fn single(reply: &Reply) -> Sibling {
     let header = |name| reply.header(name).unwrap_or_default();
     let ms = |name| header(name).parse().ok();
@@ -145,7 +149,7 @@ fn single(reply: &Reply) -> Sibling {
 
 fn several(node: &Node, key: &OsString, reply: &Reply) -> Ended {
     let Siblings { context, siblings } = serde_json::from_slice(&reply.body).map_err(|error| {
-        Trouble::failed(format!("{}: an answer that is no siblings: {error}", node.address()))
+        Trouble::failed(format!("{} returned an invalid list of siblings: {error}", node.address()))
     })?;
     if node.json() {
         print::json(&Found { key: shown(key), context: Some(&context), siblings })?;
@@ -159,7 +163,7 @@ fn several(node: &Node, key: &OsString, reply: &Reply) -> Ended {
             sibling.version,
             sibling.written_ms
         ))?;
-        // What is no base64 is shown as it came, rather than hidden.
+        // A value that is not valid base64 is printed unchanged.
         print::raw(
             &STANDARD.decode(&sibling.value).unwrap_or_else(|_| sibling.value.clone().into_bytes()),
         )?;

@@ -1,0 +1,168 @@
+//! Rules about the safety of the data: copies, zones, transfers and deletions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_api::document::{Copies, CopyCounts, Loss};
+use moim_api::duration::print_ms;
+
+use super::list;
+use super::machines::locals;
+use crate::client::copies::{describe_loss, namespaces_of};
+use crate::doctor::finding::{Check, Finding};
+use crate::doctor::survey::Survey;
+use crate::print;
+
+/// Deletions that have been kept for longer than this get a warning, in milliseconds. A minute or
+/// two is usual.
+const DELETIONS_KEPT_MS_MAX: u64 = 600_000;
+
+/// Reports partitions that lack copies.
+pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
+    let status = &survey.best.status;
+    if status.redundancy.is_empty() && status.cluster.is_some() {
+        let problem =
+            "The copies were not counted, because the node that was asked runs an older version.";
+        return vec![Finding::note(
+            Check::Copies,
+            problem,
+            "Upgrade it, or name an upgraded node with --addr.",
+        )];
+    }
+    let of_group = |counts| [missing_copies(counts), too_few_machines(counts, status.machines)];
+    status.redundancy.iter().flat_map(of_group).flatten().collect()
+}
+
+fn missing_copies(counts: &CopyCounts) -> Option<Finding> {
+    let CopyCounts { partitions, without_copy, copies_possible, .. } = *counts;
+    let scope = format!("of {partitions} partitions of {}", namespaces_of(&counts.namespaces));
+    if without_copy > 0 {
+        return Some(Finding::critical(
+            Check::Copies,
+            format!("{without_copy} {scope} have no live copy. Their keys cannot be read."),
+            "Bring back the servers that are down, with their disks. They hold the only copies, so \
+             removing them from the cluster gives these keys up.",
+        ));
+    }
+    let short: u32 = counts.by_copies.iter().take(copies_possible.into()).sum();
+    let remedy = "Bring back the servers that are down, or remove those that are gone for good. Do not \
+         stop another server until all copies are back.";
+    match counts.by_copies.get(1) {
+        _ if short == 0 => None,
+        Some(&last) if last > 0 => Some(Finding::critical(
+            Check::Copies,
+            format!("{last} {scope} have only one live copy left."),
+            remedy,
+        )),
+        _ => Some(Finding::warning(Check::Copies, format!("{short} {scope} lack a copy."), remedy)),
+    }
+}
+
+fn too_few_machines(counts: &CopyCounts, machines: usize) -> Option<Finding> {
+    let CopyCounts { copies_wanted, copies_possible, .. } = *counts;
+    if copies_possible >= copies_wanted {
+        return None;
+    }
+    let problem = format!(
+        "The keys of {} should have {copies_wanted} copies, but there are machines for only \
+         {copies_possible}.",
+        namespaces_of(&counts.namespaces)
+    );
+    let remedy =
+        "Add servers on other machines (`moim node add`), or lower n (`moim namespace set`).";
+    // A single server is a deliberate setup.
+    let finding = if machines == 1 { Finding::note } else { Finding::warning };
+    Some(finding(Check::Copies, problem, remedy))
+}
+
+/// Reports recent removals that left partitions without a copy. The operator had to confirm them.
+pub(super) fn losses(survey: &Survey) -> Vec<Finding> {
+    let finding = |loss: &Loss| {
+        let remedy = format!(
+            "If a removed server still has its disk, start it within {}. It hands the keys over.",
+            print_ms(loss.accepted_for_ms)
+        );
+        Finding::note(Check::Copies, format!("{}.", describe_loss(loss)), remedy)
+    };
+    survey.best.status.losses.iter().map(finding).collect()
+}
+
+/// Reports where the failure of one zone would take the majority of a key's copies in namespace 0.
+pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
+    let Some(namespace) = &survey.namespace else { return Vec::new() };
+    let groups: Vec<(Option<&String>, u8)> = match &namespace.n {
+        Copies::Anywhere(n) => vec![(None, *n)],
+        Copies::Within(centres) => centres.iter().map(|(dc, n)| (Some(dc), *n)).collect(),
+    };
+    let finding = |(dc, n): (Option<&String>, u8)| {
+        let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
+        for node in survey.best.nodes.iter().filter(|node| dc.is_none_or(|dc| *dc == node.dc)) {
+            zones.entry((&node.dc, &node.zone)).or_default().insert(&node.machine);
+        }
+        let machines: usize = zones.values().map(BTreeSet::len).sum();
+        // With fewer than three copies, no placement keeps a majority. With three zones, none holds
+        // a majority.
+        if usize::from(n).min(machines) < 3 || zones.len() >= 3 {
+            return None;
+        }
+        let servers =
+            dc.map_or("The servers".to_owned(), |dc| format!("The servers of data centre {dc}"));
+        let remedy =
+            "Place the servers in three or more zones, and name each server's zone with node.zone.";
+        if zones.len() == 1 {
+            let problem = format!(
+                "{servers} are all in one zone, so its failure would take all their copies."
+            );
+            return Some(Finding::note(Check::Zones, problem, remedy));
+        }
+        let problem = format!(
+            "{servers} are in only two zones ({}), so the failure of one zone can take the \
+             majority of a key's {n} copies.",
+            list(zones.keys().map(|(_, zone)| zone))
+        );
+        Some(Finding::warning(Check::Zones, problem, remedy))
+    };
+    groups.into_iter().filter_map(finding).collect()
+}
+
+/// Reports refills, repairs and handoffs that make no progress.
+pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (server, answer) in survey.answers() {
+        let transfers = locals(answer).into_iter().flat_map(|local| &local.transfers);
+        for transfer in transfers.filter(|transfer| transfer.stalled) {
+            let (name, unit) = match &transfer.peer {
+                Some(peer) => (format!("handoff to node {peer}"), "object"),
+                None => (transfer.reason.clone(), "partition"),
+            };
+            let problem = format!(
+                "The {name} has made no progress for {}, with {} left.",
+                print_ms(transfer.idle_ms),
+                print::counted(transfer.left, unit)
+            );
+            let remedy = "Make sure that the other owners are up, and that the receiver has disk space \
+                 and a correct clock. The transfer then resumes by itself.";
+            findings.push(Finding::warning(Check::Transfer, problem, remedy).at(&server.address));
+        }
+    }
+    findings
+}
+
+/// Reports a member that keeps the cluster from reclaiming deleted keys.
+pub(super) fn deletions(survey: &Survey) -> Vec<Finding> {
+    let locals = survey.answers().flat_map(|(_, answer)| locals(answer));
+    let held = locals
+        .filter_map(|local| Some((local.settled_lag_ms, local.settled_held_back_by.as_ref()?)));
+    let longest = held.max().filter(|&(lag_ms, _)| lag_ms > DELETIONS_KEPT_MS_MAX);
+    let finding = |(lag_ms, node)| {
+        Finding::warning(
+            Check::Deletions,
+            format!(
+                "Deleted keys have not been reclaimed for {}, because node {node} has not \
+                 confirmed the deletions.",
+                print_ms(lag_ms)
+            ),
+            format!("Bring that node back. If it is gone for good, run `moim node remove {node}`."),
+        )
+    };
+    longest.map(finding).into_iter().collect()
+}

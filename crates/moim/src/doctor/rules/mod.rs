@@ -1,0 +1,58 @@
+//! The rules of `moim doctor`. Each is a pure function from the survey to findings.
+//!
+//! | file | checks |
+//! |---|---|
+//! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
+//! | `machines` | disks, clocks and the limit of open files |
+//! | `data` | copies, zones, transfers and deletions |
+//! | `cluster` | the majority, ring changes and versions |
+
+mod cluster;
+mod data;
+mod machines;
+mod servers;
+#[cfg(test)]
+mod tests;
+
+use super::finding::Finding;
+use super::survey::Survey;
+
+pub(super) use self::servers::no_node_answers;
+
+/// The number of items that a finding lists by name.
+const LISTED_MAX: usize = 5;
+
+const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
+    servers::silent,
+    servers::not_serving,
+    servers::client_addresses,
+    servers::peer_addresses,
+    machines::disks,
+    machines::clocks,
+    machines::open_files,
+    data::copies,
+    data::losses,
+    data::zones,
+    data::transfers,
+    data::deletions,
+    cluster::majority,
+    cluster::ring_change,
+    cluster::versions,
+];
+
+/// Applies all rules. The most urgent findings come first.
+pub(super) fn check(survey: &Survey) -> Vec<Finding> {
+    let mut findings: Vec<_> = RULES.iter().flat_map(|rule| rule(survey)).collect();
+    findings.sort_by_key(|finding| (finding.severity, finding.check));
+    findings
+}
+
+/// Joins the first few items with commas, and counts the rest.
+fn list<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let listed: Vec<_> = items.by_ref().take(LISTED_MAX).map(|it| it.as_ref().to_owned()).collect();
+    match items.count() {
+        0 => listed.join(", "),
+        more => format!("{} and {more} more", listed.join(", ")),
+    }
+}

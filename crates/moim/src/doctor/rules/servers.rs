@@ -1,0 +1,206 @@
+//! Rules about servers that are down, halted or not ready, and about their advertised addresses.
+
+use std::net::IpAddr;
+
+use moim_api::document;
+
+use super::list;
+use crate::doctor::finding::{Check, Finding};
+use crate::doctor::survey::{Answer, Server, Silence, Survey};
+
+const GIVE_PASSWORD: &str = "Give the cluster's password with --password-file or MOIM_PASSWORD.";
+
+/// The findings when none of the nodes on the command line answers.
+pub(in crate::doctor) fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
+    let finding = |(address, silence): &(String, Silence)| {
+        let finding = match silence {
+            Silence::Failed(error) => Finding::critical(
+                Check::NodeDown,
+                format!("The server does not answer: {error}."),
+                "Start the server, or restart it if it hangs. To check the rest of the cluster, \
+                 name the HTTP address of another node with --addr.",
+            ),
+            Silence::Unauthorized | Silence::Stranger(_) => Finding::critical(
+                Check::Password,
+                "The password is missing or wrong.",
+                GIVE_PASSWORD,
+            ),
+        };
+        finding.at(address)
+    };
+    silences.iter().map(finding).collect()
+}
+
+/// Whether some server that answered is connected to this node.
+pub(super) fn is_up_for_peers(node: &str, survey: &Survey) -> bool {
+    let mut views = survey.answers().flat_map(|(_, answer)| &answer.nodes);
+    views.any(|seen| seen.node == node && !seen.own && seen.state == "up")
+}
+
+/// Reports the servers that did not answer.
+pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
+    let finding = |server: &Server| {
+        let silence = server.answer.as_ref().err()?;
+        let id = &server.nodes.first()?.node;
+        let is_up = server.nodes.iter().any(|node| is_up_for_peers(&node.node, survey));
+        let finding = match silence {
+            Silence::Unauthorized => Finding::critical(
+                Check::Password,
+                format!("Node {id} rejects the password that another node accepts."),
+                "Give this server the same node.password_file as the others, and restart it.",
+            ),
+            Silence::Failed(error) if is_up => Finding::warning(
+                Check::Address,
+                format!(
+                    "Node {id} is connected to its peers, but does not answer at its advertised \
+                     HTTP address: {error}. It was not checked."
+                ),
+                address_remedy("http"),
+            ),
+            Silence::Stranger(other) if is_up => Finding::warning(
+                Check::Address,
+                format!("Node {other} answers at the HTTP address that node {id} advertises."),
+                address_remedy("http"),
+            ),
+            Silence::Failed(error) => down(id, error, survey),
+            Silence::Stranger(other) => {
+                down(id, &format!("node {other} has taken its address"), survey)
+            }
+        };
+        Some(finding.at(&server.address))
+    };
+    survey.servers.iter().filter_map(finding).collect()
+}
+
+fn down(id: &str, reason: &str, survey: &Survey) -> Finding {
+    let mut remedy = "Start the server, or restart it if it hangs.".to_owned();
+    // Removing a node needs a majority.
+    if super::cluster::majority(survey).is_empty() {
+        remedy = format!(
+            "{remedy} If it is gone for good, run `moim node remove {id} --dry-run`, and then the \
+             same command without --dry-run."
+        );
+    }
+    let problem = format!("Node {id} answers neither its peers nor this command: {reason}.");
+    Finding::warning(Check::NodeDown, problem, remedy)
+}
+
+fn address_remedy(port: &str) -> String {
+    let advertised = if port == "peer" { "peer" } else { "client" };
+    format!(
+        "Check node.listen_{port} and node.advertise_{advertised} on that server, and any \
+         firewall in between."
+    )
+}
+
+pub(super) fn is_halted(answer: &Answer) -> bool {
+    answer.status.shards.iter().any(|shard| shard.halted)
+}
+
+/// Reports the servers that answer but do not serve.
+pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
+    let finding = |(server, answer): (&Server, &Answer)| {
+        let status = &answer.status;
+        let reason = status.reason.as_deref().unwrap_or("it gives no reason");
+        let mut transfers = status.shards.iter().flat_map(|shard| &shard.local.transfers);
+        let finding = if is_halted(answer) {
+            Finding::critical(
+                Check::Halted,
+                format!("The server has halted, and will not recover by itself: {reason}."),
+                "Read its log, remove the cause, and restart it. If the disk is broken, replace \
+                 it like a lost disk (docs/runbooks/lost-disk.md).",
+            )
+        } else if transfers.any(|transfer| transfer.reason == "refill") {
+            Finding::warning(
+                Check::NotReady,
+                format!("The server is not ready: {reason}."),
+                "Keep all other servers running until the refill ends. `moim status` shows its \
+                 progress.",
+            )
+        } else {
+            Finding::critical(
+                Check::NotReady,
+                format!("The server is not ready: {reason}."),
+                "Resolve the other findings first. If none explains it, read the server's log.",
+            )
+        };
+        finding.at(&server.address)
+    };
+    survey.answers().filter(|(_, answer)| !answer.status.ready).map(finding).collect()
+}
+
+/// Reports advertised addresses that clients cannot use.
+pub(super) fn client_addresses(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let peers =
+        || survey.servers.iter().flat_map(|server| &server.nodes).map(|it| &it.addresses.peer);
+    let spans_machines = peers().any(|address| ip_of(address).is_some_and(|ip| !is_local(ip)));
+    for server in &survey.servers {
+        for closed in &server.closed {
+            let problem = format!(
+                "This machine cannot connect to the advertised {} address {}: {}.",
+                closed.port, closed.address, closed.error
+            );
+            let finding = Finding::warning(Check::Address, problem, address_remedy(closed.port));
+            findings.push(finding.at(&server.address));
+        }
+        let Some(node) = server.nodes.first().filter(|_| spans_machines) else { continue };
+        let document::Addresses { cluster, peer, .. } = &node.addresses;
+        for (port, address) in [("cluster", cluster), ("peer", peer)] {
+            if ip_of(address).is_some_and(is_local) {
+                let problem =
+                    format!("Other machines cannot use the advertised {port} address {address}.");
+                let finding = Finding::warning(Check::Address, problem, address_remedy(port));
+                findings.push(finding.at(&server.address));
+            }
+        }
+    }
+    findings
+}
+
+fn ip_of(address: &str) -> Option<IpAddr> {
+    address.parse::<std::net::SocketAddr>().ok().map(|address| address.ip())
+}
+
+/// Whether an address means a different machine on each machine.
+fn is_local(ip: IpAddr) -> bool {
+    ip.is_loopback() || ip.is_unspecified()
+}
+
+/// Reports running servers that are not connected to each other.
+///
+/// Both ends report a broken link. The server with the most broken links is the likely cause, so it
+/// is reported first, and its links are not reported again.
+pub(super) fn peer_addresses(survey: &Survey) -> Vec<Finding> {
+    let is_member = |(server, answer): &(&Server, &Answer)| {
+        !is_halted(answer) && !server.nodes.is_empty() && answer.status.cluster.is_some()
+    };
+    let mut running: Vec<_> = survey.answers().filter(is_member).collect();
+    let misses = |(_, answer): (&Server, &Answer), (other, _): (&Server, &Answer)| {
+        let is_other = |seen: &&document::Node| other.nodes.iter().any(|it| it.node == seen.node);
+        answer.nodes.iter().filter(is_other).any(|seen| seen.state == "unreachable")
+    };
+    let mut findings = Vec::new();
+    loop {
+        let unlinked = |one| -> Vec<&str> {
+            let others = running.iter().filter(|&&other| misses(one, other) || misses(other, one));
+            others.map(|(server, _)| server.address.as_str()).collect()
+        };
+        let worst =
+            running.iter().map(|&one| unlinked(one)).enumerate().max_by_key(|(_, it)| it.len());
+        let Some((at, others)) = worst.filter(|(_, others)| !others.is_empty()) else {
+            return findings;
+        };
+        let (server, _) = running.remove(at);
+        let problem = format!(
+            "The server runs, but has no peer connection to {}. Its advertised peer address is {}.",
+            list(others),
+            server.nodes[0].addresses.peer
+        );
+        let remedy = format!(
+            "{} All servers need the same secret. The server's log says why a peer was rejected.",
+            address_remedy("peer")
+        );
+        findings.push(Finding::warning(Check::Address, problem, remedy).at(&server.address));
+    }
+}

@@ -1,0 +1,455 @@
+//! Each test breaks one thing in the survey of a healthy cluster, and checks the complete list of
+//! findings.
+
+use moim_api::document::{
+    self, Addresses, Copies, CopyCounts, Local, MovingNode, RingChange, Shard, Status, Transfer,
+    Upgrade,
+};
+
+use super::{check, list, no_node_answers};
+use crate::doctor::finding::Severity::{Critical, Note, Warning};
+use crate::doctor::finding::{Check, Finding, Severity};
+use crate::doctor::survey::{Answer, ClockOffset, ClosedAddress, Server, Silence, Survey};
+
+const GIB: u64 = 1 << 30;
+
+fn member(number: usize, own: bool) -> document::Node {
+    let address = |port: u16| format!("10.0.0.{number}:{port}");
+    document::Node {
+        node: format!("n{number}"),
+        own,
+        state: "up".to_owned(),
+        machine: format!("m{number}"),
+        zone: format!("z{number}"),
+        addresses: Addresses {
+            redis: address(6379),
+            cluster: address(6479),
+            http: address(7379),
+            peer: address(8379),
+        },
+        ..Default::default()
+    }
+}
+
+/// The counts of a namespace with three copies. The element at index `i` counts the partitions with
+/// `i` live copies.
+fn counts(by_copies: [u32; 4]) -> CopyCounts {
+    CopyCounts {
+        namespaces: vec!["0".to_owned()],
+        copies_wanted: 3,
+        copies_possible: 3,
+        partitions: by_copies.iter().sum(),
+        complete: by_copies[3],
+        lacking: by_copies[1] + by_copies[2],
+        without_copy: by_copies[0],
+        by_copies: by_copies.to_vec(),
+    }
+}
+
+fn healthy_answer(own: usize, servers: usize) -> Answer {
+    let local = Local {
+        disk_room: "enough".to_owned(),
+        disk_available_bytes: 50 * GIB,
+        disk_size_bytes: 100 * GIB,
+        ..Local::default()
+    };
+    let status = Status {
+        version: "1.0.0".to_owned(),
+        cluster: Some("c".to_owned()),
+        ready: true,
+        machines: servers,
+        redundancy: vec![counts([0, 0, 0, 256])],
+        upgrade: Some(Upgrade { level: 2, latest_level: 2, ..Upgrade::default() }),
+        server: Some(document::Server {
+            peer_protocol: "0x0106".to_owned(),
+            max_clock_skew_ms: 5_000,
+            disk_used_percent_max: 90,
+            files_open: 100,
+            files_max: Some(20_000),
+            ..Default::default()
+        }),
+        shards: vec![Shard { ready: true, local, ..Shard::default() }],
+        ..Status::default()
+    };
+    let nodes = (0..servers).map(|number| member(number, number == own)).collect();
+    Answer { status, nodes, clock: Some(ClockOffset { ahead_ms: 0, error_ms: 2 }) }
+}
+
+fn healthy(servers: usize) -> Survey {
+    let server = |number| Server {
+        address: member(number, false).addresses.http,
+        nodes: vec![member(number, number == 0)],
+        answer: Ok(healthy_answer(number, servers)),
+        closed: Vec::new(),
+    };
+    let namespace = serde_json::json!({
+        "name": "0", "n": 3, "r": "QUORUM", "w": "QUORUM", "conflict": "lww", "mode": "available",
+        "sloppy": true, "max_pair_bytes": 1,
+    });
+    Survey {
+        best: healthy_answer(0, servers),
+        namespace: Some(serde_json::from_value(namespace).unwrap()),
+        servers: (0..servers).map(server).collect(),
+    }
+}
+
+fn answer(survey: &mut Survey, server: usize) -> &mut Answer {
+    survey.servers[server].answer.as_mut().unwrap()
+}
+
+fn local(survey: &mut Survey, server: usize) -> &mut Local {
+    &mut answer(survey, server).status.shards[0].local
+}
+
+fn process(survey: &mut Survey, server: usize) -> &mut document::Server {
+    answer(survey, server).status.server.as_mut().unwrap()
+}
+
+/// Breaks the peer connections between one server and all others.
+fn disconnect(survey: &mut Survey, server: usize) {
+    for (number, other) in survey.servers.iter_mut().enumerate() {
+        let Ok(answer) = &mut other.answer else { continue };
+        for (at, seen) in answer.nodes.iter_mut().enumerate() {
+            if (number == server) != (at == server) {
+                "unreachable".clone_into(&mut seen.state);
+            }
+        }
+    }
+}
+
+fn kill(survey: &mut Survey, server: usize) {
+    disconnect(survey, server);
+    survey.servers[server].answer = Err(Silence::Failed("connection refused".to_owned()));
+}
+
+/// Asserts that the survey gives exactly these findings, each with a text that it must contain.
+#[track_caller]
+fn assert_findings(survey: &Survey, expected: &[(Severity, Check, &str)]) {
+    let findings = check(survey);
+    let found: Vec<_> = findings.iter().map(|finding| (finding.severity, finding.check)).collect();
+    let kinds: Vec<_> = expected.iter().map(|&(severity, check, _)| (severity, check)).collect();
+    assert_eq!(found, kinds, "{findings:#?}");
+    for (finding, (.., text)) in findings.iter().zip(expected) {
+        assert!(finding.to_string().contains(text), "{finding} lacks {text:?}");
+    }
+}
+
+#[test]
+fn a_healthy_cluster_has_no_findings() {
+    assert_findings(&healthy(3), &[]);
+    assert_findings(&healthy(7), &[]);
+}
+
+#[test]
+fn a_dead_server_is_reported_with_the_copies_that_it_holds() {
+    let mut survey = healthy(3);
+    kill(&mut survey, 2);
+    survey.best.status.redundancy = vec![counts([0, 0, 256, 0])];
+    let expected = [
+        (Warning, Check::NodeDown, "`moim node remove n2 --dry-run`"),
+        (Warning, Check::Copies, "256 of 256 partitions of namespace 0 lack a copy"),
+    ];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn last_and_missing_copies_are_critical() {
+    let mut survey = healthy(7);
+    survey.best.status.redundancy = vec![counts([0, 30, 100, 126])];
+    assert_findings(
+        &survey,
+        &[(Critical, Check::Copies, "30 of 256 partitions of namespace 0 have only one")],
+    );
+    survey.best.status.redundancy = vec![counts([7, 30, 100, 119])];
+    assert_findings(
+        &survey,
+        &[(Critical, Check::Copies, "7 of 256 partitions of namespace 0 have no live copy")],
+    );
+}
+
+#[test]
+fn a_namespace_with_one_copy_is_healthy_while_its_owners_are_up() {
+    let mut survey = healthy(3);
+    let one = CopyCounts {
+        copies_wanted: 1,
+        copies_possible: 1,
+        by_copies: vec![0, 256],
+        ..counts([0, 0, 0, 256])
+    };
+    survey.best.status.redundancy.push(one);
+    assert_findings(&survey, &[]);
+}
+
+#[test]
+fn partitions_that_a_removal_gave_up_are_noted() {
+    let mut survey = healthy(3);
+    survey.best.status.losses.push(document::Loss {
+        namespaces: vec!["one".to_owned()],
+        partitions: 64,
+        holders: vec!["n9".to_owned()],
+        accepted_for_ms: 3_600_000,
+    });
+    let text = "64 partitions of namespace one lost all copies with the removal of n9";
+    assert_findings(&survey, &[(Note, Check::Copies, text)]);
+}
+
+#[test]
+fn too_few_machines_are_a_warning_unless_the_server_is_alone() {
+    let mut survey = healthy(2);
+    survey.best.status.redundancy =
+        vec![CopyCounts { copies_possible: 2, ..counts([0, 0, 256, 0]) }];
+    assert_findings(&survey, &[(Warning, Check::Copies, "machines for only 2")]);
+    let mut survey = healthy(1);
+    survey.best.status.redundancy =
+        vec![CopyCounts { copies_possible: 1, ..counts([0, 256, 0, 0]) }];
+    assert_findings(&survey, &[(Note, Check::Copies, "machines for only 1")]);
+}
+
+#[test]
+fn half_of_the_members_are_no_majority() {
+    let mut survey = healthy(4);
+    kill(&mut survey, 2);
+    kill(&mut survey, 3);
+    let down = (Warning, Check::NodeDown, "connection refused");
+    assert_findings(&survey, &[(Critical, Check::Majority, "Only 2 of 4 members run"), down, down]);
+    assert!(check(&survey).iter().all(|finding| !finding.remedy.contains("node remove")));
+}
+
+#[test]
+fn a_joining_node_does_not_count_towards_the_majority() {
+    let mut survey = healthy(4);
+    kill(&mut survey, 2);
+    kill(&mut survey, 3);
+    let joiner =
+        MovingNode { node: "n3".to_owned(), role: "joins".to_owned(), ..MovingNode::default() };
+    survey.best.status.ring_change =
+        Some(RingChange { nodes: vec![joiner], ..RingChange::default() });
+    assert!(check(&survey).iter().all(|finding| finding.check != Check::Majority));
+}
+
+#[test]
+fn a_server_that_is_cut_off_is_blamed_once_and_needs_no_recovery() {
+    let mut survey = healthy(3);
+    disconnect(&mut survey, 1);
+    let status = &mut answer(&mut survey, 1).status;
+    (status.ready, status.reason) = (false, Some("it reaches only 1 of 3".to_owned()));
+    let expected = [
+        (Critical, Check::NotReady, "it reaches only 1 of 3"),
+        (
+            Warning,
+            Check::Address,
+            "10.0.0.1:7379\n  The server runs, but has no peer connection to 10.0.0.0:7379, 10.0.0.2",
+        ),
+    ];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn a_server_with_another_password_is_reported_as_such() {
+    let mut survey = healthy(3);
+    disconnect(&mut survey, 1);
+    survey.servers[1].answer = Err(Silence::Unauthorized);
+    assert_findings(&survey, &[(Critical, Check::Password, "node.password_file")]);
+}
+
+#[test]
+fn a_halted_server_is_not_reported_as_a_network_fault() {
+    let mut survey = healthy(3);
+    disconnect(&mut survey, 1);
+    let status = &mut answer(&mut survey, 1).status;
+    (status.ready, status.reason, status.shards[0].halted) =
+        (false, Some("sync failed".to_owned()), true);
+    assert_findings(&survey, &[(Critical, Check::Halted, "sync failed")]);
+}
+
+#[test]
+fn unusable_advertised_addresses_are_reported() {
+    let mut survey = healthy(3);
+    survey.servers[1].answer = Err(Silence::Failed("timed out".to_owned()));
+    assert_findings(
+        &survey,
+        &[(Warning, Check::Address, "connected to its peers, but does not answer")],
+    );
+    survey.servers[1].answer = Err(Silence::Stranger("n9".to_owned()));
+    assert_findings(&survey, &[(Warning, Check::Address, "Node n9 answers")]);
+    disconnect(&mut survey, 1);
+    assert_findings(&survey, &[(Warning, Check::NodeDown, "node n9 has taken its address")]);
+
+    let mut survey = healthy(3);
+    let closed = ClosedAddress {
+        port: "redis",
+        address: "10.0.0.2:6379".to_owned(),
+        error: "refused".to_owned(),
+    };
+    survey.servers[2].closed.push(closed);
+    "127.0.0.1:6479".clone_into(&mut survey.servers[2].nodes[0].addresses.cluster);
+    let expected = [
+        (Warning, Check::Address, "node.listen_redis and node.advertise_client"),
+        (Warning, Check::Address, "cannot use the advertised cluster address 127.0.0.1:6479"),
+    ];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn a_disk_is_a_warning_near_its_limit_and_critical_above_it() {
+    let mut survey = healthy(3);
+    local(&mut survey, 1).disk_available_bytes = 16 * GIB;
+    assert_findings(&survey, &[]);
+    local(&mut survey, 1).disk_available_bytes = 15 * GIB;
+    assert_findings(&survey, &[(Warning, Check::Disk, "85 % full, with 15.0 GiB left")]);
+    process(&mut survey, 1).disk_used_percent_max = 95;
+    assert_findings(&survey, &[]);
+    "low".clone_into(&mut local(&mut survey, 1).disk_room);
+    assert_findings(&survey, &[(Critical, Check::Disk, "rejects new values")]);
+    "exhausted".clone_into(&mut local(&mut survey, 1).disk_room);
+    local(&mut survey, 2).set_aside_s = vec![7, 9];
+    let expected =
+        [(Critical, Check::Disk, "not even deletions"), (Warning, Check::Disk, "data.corrupt-9")];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn an_engine_without_a_disk_has_no_disk_findings() {
+    let mut survey = healthy(3);
+    let local = local(&mut survey, 0);
+    (local.disk_available_bytes, local.disk_size_bytes) = (0, 0);
+    assert_findings(&survey, &[]);
+}
+
+fn with_clocks(offsets: &[(i64, u64)]) -> Survey {
+    let mut survey = healthy(offsets.len());
+    for (server, &(ahead_ms, error_ms)) in offsets.iter().enumerate() {
+        answer(&mut survey, server).clock = Some(ClockOffset { ahead_ms, error_ms });
+    }
+    survey
+}
+
+#[test]
+fn the_clock_that_differs_from_most_is_wrong() {
+    let ahead = with_clocks(&[(3_600_000, 1), (0, 1), (5, 1)]);
+    assert_findings(
+        &ahead,
+        &[(Critical, Check::Clock, "10.0.0.0:7379\n  The server's clock is 59m 59s ahead of")],
+    );
+    let drifting = with_clocks(&[(0, 1), (-3_000, 1), (0, 1)]);
+    assert_findings(&drifting, &[(Warning, Check::Clock, "3s behind")]);
+    let pair = with_clocks(&[(-60_000, 1), (0, 1)]);
+    assert_findings(
+        &pair,
+        &[(Critical, Check::Clock, "10.0.0.0:7379\n  The server's clock is 1m behind")],
+    );
+    let all = with_clocks(&[(60_000, 1), (60_000, 1), (60_000, 1)]);
+    assert_findings(&all, &[(Note, Check::Clock, "1m ahead of the clock of this machine")]);
+}
+
+#[test]
+fn a_slow_answer_is_not_a_wrong_clock() {
+    assert_findings(&with_clocks(&[(0, 1), (3_400, 3_500), (0, 1)]), &[]);
+}
+
+#[test]
+fn timestamps_that_stay_ahead_after_a_correction_are_reported() {
+    let mut survey = healthy(3);
+    local(&mut survey, 2).timestamps_ahead_ms = 120_000;
+    assert_findings(&survey, &[(Warning, Check::Clock, "still 2m ahead")]);
+}
+
+#[test]
+fn a_low_limit_of_open_files_is_reported() {
+    let mut survey = healthy(3);
+    process(&mut survey, 0).files_open = 16_000;
+    let reduced = process(&mut survey, 1);
+    (reduced.files_max, reduced.connections_reduced) = (Some(1_024), true);
+    process(&mut survey, 2).files_max = None;
+    let expected =
+        [(Warning, Check::Files, "has 16000 files"), (Warning, Check::Files, "only 1024 files")];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn zones_are_checked_in_each_data_centre() {
+    let in_zones = |places: &[(&str, &str)]| {
+        let mut survey = healthy(places.len());
+        for (node, &(dc, zone)) in survey.best.nodes.iter_mut().zip(places) {
+            (node.dc, node.zone) = (dc.to_owned(), zone.to_owned());
+        }
+        survey
+    };
+    assert_findings(&in_zones(&[("", "a"); 3]), &[(Note, Check::Zones, "all in one zone")]);
+    let two = in_zones(&[("", "a"), ("", "a"), ("", "b")]);
+    assert_findings(&two, &[(Warning, Check::Zones, "only two zones (a, b)")]);
+    let mut centres =
+        in_zones(&[("x", "a"), ("x", "b"), ("x", "c"), ("y", "a"), ("y", "b"), ("y", "b")]);
+    centres.namespace.as_mut().unwrap().n =
+        Copies::Within([("x".to_owned(), 3), ("y".to_owned(), 3)].into());
+    assert_findings(&centres, &[(Warning, Check::Zones, "data centre y")]);
+}
+
+#[test]
+fn a_ring_change_is_a_warning_only_while_it_waits() {
+    let mut survey = healthy(3);
+    let change = RingChange {
+        stage: "moving".to_owned(),
+        copies: 90,
+        copies_left: 30,
+        ..RingChange::default()
+    };
+    survey.best.status.ring_change = Some(change.clone());
+    assert_findings(&survey, &[(Note, Check::RingChange, "30 of 90 copies")]);
+    let waits_for = Some("node n1 has no room".to_owned());
+    answer(&mut survey, 2).status.ring_change = Some(RingChange { waits_for, ..change });
+    assert_findings(&survey, &[(Warning, Check::RingChange, "node n1 has no room")]);
+}
+
+#[test]
+fn a_stalled_refill_and_old_deletions_are_reported() {
+    let mut survey = healthy(3);
+    answer(&mut survey, 1).status.ready = false;
+    let refill = Transfer {
+        reason: "refill".to_owned(),
+        left: 8,
+        idle_ms: 61_000,
+        stalled: true,
+        ..Default::default()
+    };
+    local(&mut survey, 1).transfers.push(refill);
+    let other = local(&mut survey, 2);
+    (other.settled_lag_ms, other.settled_held_back_by) = (3_600_000, Some("n1".to_owned()));
+    let expected = [
+        (Warning, Check::NotReady, "until the refill ends"),
+        (Warning, Check::Transfer, "no progress for 1m 1s, with 8 partitions left"),
+        (Warning, Check::Deletions, "for 1h, because node n1"),
+    ];
+    assert_findings(&survey, &expected);
+}
+
+#[test]
+fn mixed_versions_and_an_unfinished_upgrade_are_reported() {
+    let mut survey = healthy(3);
+    survey.best.status.upgrade =
+        Some(Upgrade { level: 1, latest_level: 2, can_finish: true, blockers: Vec::new() });
+    assert_findings(&survey, &[(Note, Check::Versions, "`moim upgrade finish`")]);
+    // Release 2 has the same version number, and describes no server.
+    answer(&mut survey, 2).status.server = None;
+    assert_findings(
+        &survey,
+        &[(Warning, Check::Versions, "1.0.0 (older protocol) on 10.0.0.2:7379")],
+    );
+}
+
+#[test]
+fn a_first_node_that_does_not_answer_gets_a_remedy() {
+    let silences = [
+        ("a:1".to_owned(), Silence::Failed("timed out".to_owned())),
+        ("b:1".to_owned(), Silence::Unauthorized),
+    ];
+    let text: Vec<_> = no_node_answers(&silences).iter().map(Finding::to_string).collect();
+    assert!(text[0].contains("timed out") && text[0].contains("--addr"), "{text:?}");
+    assert!(text[1].contains("--password-file"), "{text:?}");
+}
+
+#[test]
+fn long_lists_are_shortened() {
+    assert_eq!(list(["a", "b"]), "a, b");
+    assert_eq!(list(["a"; 8]), "a, a, a, a, a and 3 more");
+}
