@@ -1,0 +1,245 @@
+//! `moim doctor` on broken clusters, and the runbook for a wrong clock.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, Runbook, Server, Workload, Writer, eventually, needs};
+
+/// Three servers with a password, each in its own zone.
+fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
+    Cluster::start_with(3, |server| {
+        server.password = Some("secret".to_owned());
+        server.set("node.zone", format!("zone-{}", server.number));
+        // With these limits, the disk and the file limit of the test machine give no findings.
+        server.set("node.disk_used_percent_max", 99);
+        server.set("node.redis_connections_max", 50);
+        server.set("node.http_connections_max", 50);
+        server.long_timeouts();
+        configure(server);
+    })
+}
+
+/// Waits until the doctor reports exactly these findings, each as `SEVERITY CHECK` followed by the
+/// number of the server that it is about, and exits with `code`.
+fn await_findings(cluster: &Cluster, words: &[&str], code: i32, expected: &[&str]) -> Result<()> {
+    eventually(&format!("the doctor finds {expected:?}"), || {
+        let finished = cluster.moim(&[&["doctor", "--json"], words].concat())?.exited_with(code)?;
+        let report = finished.json()?;
+        assert_eq!(report["healthy"], code == 0, "{report}");
+        let mut found = Vec::new();
+        for finding in report["findings"].as_array().context("no findings")? {
+            let text = |name: &str| finding[name].as_str().unwrap_or_default();
+            assert!(!text("problem").is_empty() && !text("remedy").is_empty(), "{finding}");
+            let server =
+                (1..=3).find(|&it| cluster.addresses(it).http.to_string() == text("server"));
+            let server = server.map_or(String::new(), |server| format!(" {server}"));
+            found.push(format!("{} {}{server}", text("severity"), text("check")));
+        }
+        ensure!(found == expected, "it found {found:?}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> {
+    let cluster = start_cluster(|_| {})?;
+    let writer = Writer::start(&cluster, &[1], Workload::default());
+    writer.await_writes(100)?;
+    await_findings(&cluster, &[], 0, &[])?;
+    let wrong = cluster.write_file("wrong.password", "wrong")?.display().to_string();
+    await_findings(&cluster, &["--password-file", &wrong], 1, &["critical password 1"])?;
+
+    cluster.pause(2)?;
+    let hanging = ["warning node-down 2", "warning copies"];
+    await_findings(&cluster, &["--timeout", "2s"], 1, &hanging)?;
+    let (first, second) = (cluster.addresses(1).http, cluster.addresses(2).http.to_string());
+    await_findings(
+        &cluster,
+        &["--timeout", "2s", "--addr", &second],
+        5,
+        &["critical node-down 2"],
+    )?;
+    await_findings(
+        &cluster,
+        &["--timeout", "2s", "--addr", &format!("{second},{first}")],
+        1,
+        &hanging,
+    )?;
+    cluster.resume(2)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+
+    // The doctor asks the server that is cut off, and still blames that one.
+    cluster.cut(1)?;
+    await_findings(
+        &cluster,
+        &[],
+        1,
+        &["critical not-ready 1", "warning address 1", "warning copies"],
+    )?;
+    cluster.heal()?;
+    cluster.await_all_up(&[1, 2, 3])?;
+
+    cluster.kill(&[2, 3])?;
+    let lost = [
+        "critical majority",
+        "critical not-ready 1",
+        "critical copies",
+        "warning node-down 2",
+        "warning node-down 3",
+    ];
+    await_findings(&cluster, &[], 1, &lost)?;
+    cluster.restart(&[2, 3])?;
+    await_findings(&cluster, &[], 0, &[])?;
+    writer.stop()?.verify(&cluster, &[1, 2, 3])
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_reports_settings_and_limits_that_do_not_fit() -> Result<()> {
+    needs::program("prlimit")?;
+    let cluster = start_cluster(|server| match server.number {
+        1 => server.set("node.zone", "zone-2"),
+        2 => {
+            server.wrapper = vec!["prlimit".to_owned(), "--nofile=512".to_owned()];
+            server.set("node.redis_connections_max", 10_000);
+        }
+        // The server listens on 127.0.0.1 only.
+        _ => server.set("node.advertise_client", "127.0.0.2"),
+    })?;
+    await_findings(&cluster, &[], 1, &["warning files 2", "warning address", "warning zones"])
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_reports_a_disk_before_and_after_it_is_full() -> Result<()> {
+    needs::root()?;
+    let cluster = Cluster::new(1)?;
+    let disk = needs::available("a tmpfs", cluster.mount_small_disk(1, 200))?;
+    cluster.configure_all(|server| {
+        server.set("node.memtable_bytes", 2 << 20);
+        server.set("node.redis_connections_max", 50);
+        server.set("node.http_connections_max", 50);
+    });
+    cluster.start_founders()?;
+    await_findings(&cluster, &[], 0, &["note copies"])?;
+    disk.fill_to_percent(87)?;
+    await_findings(&cluster, &[], 1, &["warning disk 1", "note copies"])?;
+    disk.fill_to_percent(95)?;
+    await_findings(&cluster, &[], 1, &["critical disk 1", "note copies"])
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_reports_an_upgrade_until_it_is_finished() -> Result<()> {
+    let old = needs::release(2)?;
+    let cluster = start_cluster(|server| server.program.clone_from(&old))?;
+    let upgrade = |server| {
+        let program = moim_e2e::moim_binary()?;
+        cluster.stop(server)?;
+        cluster.configure(server, |server| server.program = program);
+        cluster.restart(&[server])
+    };
+    await_findings(&cluster, &[], 0, &["note copies"])?;
+    upgrade(1)?;
+    await_findings(&cluster, &[], 1, &["warning versions"])?;
+    upgrade(2)?;
+    upgrade(3)?;
+    await_findings(&cluster, &[], 0, &["note versions"])?;
+    eventually("the upgrade is finished", || cluster.moim(&["upgrade", "finish"])?.successful())?;
+    await_findings(&cluster, &[], 0, &[])
+}
+
+/// Makes the clock of server 3 wrong, and follows the runbook up to its third step.
+///
+/// The machine's clock cannot be changed for one process, so `/v1/dev/clock` shifts the server's.
+/// The runbook's `sudo chronyc makestep` runs a script that takes the shift back.
+fn break_and_correct_clock(
+    cluster: &Cluster,
+    shift: &str,
+    during: impl FnOnce() -> Result<()>,
+) -> Result<Runbook> {
+    needs::program("curl")?;
+    let correct = format!(
+        "#!/bin/sh\n[ \"$*\" = 'chronyc makestep' ] &&\n\
+         exec curl -fsS --noproxy '*' -X POST -u moim:secret http://{}/v1/dev/clock\n",
+        cluster.addresses(3).http
+    );
+    fs::set_permissions(cluster.write_file("bin/sudo", correct)?, Permissions::from_mode(0o755))?;
+
+    ensure!(cluster.post(3, &format!("/v1/dev/clock?{shift}"))?.status == 204);
+    eventually("server 3 is not ready because of its clock", || {
+        let response = cluster.get(3, "/readyz")?;
+        ensure!(response.status == 503 && response.text().contains("clock"), "{}", response.text());
+        Ok(())
+    })?;
+    cluster.await_ready(1)?;
+    cluster.await_ready(2)?;
+    during()?;
+
+    let mut runbook = Runbook::open("wrong-clock")?;
+    let report = runbook.try_next(cluster)?.exited_with(1)?.stdout;
+    ensure!(
+        report.starts_with(&format!("CRITICAL [clock] {}", cluster.addresses(3).http)),
+        "{report}"
+    );
+    runbook.run_next(cluster)?;
+    cluster.await_ready(3)?;
+    Ok(runbook)
+}
+
+#[test]
+#[ignore = "long"]
+fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
+    let cluster = start_cluster(|_| {})?;
+    let writer = Writer::start(&cluster, &[1, 2], Workload::default());
+    writer.await_writes(100)?;
+    let mut runbook = break_and_correct_clock(&cluster, "ahead=1h", || {
+        let reply = cluster.redis(3)?.call(&["SET", "rejected", "from the future"])?;
+        ensure!(reply.error_code() == Some("UNAVAILABLE"), "{reply:?}");
+        writer.await_writes(100)
+    })?;
+    let report = runbook.try_next(&cluster)?.exited_with(1)?.stdout;
+    ensure!(report.contains("WARNING [clock]"), "{report}");
+
+    let founders: Vec<_> = cluster.server(3).found.iter().map(ToString::to_string).collect();
+    runbook.substitute("SERVER_PID", cluster.pid(3)?);
+    runbook.substitute("DATA_DIR", cluster.directory(3).display());
+    runbook.substitute("FOUNDERS", founders.join(","));
+    let password_file = cluster.write_file("password", "secret")?;
+    cluster.configure(3, |server| server.env("MOIM_NODE_PASSWORD_FILE", password_file.display()));
+    runbook.run_next(&cluster)?;
+    cluster.await_exit(3)?;
+    runbook.run_next(&cluster)?;
+    runbook.launch_next(&cluster, 3)?;
+    cluster.await_ready(3)?;
+    await_findings(&cluster, &[], 0, &[])?;
+    runbook.run_rest(&cluster)?;
+
+    // The rejected write is gone from every replica, and the ring can change.
+    let owners = cluster.json(1, "/v1/ring/key/0/rejected")?;
+    let replicas = owners["replicas"].as_array().context("no replicas")?;
+    ensure!(replicas.iter().all(|replica| replica["state"] == "missing"), "{owners}");
+    cluster.join(&[4])?;
+    writer.stop()?.verify(&cluster, &[1, 2, 3, 4])
+}
+
+#[test]
+#[ignore = "long"]
+fn runbook_for_a_clock_that_is_behind() -> Result<()> {
+    let cluster = start_cluster(|_| {})?;
+    let writer = Writer::start(&cluster, &[1, 2], Workload::default());
+    writer.await_writes(100)?;
+    let mut runbook = break_and_correct_clock(&cluster, "behind=1h", || writer.await_writes(100))?;
+    let written = writer.stop()?;
+    let report = runbook.try_next(&cluster)?.stdout;
+    ensure!(!report.contains("[clock]"), "{report}");
+    // Step 3 says to skip the three commands of steps 4 and 5.
+    for _ in 0..3 {
+        runbook.take_next()?;
+    }
+    runbook.run_rest(&cluster)?;
+    cluster.kill(&[1, 2])?;
+    written.verify_at(&cluster, &[3], "ONE")
+}
