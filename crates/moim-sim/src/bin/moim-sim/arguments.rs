@@ -30,7 +30,6 @@ Options:
   --from S          The first seed of a sweep [default: 1].
   --nodes N,N,…     The cluster sizes that gossip measures [default: 3,30,100].
   --operations N    The number of client requests in a run [default: 2000].
-  --plot FILE       The SVG file to which gossip writes its plot.
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once) or steps
                     (programs on several keys) [default: chosen by the seed].
@@ -80,7 +79,6 @@ pub(crate) struct Arguments {
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
     pub(crate) resume: Option<String>,
-    pub(crate) plot: Option<String>,
     pub(crate) trace: bool,
 }
 
@@ -101,7 +99,6 @@ impl Arguments {
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             resume: None,
-            plot: None,
             trace: false,
         };
         while let Some(word) = words.next() {
@@ -138,7 +135,6 @@ impl Arguments {
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
-            "--plot" => self.plot = Some(value()?),
             "--resume" => self.resume = Some(value()?),
             "--keep-going" => self.keep_going = true,
             "--trace" => self.trace = true,

@@ -7,7 +7,6 @@
 
 mod arguments;
 mod commands;
-mod plot;
 mod sweep;
 
 use std::process::ExitCode;
