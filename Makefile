@@ -1,57 +1,72 @@
-# `make help` lists what there is. Variables:
+# `make help` lists the targets. Variables:
 #
-#   ARGS="…"         more arguments for `moim dev`, `make bench` and `make differential`
-#   ENGINE=memory    the same as ARGS="--engine memory": nodes keep nothing when they stop
-#   MOIM=PATH        a built `moim` for `make e2e`, which otherwise builds one
-#   SIMULATION="…"   another command to run the simulator with
+#   ARGS="…"         extra arguments for dev, e2e, differential, bench and measure
+#   CRATES="…"       the crates that `make check` tests; by default those that differ from the main branch
+#   ENGINE=memory    the same as ARGS="--engine memory": nodes keep no data when they stop
+#   MOIM=PATH        a `moim` binary for `make e2e` and `make measure` to use instead of building one
+#   SIMULATION="…"   a command to run instead of the simulator's sweep
 
 ARGS ?=
 CARGO ?= cargo
-# Said to cargo as well: a user's settings may name another place.
+# Exported so that cargo uses this directory even if the user's cargo settings name another.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BINARIES = $(CARGO_TARGET_DIR)
-# What is tried is compiled soon; what is measured, and simulated for hours, is what is shipped.
+# `make dev` uses a profile that compiles quickly. Benchmarks and long runs use the release profile.
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
-# Bounded, so that every `make test` runs the same; `make sim` runs many more, and goes on where it was stopped.
+# `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
 SEEDS ?= 500
 OPERATIONS ?= 2000
 CASES ?= 20000
 SWEEP = sweep --seeds $(SEEDS) --operations $(OPERATIONS)
+CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/null || echo HEAD); git ls-files --others --exclude-standard)
+CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
+RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
-.PHONY: help dev test e2e lint sim differential soak bench bootstrap
+.PHONY: help dev check test e2e lint sim differential soak bench measure bootstrap static-checks
 .NOTPARALLEL:
 
 help:
-	@echo 'make dev     build Moim and start a cluster of three nodes on this machine'
-	@echo 'make test    everything that has to pass: format, lints, docs, tests, comparison with Redis, simulation'
-	@echo 'make e2e     cluster clients in Python, Node.js, Java and Go while nodes come and go; MOIM=PATH'
-	@echo 'make lint    what needs tools of its own: licences, unused dependencies, spelling'
-	@echo 'make sim     the simulator alone, for as long as it takes; SEEDS=20000 OPERATIONS=2000'
-	@echo 'make differential   compare replies with Redis and check linearizability; ARGS="--duration 1h"'
-	@echo 'make soak    property tests with a fresh seed and many cases; CASES=20000'
-	@echo 'make bench   CPU, latency, memory and disk beside Redis, Redis Cluster and etcd; ARGS="--full"'
+	@echo 'make dev           build Moim and start a three-node cluster on this machine'
+	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
+	@echo 'make test          everything that must pass: format, lints, docs, tests, comparison with Redis, simulation'
+	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
+	@echo 'make lint          checks that need extra tools: licences, unused dependencies, spelling'
+	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
+	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
+	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
+	@echo 'make bench         compare CPU, latency, memory and disk use with other servers; ARGS="--full"'
+	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
 	$(CARGO) build --profile $(PROFILE) -p moim
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
 
-test: BOOTSTRAP = --checks
-test: bootstrap
+static-checks: BOOTSTRAP = --checks
+static-checks: bootstrap
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
 	scripts/check-python
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+# Clippy covers all crates, so a change that breaks the build of another crate is found too.
+check: static-checks
+	$(if $(filter moim-e2e,$(CRATES)),$(CARGO) build -p moim)
+	$(if $(strip $(CRATES)),$(CARGO) test $(addprefix -p ,$(CRATES)),@echo 'No crate differs from main, so no tests were run. Name crates with CRATES=.')
+
+test: static-checks
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 	$(CARGO) test --workspace
-# The tests have built both programs. A slow machine runs fewer seeds instead of taking longer.
+# `cargo test` has built the programs below. On a slow machine the differential test runs fewer seeds instead of taking longer.
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" --seeds 300 --duration 25s
-# The simulator that the tests have built: its assertions are on.
+# The debug build of the simulator has its assertions on.
 	$(or $(SIMULATION),"$(BINARIES)/debug/moim-sim" $(SWEEP))
 
 e2e: BOOTSTRAP = --clients
 e2e: bootstrap
-	MOIM="$(MOIM)" $(CARGO) xtask show cluster-clients
+	$(if $(MOIM),,$(CARGO) build --release -p moim)
+	$(CARGO) build -p moim-sim
+	MOIM="$(RELEASE_MOIM)" CARGO="$(CARGO)" scripts/e2e $(ARGS)
 
 lint:
 	@scripts/lint
@@ -66,13 +81,17 @@ differential: bootstrap
 	$(CARGO) build -p moim -p moim-differential
 	"$(BINARIES)/debug/moim-differential" --moim "$(BINARIES)/debug/moim" $(ARGS)
 
-# A fresh seed each time; a failure prints it, and the minimal case is kept in `proptest-regressions`.
+# Each run draws a new seed. A failure prints the seed, and proptest saves the minimal case in `proptest-regressions`.
 soak:
 	PROPTEST_RNG_SEED=$$(od -An -N7 -tu8 /dev/urandom | tr -d ' ') PROPTEST_CASES=$(CASES) $(CARGO) test -p moim-core -p moim-node
 
 bench: bootstrap
 	$(CARGO) build --release -p moim
 	@python3 -B bench --binary "$(BINARIES)/release/moim" $(ENGINE_ARGS) $(ARGS)
+
+measure: bootstrap
+	$(if $(MOIM),,$(CARGO) build --release -p moim)
+	MOIM="$(RELEASE_MOIM)" $(CARGO) run --release --quiet -p moim-measure -- $(ARGS)
 
 bootstrap:
 	@scripts/bootstrap $(BOOTSTRAP)

@@ -71,6 +71,7 @@ mod writer;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use std::{env, fmt, fs};
 
@@ -96,7 +97,16 @@ macro_rules! step {
 #[expect(clippy::print_stdout, reason = "the test runner shows this output when a test fails")]
 pub fn print_step(text: fmt::Arguments<'_>) {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    println!("{:7.1} s  {text}", START.elapsed().as_secs_f64());
+    if !ARE_STEPS_HIDDEN.load(Ordering::Relaxed) {
+        println!("{:7.1} s  {text}", START.elapsed().as_secs_f64());
+    }
+}
+
+static ARE_STEPS_HIDDEN: AtomicBool = AtomicBool::new(false);
+
+/// Silences [`step!`], for programs that use the harness outside a test runner.
+pub fn hide_steps() {
+    ARE_STEPS_HIDDEN.store(true, Ordering::Relaxed);
 }
 
 /// The root of the checkout.

@@ -107,7 +107,7 @@ pub struct Libraries {
 }
 
 impl Libraries {
-    /// Starts clients of all founders, and lets them work for a while. No command may fail.
+    /// Starts clients of all founders, and lets them work for a while.
     pub fn start(cluster: &Cluster, mode: Mode) -> Result<Self> {
         let python = needs::python(&["redis"])?;
         let modules = needs::node_modules(&["ioredis"])?;
@@ -128,7 +128,8 @@ impl Libraries {
             let process = Background::start(&mut command)?;
             clients.programs.push(Program { name, workers, process, parsed_bytes: 0 });
         }
-        clients.continue_through("the clients start", || Ok(()))?;
+        // A first command also waits for the connection, and may time out on a busy machine.
+        clients.recover_from("the clients start", || Ok(()))?;
         Ok(clients)
     }
 

@@ -1,4 +1,4 @@
-//! A small blocking Redis client (RESP2). It never retries, so scenarios see every error.
+//! A small blocking Redis client (RESP2).
 
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -100,9 +100,16 @@ impl Connection {
     }
 
     /// Sends a command, and fails if the reply is an error.
+    ///
+    /// A server on a starved machine may shed a command without executing it, so `OVERLOADED` is
+    /// retried, as docs/overload.md tells clients to do.
     pub fn expect(&mut self, words: &[&str]) -> anyhow::Result<Reply> {
         let shown = || words.join(" ").chars().take(100).collect::<String>();
-        let reply = self.call(words).with_context(shown)?;
+        let mut reply = Reply::Nil;
+        crate::wait_until(&format!("the server accepts {}", shown()), || {
+            reply = self.call(words).with_context(shown)?;
+            Ok(reply.error_code() != Some("OVERLOADED"))
+        })?;
         anyhow::ensure!(reply.error().is_none(), "{}: {reply}", shown());
         Ok(reply)
     }

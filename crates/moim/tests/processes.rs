@@ -1,5 +1,5 @@
 //! Three servers as processes of their own, on this machine: one is killed and started again, one is stopped gently,
-//! while clients write. `cargo xtask show` does the same and worse in network namespaces, for longer.
+//! while clients write. The crate `moim-e2e` has longer scenarios with more kinds of faults.
 //!
 //! What is judged depends on no timing: no acknowledged write is lost, a gentle stop fails no command, and everything
 //! goes on afterwards.

@@ -1,10 +1,7 @@
-//! Development tasks that are more than a line of shell, one module each: `cargo xtask <task>`.
-//!
-//! A task says what it does before it takes long, and ends in words that name the remedy.
+//! Development tasks that need more than a shell script. Run them with `cargo xtask <task>`.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command line tool")]
+#![expect(clippy::print_stderr, reason = "a command line tool")]
 
-mod show;
 mod tidy;
 
 use std::env;
@@ -16,32 +13,23 @@ use anyhow::{Context, Result};
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  show     what Moim promises, shown on real processes: `cargo xtask show --list`
-  tidy     check the rules of the code that no compiler checks";
+  tidy     check the project's rules that the compiler and clippy do not check";
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let outcome = match arguments[..] {
-        ["tidy"] => checkout().and_then(|checkout| tidy::run(&checkout)).map(well),
-        ["show", ref words @ ..] => checkout().and_then(|checkout| show::run(&checkout, words)),
-        _ => {
-            eprintln!("{USAGE}");
-            return ExitCode::from(2);
+    if !env::args().skip(1).eq(["tidy"]) {
+        eprintln!("{USAGE}");
+        return ExitCode::from(2);
+    }
+    match checkout().and_then(|checkout| tidy::run(&checkout)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
         }
-    };
-    outcome.unwrap_or_else(|error| {
-        eprintln!("error: {error:#}");
-        ExitCode::FAILURE
-    })
+    }
 }
 
-/// Of a task that has nothing more to say when it is done.
-fn well((): ()) -> ExitCode {
-    ExitCode::SUCCESS
-}
-
-/// The root of the checkout. Asked at run time: several checkouts may share one built `xtask`.
+/// The root of the checkout. It is found at run time, because checkouts can share one `xtask` binary.
 fn checkout() -> Result<PathBuf> {
     let own = env::var_os("CARGO_MANIFEST_DIR").context("run this as `cargo xtask`")?;
     let root = Path::new(&own).ancestors().nth(2).context("xtask is not in crates/xtask")?;

@@ -150,8 +150,9 @@ impl Writer {
     }
 
     /// Writes every key at least once, without pauses, and then stops.
-    pub fn fill(cluster: &Cluster, servers: &[u16], workload: Workload) -> Result<Written> {
-        Self::start(cluster, servers, Workload { pause: Duration::ZERO, ..workload }).finish()
+    pub fn fill(cluster: &Cluster, servers: &[u16], mut workload: Workload) -> Result<Written> {
+        workload.pause = Duration::ZERO;
+        Self::start(cluster, servers, workload).finish()
     }
 
     /// The number of acknowledged writes so far.

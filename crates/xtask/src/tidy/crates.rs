@@ -31,6 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
     ("moim-e2e", &[]),
+    ("moim-measure", &["moim-e2e"]),
     ("xtask", &[]),
 ];
 

@@ -1,0 +1,53 @@
+//! Records request latencies and summarises them.
+
+use std::time::Instant;
+
+use anyhow::Result;
+
+/// A request that takes longer than this counts as a pause.
+const PAUSE_MS: f64 = 100.0;
+
+/// Latencies in milliseconds.
+#[derive(Default)]
+pub(crate) struct Latencies(Vec<f64>);
+
+impl Latencies {
+    pub(crate) fn of<T>(&mut self, request: impl FnOnce() -> Result<T>) -> Result<T> {
+        let began = Instant::now();
+        let outcome = request()?;
+        self.0.push(began.elapsed().as_secs_f64() * 1e3);
+        Ok(outcome)
+    }
+
+    pub(crate) fn add(&mut self, others: Self) {
+        self.0.extend(others.0);
+    }
+
+    /// How many requests in a thousand were pauses.
+    #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+    pub(crate) fn pauses_per_mille(&self) -> f64 {
+        self.pauses() as f64 * 1e3 / self.0.len().max(1) as f64
+    }
+
+    fn pauses(&self) -> usize {
+        self.0.iter().filter(|took| **took > PAUSE_MS).count()
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        let mut sorted = self.0.clone();
+        sorted.sort_by(f64::total_cmp);
+        let at = |thousandth: usize| {
+            let at = (sorted.len() * thousandth / 1_000).min(sorted.len().saturating_sub(1));
+            sorted.get(at).copied().unwrap_or_default()
+        };
+        format!(
+            "{} samples, p50 {:.1} ms, p99 {:.1} ms, p99.9 {:.1} ms, max {:.0} ms, {} above {PAUSE_MS} ms",
+            sorted.len(),
+            at(500),
+            at(990),
+            at(999),
+            at(1_000),
+            self.pauses()
+        )
+    }
+}

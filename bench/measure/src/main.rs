@@ -1,0 +1,83 @@
+//! Measures real clusters in particular situations: idle, during faults, and with much data.
+//!
+//! Run `make measure ARGS=NAME` on an idle machine. Each measurement prints its figures, and exits
+//! with an error if they miss its bound. The figures depend on the machine, so these are not tests.
+//! Clusters are started by the harness of `moim-e2e`.
+
+#![expect(clippy::print_stdout, reason = "a command line tool")]
+
+mod cpu;
+mod latencies;
+mod many_sessions;
+mod more_than_memory;
+mod outages;
+mod plain_disk;
+mod refill;
+mod report;
+mod slow_disk;
+
+use anyhow::Result;
+use clap::Parser;
+
+/// Measures a Moim cluster on this machine. The variable MOIM names another binary to measure.
+#[derive(Parser)]
+enum Measurement {
+    /// CPU time and wakeups of an idle cluster
+    IdleCpu,
+    /// CPU time for each request, with one shard and with two shards in a server
+    Shards,
+    /// How long clients see errors after a fault, and how long a graceful stop takes
+    Failover,
+    /// Write latency at local and global quorums, with two data centres 40 ms apart
+    DataCentres,
+    /// Request latency while servers join and leave
+    Resize,
+    /// Request latency while a wiped server is refilled, and the speed of the refill
+    Refill,
+    /// Latency of reads from memory while all disks are slow
+    SlowDisk,
+    /// Latency and memory with eight times as much data as memory
+    MoreThanMemory {
+        /// Keys of 2 KB
+        #[arg(long, default_value_t = 1_000_000)]
+        keys: u64,
+        /// Memory of all three servers together, in bytes
+        #[arg(long, default_value_t = 768 << 20)]
+        memory: u64,
+    },
+    /// Pauses, disk use and write amplification while sessions begin and expire
+    ManySessions {
+        /// Live sessions of 2 KB
+        #[arg(long, default_value_t = 10_000_000)]
+        sessions: u64,
+        /// The lifetime of a session, which is also the length of the measurement
+        #[arg(long, default_value_t = 30)]
+        minutes: u64,
+        /// Memory of the server, in bytes
+        #[arg(long, default_value_t = 2 << 30)]
+        memory: u64,
+    },
+}
+
+fn main() -> Result<()> {
+    let measurement = Measurement::parse();
+    moim_e2e::hide_steps();
+    match measurement {
+        Measurement::IdleCpu => cpu::idle(),
+        Measurement::Shards => cpu::shards(),
+        Measurement::Failover => outages::failover(),
+        Measurement::DataCentres => outages::data_centres(),
+        Measurement::Resize => outages::resize(),
+        Measurement::Refill => refill::measure(),
+        Measurement::SlowDisk => slow_disk::measure(),
+        Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
+        Measurement::ManySessions { sessions, minutes, memory } => {
+            many_sessions::measure(sessions, minutes, memory)
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "shown with one decimal")]
+fn gigabytes(bytes: u64) -> f64 {
+    bytes as f64 / 1e9
+}

@@ -1,0 +1,119 @@
+//! Input from a server's surroundings: files as editors save them, load balancers' health checks,
+//! container memory limits, and large values.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, Reply, Server, eventually, needs, redis};
+
+/// The default limit for a key and its value together.
+const PAIR_BYTES_MAX: usize = 1 << 20;
+
+#[test]
+fn files_with_byte_order_marks_and_windows_line_ends_are_read() -> Result<()> {
+    let utf16 = |text: &str| -> Vec<u8> {
+        [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
+    };
+    let cluster = Cluster::new(1)?;
+    cluster.write_file("moim.toml", utf16("[node]\r\npassword_file = 'password'\r\n"))?;
+    for (content, hint) in [(&b"\ns3cret\n"[..], "empty"), (b"caf\xe9\n", "UTF-8")] {
+        cluster.write_file("password", content)?;
+        let printed = cluster.shell(1, "env -u MOIM_ADDR moim server --print-config")?;
+        ensure!(!printed.status.success() && printed.stderr.contains(hint), "{printed:?}");
+    }
+    for content in ["\u{feff}s3cret\r\n".into(), utf16("s3cret\r\n")] {
+        cluster.write_file("password", content)?;
+        cluster.restart(&[1])?;
+        cluster.call(1, &["AUTH", "s3cret"])?;
+        cluster.kill(&[1])?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_default_memory_is_half_of_a_container_limit() -> Result<()> {
+    const LIMIT_BYTES: u64 = 512 << 20;
+    needs::root()?;
+    let cluster = Cluster::new(1)?;
+    let group = create_cgroup(&cluster, LIMIT_BYTES)?;
+    let script = format!(
+        "echo $$ >{}/cgroup.procs; exec env -u MOIM_ADDR moim server --print-config",
+        group.display()
+    );
+    let printed = cluster.shell(1, &script)?.successful()?.stdout;
+    let expected = format!("memory_bytes = {}", LIMIT_BYTES / 2);
+    ensure!(printed.lines().any(|line| line == expected), "expected {expected}");
+    Ok(())
+}
+
+/// Creates a control group with a memory limit, in version 1 or 2 of the hierarchy.
+fn create_cgroup(cluster: &Cluster, limit_bytes: u64) -> Result<PathBuf> {
+    for (tree, limit) in
+        [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")]
+    {
+        let group = Path::new(tree).join(format!("moim-e2e-{}", cluster.base_port()));
+        if fs::create_dir(&group).is_ok() {
+            cluster.defer(&format!("rmdir {}", group.display()))?;
+            let limit = group.join(limit);
+            if limit.exists() && fs::write(limit, limit_bytes.to_string()).is_ok() {
+                return Ok(group);
+            }
+        }
+    }
+    Err(needs::missing("a writable control group with a memory limit"))
+}
+
+#[test]
+fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let exchange = |request: &str| -> Result<String> {
+        let (mut stream, mut response) =
+            (redis::connect(cluster.addresses(1).http)?, String::new());
+        stream.write_all(request.as_bytes())?;
+        stream.read_to_string(&mut response)?;
+        Ok(response.to_lowercase())
+    };
+    // HAProxy's `option httpchk` sends this.
+    for path in ["/", "/readyz", "/healthz"] {
+        let response = exchange(&format!("OPTIONS {path} HTTP/1.0\r\n\r\n"))?;
+        ensure!(
+            response.starts_with("http/1.0 204") && response.contains("\nallow: "),
+            "{response}"
+        );
+    }
+    let head = "PUT /v1/kv/0/k HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n";
+    let response = exchange(&format!("{head}Content-Length: 2000000\r\n\r\n"))?;
+    ensure!(response.starts_with("http/1.1 413"), "{response}");
+
+    // Metrics in base units are exported together with their names from release 1.
+    for name in ["settled_lag_seconds", "settled_lag_milliseconds", "shed_ratio", "shed_per_mille"]
+    {
+        eventually("the metric is exported", || cluster.metric(1, &format!("moim_{name}")))?;
+    }
+
+    cluster.moim(&["put", "temperature", "-5"])?.successful()?;
+    let value = cluster.moim(&["get", "temperature"])?.successful()?.stdout;
+    ensure!(value == "-5", "moim get printed {value}");
+    Ok(())
+}
+
+#[test]
+fn the_error_for_a_large_value_names_a_remedy_that_works() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    for bytes in [11_000, PAIR_BYTES_MAX - "page".len()] {
+        let value = "x".repeat(bytes);
+        cluster.call(1, &["SET", "page", &value])?;
+        ensure!(cluster.call(2, &["GET", "page"])? == Reply::from(value.as_str()));
+    }
+    let value = "x".repeat(PAIR_BYTES_MAX + 1);
+    let reply = cluster.redis(1)?.call(&["SET", "page", &value])?;
+    let remedy = reply.error().and_then(|it| it.split('`').find(|it| it.starts_with("moim ")));
+    cluster.shell(1, remedy.with_context(|| format!("no remedy in {reply}"))?)?.successful()?;
+    for server in [1, 2, 3] {
+        eventually("the value is accepted", || cluster.call(server, &["SET", "page", &value]))?;
+    }
+    Ok(())
+}

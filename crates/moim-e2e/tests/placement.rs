@@ -1,0 +1,174 @@
+//! Replicas are placed by namespace, data centre and machine, and stay correct when those change.
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::process::Background;
+use moim_e2e::{
+    Cluster, Connection, Reply, Server, TIMEOUT, Workload, Writer, eventually, eventually_within,
+    needs, wait_until,
+};
+
+#[test]
+#[ignore = "long"]
+fn the_replica_count_of_a_namespace_changes_under_load() -> Result<()> {
+    let cluster = Cluster::start_with(5, Server::long_timeouts)?;
+    cluster.moim(&["namespace", "create", "profiles", "n=3", "sloppy=false"])?.successful()?;
+    let workload = Workload { namespace: "profiles", read_back: true, ..Workload::default() };
+    let writer = Writer::start(&cluster, &[1, 2, 3, 4, 5], Workload { clients: 5, ..workload });
+    for copies in [5, 2, 4, 1, 3] {
+        cluster.moim(&["namespace", "set", "profiles", &format!("n={copies}")])?.successful()?;
+        wait_until(&format!("there are {copies} copies"), || {
+            let namespace = cluster.json(2, "/v1/namespaces/profiles")?;
+            Ok(namespace["n"] == copies && namespace["next_n"].is_null())
+        })?;
+        writer.await_writes(100)?;
+    }
+    let settings = ["namespace", "set", "profiles", "w=ALL", "r=ONE", "max_pair_bytes=4096"];
+    cluster.moim(&settings)?.successful()?;
+    let reply = select(&cluster, 5)?.call(&["SET", "large", &"x".repeat(5_000)])?;
+    let remedy = "moim namespace set profiles max_pair_bytes=";
+    ensure!(reply.error().is_some_and(|error| error.contains(remedy)), "{reply}");
+    writer.await_writes(500)?;
+    let written = writer.finish()?;
+    written.ensure_no_errors()?;
+    written.verify_at(&cluster, &cluster.running(), "ALL")
+}
+
+#[test]
+fn the_keys_of_a_deleted_namespace_do_not_come_back() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    ensure!(cluster.redis(2)?.call(&["SELECT", "profiles"])?.error().is_some());
+    cluster.moim(&["namespace", "create", "profiles", "sloppy=false"])?.successful()?;
+    for server in [1, 2, 3] {
+        eventually("the namespace exists", || select(&cluster, server))?;
+    }
+    let workload = Workload { namespace: "profiles", level: Some("ALL"), ..Workload::default() };
+    let written = Writer::fill(&cluster, &[1, 2, 3], workload)?;
+    written.verify(&cluster, &[1])?;
+
+    let mut open = select(&cluster, 1)?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    cluster.moim(&["namespace", "delete", "profiles", "--yes"])?.successful()?;
+    wait_until("an open connection loses the namespace", || {
+        Ok(open.call(&["GET", "key:7"])?.error().is_some())
+    })?;
+    cluster.moim(&["namespace", "create", "profiles", "r=ALL"])?.successful()?;
+    cluster.restart(&[3])?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    cluster.await_stable_ring(&[1, 2, 3], 3)?;
+    for server in [1, 2, 3] {
+        for key in written.keys() {
+            let get = || select(&cluster, server)?.expect(&["GET", &key]);
+            let reply = eventually("a read at ALL succeeds", get)?;
+            ensure!(reply == Reply::Nil, "{key} came back on server {server}");
+        }
+    }
+    Ok(())
+}
+
+fn select(cluster: &Cluster, server: u16) -> Result<Connection> {
+    let mut connection = cluster.redis(server)?;
+    connection.expect(&["SELECT", "profiles"])?;
+    Ok(connection)
+}
+
+#[test]
+#[ignore = "long"]
+fn two_data_centres_continue_apart_and_converge() -> Result<()> {
+    const RETRY_BYTES_MAX: u32 = 2 << 20;
+    let (east, west) = ([1, 3, 5], [2, 4, 6]);
+    let cluster = Cluster::start_with(6, |server| {
+        server.long_timeouts();
+        server.in_two_data_centres(40);
+        server.set("node.tasks_bytes_max", RETRY_BYTES_MAX);
+    })?;
+    let mut owners: Vec<_> =
+        cluster.replicas(1, "any")?.iter().map(|it| it["node"].to_string()).collect();
+    owners.sort();
+    owners.dedup();
+    ensure!(owners.len() == 6, "a key has replicas on {owners:?}");
+
+    east.into_iter().try_for_each(|server| cluster.cut_from_other_data_centres(server))?;
+    cluster.await_connected(&cluster.founders(), 3)?;
+    let fill = |server, prefix, keys, value_bytes| {
+        let workload = Workload { prefix, keys, value_bytes, ..Workload::default() };
+        let written = Writer::fill(&cluster, &[server], workload)?;
+        written.ensure_no_errors().map(|()| written)
+    };
+    let (in_east, in_west) = (fill(1, "east", 200, 100)?, fill(2, "west", 200, 100)?);
+    let contested = fill(1, "both", 200, 100)?.keys();
+    fill(2, "both", 200, 200)?;
+    for server in [1, 2] {
+        let reply = cluster.redis_at(server, "EACH_QUORUM")?.call(&["SET", "each", "1"])?;
+        ensure!(reply.error_code() == Some("UNAVAILABLE"), "EACH_QUORUM during a cut: {reply}");
+    }
+    // These writes exceed the memory for write retries, so anti-entropy has to deliver some.
+    let dropped = cluster.metric(1, "moim_tasks_dropped_total")?;
+    let large = fill(1, "large", 512, 16 << 10)?;
+    ensure!(cluster.metric(1, "moim_tasks_bytes")? <= f64::from(RETRY_BYTES_MAX));
+    ensure!(cluster.metric(1, "moim_tasks_dropped_total")? > dropped, "no retry was dropped");
+
+    cluster.heal()?;
+    for (written, servers) in [(&in_east, west), (&in_west, east), (&large, west)] {
+        let verify = || written.verify_at(&cluster, &servers, "LOCAL_ONE");
+        eventually_within(4 * TIMEOUT, "the other data centre has the writes", verify)?;
+    }
+    for key in contested {
+        wait_until(&format!("both data centres agree on {key}"), || {
+            Ok(cluster.call(1, &["GET", &key])? == cluster.call(2, &["GET", &key])?)
+        })?;
+    }
+
+    // Servers 5 and 6 are the third zone of each data centre.
+    cluster.kill(&[5, 6])?;
+    [1, 2].into_iter().try_for_each(|server| fill(server, "without-a-zone", 200, 100).map(drop))
+}
+
+#[test]
+#[ignore = "long"]
+fn servers_with_two_shards_keep_replicas_on_distinct_machines() -> Result<()> {
+    let python = needs::python(&["redis"])?;
+    let cluster = Cluster::with_shards(3, 2)?;
+    cluster.start_founders()?;
+    let mut command = cluster.command(python);
+    let first_port = cluster.addresses(1).cluster.port();
+    command.arg(needs::client_file("shards.py"));
+    let mut redis_py =
+        Background::start(command.args((0..6).map(|it| (first_port + it).to_string())))?;
+    wait_until("the cluster client has found the nodes", || {
+        redis_py.ensure_running()?;
+        Ok(!redis_py.stdout()?.is_empty())
+    })?;
+
+    let writer =
+        Writer::start(&cluster, &[1, 2, 3], Workload { keys: 6_000, ..Workload::default() });
+    writer.await_writes(2_000)?;
+    cluster.kill(&[2])?;
+    writer.await_writes(2_000)?;
+    cluster.restart(&[2])?;
+    writer.rebalance();
+    let written = writer.finish()?;
+    redis_py.wait(TIMEOUT)?.successful()?;
+    written.verify(&cluster, &[1, 2, 3])?;
+    cluster.await_connected(&[1, 2, 3], 6)?;
+    cluster.ensure_repair_converges(6)?;
+
+    let members = cluster.members(1)?;
+    for key in &written.keys()[..50] {
+        let mut machines = Vec::new();
+        for replica in cluster.replicas(1, key)? {
+            let member = members.iter().find(|member| member["node"] == replica["node"]);
+            let machine = &member.context("a replica is not a member")?["machine"];
+            ensure!(!machines.contains(&machine), "two replicas of {key} are on {machine}");
+            machines.push(machine);
+        }
+        ensure!(machines.len() == 3, "{key} has {} replicas", machines.len());
+    }
+    let status = cluster.moim(&["status"])?.successful()?.stdout;
+    ensure!(members.len() == 6, "{members:?}");
+    for id in members.iter().filter_map(|member| member["node"].as_str()) {
+        let row = status.lines().find(|line| line.starts_with(id));
+        ensure!(row.is_some_and(|row| !row.contains('–') || row.contains("up")), "{id}: {status}");
+    }
+    Ok(())
+}
