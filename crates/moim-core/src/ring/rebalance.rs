@@ -29,8 +29,12 @@ pub(super) fn rebalance(
     let kept: Vec<Member> =
         before.iter().flatten().map(|&at| members[usize::from(at)].clone()).collect();
     // If every machine holds all data before or after the change, every assignment moves the same
-    // amount.
-    if machines <= usize::from(copies) || self::machines(&kept) <= usize::from(copies) {
+    // amount to other machines. Nodes that share a machine must still keep their partitions, or its
+    // disk would have to hold them twice while they move between the nodes.
+    let kept_nodes = kept.iter().map(|member| member.node).collect::<BTreeSet<_>>().len();
+    let is_kept_apart =
+        self::machines(&kept) >= usize::from(copies) && kept_nodes > usize::from(copies);
+    if machines <= usize::from(copies) || !is_kept_apart {
         return claim(partitions, members, copies);
     }
     let mut table = Table::new(members, before, copies);

@@ -45,6 +45,40 @@ fn hottest_over_mean(ring: &Ring, n: u8) -> f64 {
     copies.iter().map(share).fold(0.0, f64::max)
 }
 
+/// New servers are the remedy for full disks, so a join must fit into the margin of the old ones.
+#[test]
+fn a_join_moves_almost_nothing_to_the_old_nodes() {
+    let servers = |count: u64, shards: u64| {
+        let mut nodes = members(count * shards, 1, |_| 100);
+        for (index, node) in (0..).zip(&mut nodes) {
+            node.machine = MachineId(index / shards + 1);
+        }
+        nodes
+    };
+    let mut failures = Vec::new();
+    for (old, shards) in [3, 4, 5, 6].into_iter().flat_map(|old| [1, 2, 4].map(|it| (old, it))) {
+        let before = Ring::found(PartitionCount::DEFAULT, servers(old, shards), 3).unwrap();
+        let (held, _) = load(&before, 3);
+        for new in 1..=3 {
+            let after = before.with_members(2, servers(old + new, shards), 3).unwrap();
+            let mut gained = BTreeMap::<NodeId, u32>::new();
+            for at in after.partitions().all() {
+                for node in after.owners_of(at, 3).filter(|&node| !before.owns(node, at, 3)) {
+                    *gained.entry(node).or_default() += 1;
+                }
+            }
+            let percent =
+                |(node, held): (&NodeId, &u32)| gained.get(node).unwrap_or(&0) * 100 / held;
+            let (percent, hottest) = (held.iter().map(percent).max(), hottest_over_mean(&after, 3));
+            if percent > Some(2) || hottest > 1.05 {
+                failures
+                    .push(format!("{old}+{new} x{shards}: gains {percent:?} %, load {hottest:.2}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
 #[test]
 fn three_nodes_hold_everything() {
     let ring = Ring::found(PartitionCount::DEFAULT, members(3, 1, |_| 1), 3).unwrap();
