@@ -391,7 +391,8 @@ impl Failure {
             Self::DiskFull { .. } => true,
             Self::Unavailable { intent: Intent::Write, needed, got, missing, .. } => {
                 let full = missing.iter().filter(|(_, why)| *why == Why::DiskFull).count();
-                full > 0 && usize::from(*got) + full >= usize::from(*needed)
+                let is_only_cause = full == missing.len();
+                full > 0 && (is_only_cause || usize::from(*got) + full >= usize::from(*needed))
             }
             _ => false,
         }

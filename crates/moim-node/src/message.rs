@@ -65,6 +65,19 @@ pub struct GroupedWrite {
     pub object: Bytes,
 }
 
+/// The content of a [`Message::WriteBack`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteBack {
+    /// The namespace of the key.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// An encoded object.
+    pub object: Bytes,
+    /// How long the sender will still wait, in milliseconds.
+    pub budget_ms: u32,
+}
+
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -118,6 +131,16 @@ pub enum Message {
     },
     /// Asks a replica to join all of these objects into its copies, or none of them.
     WriteGroup(Box<WriteGroup>),
+    /// A write that a read waits for. The replica stores it even if its disk is low on space, and answers with a
+    /// [`Message::WriteReply`].
+    WriteBack {
+        /// The operation to answer.
+        op: OpId,
+        /// The write.
+        write: Box<WriteBack>,
+    },
+    /// Whether the sender's disk is too full for new values. A full node repeats this message.
+    DiskFull(bool),
     /// The result of each write of a [`Message::WriteGroup`].
     WriteGroupReply(Vec<(OpId, WriteResult)>),
     /// Asks a replica for its copy of a key.
@@ -328,6 +351,7 @@ impl Message {
             | Self::Keys { budget_ms, .. }
             | Self::Count { budget_ms, .. } => Some(budget_ms),
             Self::WriteGroup(group) => Some(&mut group.budget_ms),
+            Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             _ => None,
         }
     }

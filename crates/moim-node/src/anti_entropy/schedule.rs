@@ -126,11 +126,21 @@ impl AntiEntropy {
             Self::count_expired(&fallen, turn);
         }
         turn.copies.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
+        Self::skip_blocked_comparisons(turn);
         self.consider_all(turn);
         let fills = turn.copies.refill.is_some()
             || turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
         let wait_ms = if fills { TICK_FILL_MS } else { TICK_MS };
         turn.timers.set(turn.now.mono_ms + wait_ms, Timer::ExchangeTick);
+    }
+
+    /// Keeps a ring change from waiting for owners whose disks are full.
+    fn skip_blocked_comparisons(turn: &mut Turn) {
+        if turn.copies.moving.is_some() && turn.is_any_full() {
+            let own = Some(turn.own()).filter(|&own| turn.is_full(own));
+            let full: BTreeSet<NodeId> = turn.full_peers().chain(own).collect();
+            turn.copies.skip_blocked_comparisons(&turn.placement, |node| full.contains(&node));
+        }
     }
 
     /// Counts expired values. Only a partition's first owner counts them, so each is counted once in the cluster.

@@ -118,6 +118,13 @@ impl Coordinator {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
         }
         let lasting = |copies| Self::lasting(admitted, copies, turn);
+        if admitted.sets.is_moving() && turn.is_any_full() {
+            // One threshold for both sets can ask for a copy more than is needed, and a new owner
+            // may have no room for that.
+            let sets = groups.iter().flat_map(|readers| [readers.in_force, readers.next]);
+            let sets = sets.filter(|&set| set != 0).map(|in_force| Voters { in_force, next: 0 });
+            return sets.map(|set| (set, lasting(set.count()))).collect();
+        }
         groups.into_iter().map(|readers| (readers, readers.threshold(lasting))).collect()
     }
 

@@ -16,6 +16,7 @@
 //! | `restamp` | resending a write that was superseded or whose owners changed |
 //! | `slots` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
+//! | `full_disks` | keeping keys readable while owners have full disks |
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
 //! | `holders` | the replies to a read, and the choice of its next step |
@@ -33,6 +34,7 @@
 mod admission;
 mod counting;
 mod fallback;
+mod full_disks;
 mod heat;
 mod hedge;
 mod holders;
@@ -270,7 +272,7 @@ impl Coordinator {
             job.admitted.record <= turn.placement.version(),
             "the request refers to an unknown ring"
         );
-        if !turn.has_room_for(job.admitted.conflict, &action) {
+        if !turn.has_room_for(&job.admitted, &action) {
             let failure = turn.disk_full();
             return self.finish(job.origin, Outcome::Failed(failure), turn);
         }

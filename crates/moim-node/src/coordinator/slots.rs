@@ -390,9 +390,10 @@ impl Slots {
     /// The owners in `short` that need a fallback, because they failed or are late.
     pub(crate) fn vacant(&self, short: u32) -> impl Iterator<Item = NodeId> {
         let away = |slot: &Slot| match slot.vote {
+            // An owner with a full disk still answers reads, which would miss a write that a fallback holds for it.
+            Vote::Stored | Vote::Superseded | Vote::Failed(Why::DiskFull) => false,
             Vote::Failed(_) => true,
             Vote::Waiting => self.late,
-            Vote::Stored | Vote::Superseded => false,
         };
         let short = self.by_owner.iter().enumerate().filter(move |(at, _)| short >> at & 1 == 1);
         let vacant = short.filter(move |(_, slot)| slot.fallback.is_none() && away(slot));

@@ -18,7 +18,7 @@ use super::slots::{Quota, Slots, Standing, Vote};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{Admitted, NewVersion, unavailable};
 use crate::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, Why};
-use crate::message::{Message, OpId, RelayedWrite, WriteResult};
+use crate::message::{Message, OpId, RelayedWrite, WriteBack, WriteResult};
 use crate::namespace::{Conflict, Namespace};
 use crate::options::Mutation;
 use crate::owners::{Centres, Owners, Voters};
@@ -42,6 +42,8 @@ pub(crate) struct WriteOp {
     pub(super) asked_mono_ms: u64,
     /// Whether the owners were asked a second time with the same timestamp.
     pub(super) asked_again: bool,
+    /// Whether this write-back may use the margins of full disks (`full_disks`).
+    pub(super) uses_margin: bool,
 }
 
 /// The outcome of a write, ready to be delivered to its origin.
@@ -57,7 +59,18 @@ impl WriteOp {
     fn new(job: Job, stored: Stored, context: Context, slots: Slots) -> Self {
         let Job { origin, admitted } = job;
         let (origin, intent, asked_mono_ms) = (Some(origin), Intent::Write, 0);
-        Self { origin, admitted, stored, context, slots, intent, asked_mono_ms, asked_again: false }
+        let (asked_again, uses_margin) = (false, false);
+        Self {
+            origin,
+            admitted,
+            stored,
+            context,
+            slots,
+            intent,
+            asked_mono_ms,
+            asked_again,
+            uses_margin,
+        }
     }
 
     pub(super) fn begun(&self) -> Hlc {
@@ -126,6 +139,9 @@ impl Coordinator {
         let dead = expires_ms != 0 && expires_ms <= turn.now.wall_ms;
         match job.admitted.conflict {
             _ if dead => self.begin_delete_of(job, context, turn),
+            _ if let Some(outcome) = Self::lack_of_room(&job.admitted, turn) => {
+                self.finish(job.origin, outcome, turn);
+            }
             Conflict::Siblings => {
                 self.begin_sibling_write(
                     job,
@@ -282,7 +298,7 @@ impl Coordinator {
         let parts = std::iter::repeat_n(parts, owners.len());
         let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
         let relays = Self::relays(&op.admitted, turn);
-        let group = op.admitted.group;
+        let (group, uses_margin) = (op.admitted.group, op.uses_margin);
         let watched = Self::may_seek_fallbacks(&op.admitted, turn);
         // Such a write fails without waiting for any vote.
         let asks_too_much = op.slots.ask_too_much();
@@ -310,6 +326,10 @@ impl Coordinator {
                             let write =
                                 RelayedWrite { asker, pass_to, namespace, key, object, budget_ms };
                             Message::Relay { op: id, write: Box::new(write) }
+                        }
+                        None if uses_margin => {
+                            let write = WriteBack { namespace, key, object, budget_ms };
+                            Message::WriteBack { op: id, write: Box::new(write) }
                         }
                         None => Message::Write { op: id, namespace, key, object, budget_ms },
                     };
@@ -411,6 +431,9 @@ impl Coordinator {
                     return;
                 }
                 return self.outranked(id, turn);
+            }
+            Verdict::Impossible if op.needs_margin(turn) => {
+                return self.write_back_into_margin(id, turn);
             }
             // Wait for the remaining votes, so that the error can say how many replicas hold the
             // write.

@@ -7,11 +7,13 @@
 //! | file | contents |
 //! |---|---|
 //! | `comparisons` | when each peer was last found equal |
+//! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
 //! | `rejoin` | the check at startup for an outdated disk |
 
 mod comparisons;
+mod full_disks;
 mod progress;
 mod refill;
 mod rejoin;

@@ -49,6 +49,8 @@ pub(crate) struct Refill {
     paused: BTreeMap<NodeId, (u64, Partition)>,
     /// Moving partitions that this node already owns, which need no bulk transfer. `None` for a refill after data loss.
     held: Option<BTreeSet<Partition>>,
+    /// Whether the ring change takes more partitions away from this node than it brings.
+    is_shedding: bool,
 }
 
 impl Refill {
@@ -66,6 +68,7 @@ impl Refill {
             changed: true,
             paused: BTreeMap::new(),
             held: None,
+            is_shedding: false,
         };
         (partitions > 0).then_some(refill)
     }
@@ -77,7 +80,19 @@ impl Refill {
         let refill = Self::new(due)?;
         let is_held = |at: &&Partition| !placement.gains(**at);
         let held = refill.pending.keys().filter(is_held).copied().collect();
-        Some(Self { held: Some(held), ..refill })
+        let is_shedding = super::full_disks::is_shedding(placement);
+        Some(Self { held: Some(held), is_shedding, ..refill })
+    }
+
+    /// Whether a partition is moving to this node in a change that will free space here.
+    pub(crate) fn is_rescue(&self, partition: Partition) -> bool {
+        self.is_shedding && self.lacks(partition) && !self.is_held(partition)
+    }
+
+    /// Marks moving partitions as finished if this node already owns them and `may_skip` returns true.
+    pub(super) fn skip_held(&mut self, may_skip: impl Fn(Partition) -> bool) {
+        let Some(held) = &self.held else { return };
+        self.pending.retain(|partition, _| !(held.contains(partition) && may_skip(*partition)));
     }
 
     /// Whether any unfinished partition is new to this node.

@@ -36,8 +36,8 @@ impl Node {
             Input::Loaded(id, result) => self.on_loaded(id, result),
             Input::Listed(id, page) => self.on_listed(id, page),
             Input::DiskFailed(reason) => self.halt(reason),
-            Input::DiskRoom(room) => turn.disk_room = room,
-            Input::Usage(usage) => turn.heat.usage = usage,
+            Input::DiskRoom(room) => turn.set_disk_room(room),
+            Input::Usage(usage) => turn.set_usage(usage),
             Input::ChangeRing(change) => self.ring_change.ask(change, turn),
             Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
@@ -137,6 +137,8 @@ impl Node {
                 let asker = turn.asker(from, op, budget_ms);
                 self.on_write(asker, (namespace, &key), object);
             }
+            Message::WriteBack { op, write } => self.replica.on_write_back(from, op, *write, turn),
+            Message::DiskFull(is_full) => turn.on_disk_full(from, is_full),
             Message::Relay { op, write } => self.on_relay(op, *write),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);

@@ -128,6 +128,7 @@ impl Node {
             self.coordinator.give_up_on(node, &mut self.turn);
         }
         self.turn.peers.judge_majority(&self.turn.info.member.dc);
+        self.turn.refresh_full_disks();
         self.judge_members();
         self.replica.read_hints(&mut self.turn);
         self.go_on_founding();

@@ -190,6 +190,7 @@ impl Node {
             Message::Write { namespace, key, .. }
             | Message::Read { namespace, key, .. }
             | Message::Hint { namespace, key, .. } => is_key_right(*namespace, key),
+            Message::WriteBack { write, .. } => is_key_right(write.namespace, &write.key),
             Message::Relay { write, .. } => is_key_right(write.namespace, &write.key),
             Message::WriteGroup(group) => {
                 group.writes.first().is_none_or(|write| is_key_right(group.namespace, &write.key))
@@ -237,7 +238,9 @@ impl Node {
         self.replica.continue_removal(&mut self.turn);
         self.decide_recovery();
         self.recovery.ask_again(&mut self.turn);
-        let owed = self.replica.owed();
+        // Nobody has counted on a write retry, so a leaving node does not wait until a full owner accepts one.
+        let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
+        let owed = self.replica.owed() - blocked;
         self.check_switches();
         self.ring_change.on_tick(owed, &mut self.turn);
         for peer in self.turn.peers.connected() {
@@ -251,6 +254,7 @@ fn depends_on_owners(message: &Message) -> bool {
     matches!(
         message,
         Message::Write { .. }
+            | Message::WriteBack { .. }
             | Message::WriteGroup(_)
             | Message::Relay { .. }
             | Message::Read { .. }

@@ -18,7 +18,7 @@ use crate::api::{BatchId, Why};
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
 use crate::stored::Stored;
 use crate::target::{Asker, Target};
-use crate::turn::{NOTHING, NewSibling, Turn};
+use crate::turn::{NOTHING, NewSibling, Purpose, Turn};
 
 /// Groups that wait for keys to be read from disk, by number.
 #[derive(Debug, Default)]
@@ -124,12 +124,12 @@ impl Replica {
                 Asker { until_mono_ms: u64::MAX, ..asker },
                 (namespace, &key),
                 object,
+                Purpose::Ordinary,
                 turn,
             )
             .map_err(WriteResult::Refused)?,
-            None => {
-                Self::admit(asker, (namespace, &key), object, turn).map_err(WriteResult::Refused)?
-            }
+            None => Self::admit(asker, (namespace, &key), object, Purpose::Ordinary, turn)
+                .map_err(WriteResult::Refused)?,
         };
         Ok((op, target, incoming))
     }

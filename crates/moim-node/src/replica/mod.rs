@@ -44,13 +44,13 @@ pub(crate) use handoff::HintRequest;
 use crate::admitted::OwnWrite;
 use crate::api::{BatchId, DiskRoom, Effect, ReadId, Why};
 use crate::exchange::Answer;
-use crate::message::{Message, OpId, ReadResult, Want, WriteResult};
+use crate::message::{Message, OpId, ReadResult, Want, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::Looked;
 use crate::stored::Stored;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
-use crate::turn::{NOTHING, NewSibling};
+use crate::turn::{NOTHING, NewSibling, Purpose};
 use epochs::Epochs;
 use group::Groups;
 use handoff::{HintTransfer, Ledger, Sent, WriteRetries};
@@ -92,6 +92,8 @@ pub(crate) enum LoadResult {
 pub(crate) enum Work {
     /// Join a coordinator's write into the copy. A node that is not an owner acts as a fallback.
     Join { asker: Asker, target: Target, incoming: Stored, fallback_for: Option<NodeId> },
+    /// Answer a write that the disk has no room for: it counts as stored if the copy has this digest.
+    Confirm { asker: Asker, target: Target, digest: u128 },
     /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
     Merge { asker: Asker, target: Target, incoming: Stored },
     /// Tell a group of writes that this key's header is in memory.
@@ -112,6 +114,7 @@ impl Work {
     fn data_key(&self) -> &Bytes {
         match self {
             Self::Join { target, .. }
+            | Self::Confirm { target, .. }
             | Self::Merge { target, .. }
             | Self::Read { target, .. }
             | Self::GroupKey { target, .. }
@@ -133,16 +136,20 @@ impl Work {
     fn takes_header(&self) -> bool {
         matches!(
             self,
-            Self::Join { .. } | Self::GroupKey { .. } | Self::Read { want: Want::Digest, .. }
+            Self::Join { .. }
+                | Self::Confirm { .. }
+                | Self::GroupKey { .. }
+                | Self::Read { want: Want::Digest, .. }
         )
     }
 
     /// The work's deadline, on the monotonic clock.
     fn until_mono_ms(&self) -> u64 {
         match self {
-            Self::Join { asker, .. } | Self::Merge { asker, .. } | Self::Read { asker, .. } => {
-                asker.until_mono_ms
-            }
+            Self::Join { asker, .. }
+            | Self::Confirm { asker, .. }
+            | Self::Merge { asker, .. }
+            | Self::Read { asker, .. } => asker.until_mono_ms,
             Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
             // Background work has no deadline, and a group checks its own.
             Self::HandOff(_)
@@ -198,11 +205,51 @@ impl Replica {
         object: Bytes,
         turn: &mut Turn,
     ) {
-        match Self::admit(asker, at, object, turn) {
+        self.write(asker, at, (object, Purpose::Ordinary), turn);
+    }
+
+    /// Handles a write that a read waits for.
+    pub(crate) fn on_write_back(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        write: WriteBack,
+        turn: &mut Turn,
+    ) {
+        turn.stats.replica_requests += 1;
+        let asker = turn.asker(from, op, write.budget_ms);
+        self.write(asker, (write.namespace, &write.key), (write.object, Purpose::WriteBack), turn);
+    }
+
+    fn write(
+        &mut self,
+        asker: Asker,
+        at: (NamespaceId, &[u8]),
+        (object, purpose): (Bytes, Purpose),
+        turn: &mut Turn,
+    ) {
+        let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());
+        match Self::admit(asker, at, object, purpose, turn) {
             Ok((target, incoming)) => {
                 self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
             }
+            Err(Why::DiskFull)
+                if let Some(Ok(incoming)) = kept.clone().map(Stored::decode)
+                    && let Ok(target) = Self::local_target(at.0, at.1, turn) =>
+            {
+                self.confirm(asker, target, &incoming.header, turn);
+            }
             Err(why) => Self::refuse_write(asker, why, turn),
+        }
+    }
+
+    /// Handles a write that the disk has no room for. A read's write-back often carries a version
+    /// that this replica already has, and acknowledging that needs no room.
+    fn confirm(&mut self, asker: Asker, target: Target, incoming: &Header, turn: &mut Turn) {
+        if turn.copies.is_filled(target.partition) {
+            self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
+        } else {
+            Self::refuse_write(asker, Why::DiskFull, turn);
         }
     }
 
@@ -212,17 +259,20 @@ impl Replica {
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
         object: Bytes,
+        purpose: Purpose,
         turn: &mut Turn,
     ) -> Result<(Target, Stored), Why> {
         let target = Self::local_target(namespace, key, turn)?;
-        Ok((target, Self::admit_object(asker.until_mono_ms, namespace, object, turn)?))
+        Ok((target, Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?))
     }
 
     /// Handles a write from this node's own coordinator, which has already located the key and
     /// decoded the object.
     pub(crate) fn on_own_write(&mut self, asker: Asker, own: OwnWrite, turn: &mut Turn) {
-        if let Err(why) = Self::check_own(asker.until_mono_ms, &own, turn) {
-            return Self::refuse_write(asker, why, turn);
+        match Self::check_own(asker.until_mono_ms, &own, turn) {
+            Ok(()) => {}
+            Err(Why::DiskFull) => return self.confirm(asker, own.target, &own.stored.header, turn),
+            Err(why) => return Self::refuse_write(asker, why, turn),
         }
         let OwnWrite { target, stored: incoming, .. } = own;
         self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
@@ -233,7 +283,7 @@ impl Replica {
         if !own.is_admitted {
             Self::check_behind(until_mono_ms, turn)?;
         }
-        Self::check_object(own.target.namespace, &own.stored.header, turn)
+        Self::check_object(own.target.namespace, &own.stored, Purpose::Ordinary, turn)
     }
 
     /// Handles an object that a peer sent during anti-entropy.
@@ -244,7 +294,10 @@ impl Replica {
         object: Bytes,
         turn: &mut Turn,
     ) {
-        match Self::admit(asker, at, object, turn) {
+        let moving = turn.copies.moving.as_ref().zip(turn.placement.partition_of(at.0, at.1));
+        let is_rescue = moving.is_some_and(|(moving, partition)| moving.is_rescue(partition));
+        let purpose = if is_rescue { Purpose::Rescue } else { Purpose::Ordinary };
+        match Self::admit(asker, at, object, purpose, turn) {
             Ok((target, incoming)) => self.work(Work::Merge { asker, target, incoming }, turn),
             Err(why) => Self::answer_exchange(asker, Err(why), NOTHING, turn),
         }
@@ -390,6 +443,7 @@ impl Replica {
     pub(crate) fn refuse(&mut self, work: Work, why: Why, turn: &mut Turn) {
         match work {
             Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, Why::DiskFull, turn),
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
             Work::GroupKey { number, .. } => self.refuse_group(number, &why, turn),
@@ -427,6 +481,11 @@ impl Replica {
                     turn,
                 );
             }
+            Work::Confirm { asker, digest, .. } if held.map(Header::digest) == Some(digest) => {
+                let result = WriteResult::Stored;
+                turn.send(asker.node, batch, Message::WriteReply { op: asker.op, result });
+            }
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, Why::DiskFull, turn),
             Work::GroupKey { number, .. } => self.on_group_key(number, turn),
             work => unreachable!("the work needs more than a header: {work:?}"),
         }
@@ -460,7 +519,10 @@ impl Replica {
         let stored = self.unless_left_over(stored, work.data_key(), turn);
         let held = stored.as_ref().map(|stored| &stored.header);
         match work {
-            Work::Join { .. } | Work::GroupKey { .. } | Work::Read { want: Want::Digest, .. } => {
+            Work::Join { .. }
+            | Work::Confirm { .. }
+            | Work::GroupKey { .. }
+            | Work::Read { want: Want::Digest, .. } => {
                 self.run_on_header(work, held, batch, turn);
             }
             Work::Merge { asker, target, incoming } => {
@@ -512,11 +574,12 @@ impl Replica {
         until_mono_ms: u64,
         namespace: NamespaceId,
         object: Bytes,
+        purpose: Purpose,
         turn: &mut Turn,
     ) -> Result<Stored, Why> {
         Self::check_behind(until_mono_ms, turn)?;
         let incoming = Stored::decode(object).map_err(|_damaged| Why::Unsupported)?;
-        Self::check_object(namespace, &incoming.header, turn)?;
+        Self::check_object(namespace, &incoming, purpose, turn)?;
         Ok(incoming)
     }
 
@@ -529,13 +592,18 @@ impl Replica {
         if is_behind && !is_full { Err(Why::Overloaded) } else { Ok(()) }
     }
 
-    fn check_object(namespace: NamespaceId, incoming: &Header, turn: &mut Turn) -> Result<(), Why> {
+    fn check_object(
+        namespace: NamespaceId,
+        incoming: &Stored,
+        purpose: Purpose,
+        turn: &mut Turn,
+    ) -> Result<(), Why> {
         if turn.placement.is_switching(namespace) {
             return Err(Why::NotReady);
         }
-        turn.check_room(incoming)?;
-        Self::check_kind(namespace, incoming, turn)?;
-        Self::check_skew(incoming.written(), turn)
+        turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
+        Self::check_kind(namespace, &incoming.header, turn)?;
+        Self::check_skew(incoming.header.written(), turn)
     }
 
     /// Locates a key, if this node is one of its owners or may be a fallback for it.

@@ -1,34 +1,150 @@
-//! Decides which requests a node rejects while its disk is nearly or completely full
-//! ([`DiskRoom`]). It rejects as few as possible:
+//! Decides what a node accepts while its disk is short of space ([`DiskRoom`]), and tracks which peers are short of it.
 //!
 //! | | enough | low | exhausted |
 //! |---|---|---|---|
 //! | reads | served | served | served |
-//! | values for this replica | stored | [`Why::DiskFull`] | [`Why::DiskFull`] |
-//! | deletions for this replica | stored | stored | [`Why::DiskFull`] |
+//! | new values for this replica | accepted | [`Why::DiskFull`] | [`Why::DiskFull`] |
+//! | deletions for this replica | accepted | accepted | [`Why::DiskFull`] |
+//! | values that this replica already has | confirmed | confirmed | confirmed |
+//! | values that a read or a rescue needs ([`Purpose`]) | accepted | accepted within the margin | [`Why::DiskFull`] |
 //! | coordinating in `lww` | here | here, without its own copy | another owner |
-//! | coordinating in `siblings` | here | another owner | another owner |
+//! | coordinating in `siblings` | here | another owner; deletions here | another owner |
 //!
-//! A write is rejected before any of it is done, so the sender may try another node. Writes that
-//! were accepted before the disk filled up are kept in order, and are acknowledged once they are
-//! durable (INV-2).
+//! The *margin* is the space above `disk_used_percent_max`. It is kept for the work that gets a cluster out of trouble.
+//!
+//! A node whose disk is low or exhausted is *full*. It tells its peers, so that they do not start writes that cannot
+//! reach their quorum (`coordinator/full_disks`) and so that a ring change does not wait for it (`copies/full_disks`).
+//!
+//! Invariants:
+//!
+//! - A replica rejects a write before it has applied any part of it, so the sender may try another node.
+//! - Writes accepted before the disk filled up are kept in order, and acknowledged once they are durable (INV-2).
 
+use std::collections::BTreeMap;
+
+use moim_core::NodeId;
 use moim_core::object::Header;
 
+use crate::admitted::Admitted;
 use crate::api::{Action, DiskRoom, Failure, Why};
+use crate::heat::Usage;
+use crate::membership::FeatureLevel;
+use crate::message::Message;
 use crate::namespace::Conflict;
 
 use super::Turn;
 
+/// The interval at which a full node repeats its announcement, in milliseconds.
+const ANNOUNCE_MS: u64 = 500;
+
+/// How long an announcement stays valid, in milliseconds. The message that withdraws it may be lost.
+const VALID_MS: u64 = 3 * ANNOUNCE_MS;
+
+/// Write-backs leave this fraction of the disk free for deletions and the cluster record, but at most
+/// [`LAST_BYTES_MAX`].
+const LAST_PART: u64 = 40;
+const LAST_BYTES_MAX: u64 = 16 << 20;
+
+/// A value is written to the commit log and later to a table, so it counts twice against the margin.
+const DISK_BYTES_PER_BYTE: u64 = 2;
+
+/// Why a replica is asked to store an object. It decides whether the object may use the margin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A client's write, or a repair that can wait.
+    Ordinary,
+    /// A read cannot return until this replica has the object.
+    WriteBack,
+    /// The object moves here in a ring change that takes more data away from this node than it brings.
+    Rescue,
+}
+
+/// The state that a node keeps about full disks.
+#[derive(Debug, Default)]
+pub(crate) struct FullDisks {
+    /// The peers that are full, and the monotonic time at which each announcement expires.
+    peers: BTreeMap<NodeId, u64>,
+    /// When this node repeats its own announcement.
+    announce_mono_ms: u64,
+    /// The bytes of the margin that were used since the free space was last measured.
+    spent_bytes: u64,
+}
+
 impl Turn {
-    /// Checks that this replica has room for an object from a coordinator.
-    pub(crate) fn check_room(&mut self, incoming: &Header) -> Result<(), Why> {
+    /// Records the state of this node's disk, and tells the peers if the node has become full or has room again.
+    pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
+        let was_full = self.is_full(self.own());
+        self.disk_room = room;
+        if was_full != self.is_full(self.own()) {
+            self.announce_room();
+        }
+    }
+
+    /// Records a new measurement of this node's resources.
+    pub(crate) fn set_usage(&mut self, usage: Usage) {
+        self.heat.usage = usage;
+        self.full_disks.spent_bytes = 0;
+    }
+
+    /// Repeats this node's announcement if it is due, and drops the expired announcements of peers.
+    pub(crate) fn refresh_full_disks(&mut self) {
+        let now_ms = self.now.mono_ms;
+        self.full_disks.peers.retain(|_, until_ms| *until_ms > now_ms);
+        if self.is_full(self.own()) && now_ms >= self.full_disks.announce_mono_ms {
+            self.announce_room();
+        }
+    }
+
+    fn announce_room(&mut self) {
+        self.full_disks.announce_mono_ms = self.now.mono_ms + ANNOUNCE_MS;
+        if self.feature_level() >= FeatureLevel::STEPS {
+            let is_full = self.is_full(self.own());
+            for peer in self.peers.connected() {
+                self.send_plain(peer, Message::DiskFull(is_full));
+            }
+        }
+    }
+
+    /// Handles a peer's announcement.
+    pub(crate) fn on_disk_full(&mut self, peer: NodeId, is_full: bool) {
+        if is_full {
+            self.full_disks.peers.insert(peer, self.now.mono_ms + VALID_MS);
+        } else {
+            self.full_disks.peers.remove(&peer);
+        }
+    }
+
+    /// Whether a node is known to reject new values.
+    pub(crate) fn is_full(&self, node: NodeId) -> bool {
+        if node == self.own() {
+            self.disk_room != DiskRoom::Enough
+        } else {
+            self.full_disks.peers.contains_key(&node)
+        }
+    }
+
+    /// Whether any node, including this one, is known to reject new values.
+    pub(crate) fn is_any_full(&self) -> bool {
+        self.disk_room != DiskRoom::Enough || !self.full_disks.peers.is_empty()
+    }
+
+    /// Returns the peers that are known to reject new values.
+    pub(crate) fn full_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.full_disks.peers.keys().copied()
+    }
+
+    /// Checks that this replica has room for an object of `bytes` with this header.
+    pub(crate) fn check_room(
+        &mut self,
+        incoming: &Header,
+        bytes: usize,
+        purpose: Purpose,
+    ) -> Result<(), Why> {
         let holds_values = || incoming.version_headers().any(|version| version.value().is_some());
         let fits = match self.disk_room {
             DiskRoom::Enough => true,
-            // Deletions free more space than they take, and users must be able to free space by
-            // deleting.
-            DiskRoom::Low => !holds_values(),
+            // A deletion frees more than it takes, and an operator must be able to make room by deleting.
+            DiskRoom::Low => !holds_values() || self.spend_margin(bytes as u64, purpose),
             DiskRoom::Exhausted => false,
         };
         if fits {
@@ -38,20 +154,44 @@ impl Turn {
         Err(Why::DiskFull)
     }
 
-    /// Whether this node has enough disk room to coordinate the action.
-    pub(crate) fn has_room_for(&self, conflict: Conflict, action: &Action) -> bool {
+    /// Charges an object to the margin. Returns false if its purpose does not allow that, or too little is left.
+    fn spend_margin(&mut self, bytes: u64, purpose: Purpose) -> bool {
+        let Usage { disk_available_bytes, disk_size_bytes, .. } = self.heat.usage;
+        let margin_percent = 100_u8.saturating_sub(self.options.disk_used_percent_max);
+        let last_bytes = (disk_size_bytes / LAST_PART).min(LAST_BYTES_MAX);
+        let kept_bytes = match purpose {
+            Purpose::Ordinary => return false,
+            Purpose::WriteBack => last_bytes,
+            // The compactions that follow the ring change need the other half.
+            Purpose::Rescue => last_bytes.max(disk_size_bytes / 200 * u64::from(margin_percent)),
+        };
+        let spent_bytes = self.full_disks.spent_bytes + DISK_BYTES_PER_BYTE * bytes;
+        let is_measured = disk_size_bytes > 0;
+        if is_measured && spent_bytes + kept_bytes > disk_available_bytes {
+            return false;
+        }
+        self.full_disks.spent_bytes = spent_bytes;
+        true
+    }
+
+    /// Whether this node's disk lets it coordinate a request.
+    pub(crate) fn has_room_for(&self, admitted: &Admitted, action: &Action) -> bool {
+        let is_out = |&owner: &NodeId| self.is_full(owner) || !self.can_ask(owner);
         match self.disk_room {
             _ if action.is_read() => true,
             DiskRoom::Enough => true,
-            // In `siblings` the coordinator's own copy is written first, because a dot needs it (INV-3).
-            DiskRoom::Low => conflict == Conflict::Lww || matches!(action, Action::Delete { .. }),
+            DiskRoom::Low if admitted.conflict == Conflict::Lww => true,
+            // In `siblings` the coordinator writes its own copy first, because a dot needs it (INV-3). A program may
+            // only delete, so it runs here if no owner has room. Its commit rejects any value.
+            DiskRoom::Low if action.is_serialised() => admitted.owners.iter().all(is_out),
+            DiskRoom::Low => matches!(action, Action::Delete { .. }),
             DiskRoom::Exhausted => false,
         }
     }
 
-    /// The failure for a write that this node has no room to coordinate.
+    /// Returns the failure for a write that this node's disk does not let it coordinate.
     pub(crate) fn disk_full(&mut self) -> Failure {
-        debug_assert_ne!(self.disk_room, DiskRoom::Enough, "the disk has enough room");
+        debug_assert_ne!(self.disk_room, DiskRoom::Enough, "a write is rejected for no reason");
         self.stats.disk_full_refused += 1;
         let limit_percent = match self.disk_room {
             DiskRoom::Exhausted => 100,

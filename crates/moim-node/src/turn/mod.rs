@@ -32,6 +32,8 @@ use moim_core::merkle::Place;
 use moim_core::ring::PartitionCount;
 use moim_storage::Family;
 
+use disk_room::FullDisks;
+pub(crate) use disk_room::Purpose;
 pub(crate) use gate::{KeptRecord, NOTHING};
 use peer_clocks::PeerClocks;
 pub(crate) use task::{NewSibling, SiblingMade, Task};
@@ -86,6 +88,7 @@ pub(crate) struct Turn {
     pub(crate) store: Store,
     pub(crate) copies: Copies,
     pub(crate) disk_room: DiskRoom,
+    full_disks: FullDisks,
     /// Why the node has halted, if it has.
     pub(crate) halted: Option<String>,
 
@@ -163,6 +166,7 @@ impl Turn {
             drain: Drain::default(),
             generation_batch: BatchId::default(),
             disk_room: DiskRoom::Enough,
+            full_disks: FullDisks::default(),
             halted: None,
             tasks: VecDeque::new(),
             local: VecDeque::new(),

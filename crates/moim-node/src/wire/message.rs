@@ -13,7 +13,9 @@ use super::{
 };
 use crate::api::Why;
 use crate::exchange::Answer;
-use crate::message::{KeyEntries, LONG_HELD, Message, OpId, ReadResult, Want, WriteResult};
+use crate::message::{
+    KeyEntries, LONG_HELD, Message, OpId, ReadResult, Want, WriteBack, WriteResult,
+};
 
 pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
     match message {
@@ -28,6 +30,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             out.put_u64(owner.0);
             out.put_slice(object);
         }
+        Message::WriteBack { op, write } => put_write_back(out, *op, write),
         Message::Relay { op, write } => {
             put_head(out, kind::RELAY, *op);
             relay::put(out, write);
@@ -68,6 +71,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Pong
         | Message::Draining
         | Message::DrainHeard
+        | Message::DiskFull(_)
         | Message::Join
         | Message::Founding { .. }
         | Message::Complete { .. }
@@ -142,6 +146,17 @@ fn put_of_keyspace(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
+fn put_write_back(out: &mut Vec<u8>, op: OpId, write: &WriteBack) {
+    put_head(out, kind::WRITE_BACK, op);
+    put_target(out, write.namespace, &write.key, write.budget_ms);
+    out.put_slice(&write.object);
+}
+
+fn write_back(mut reader: Reader) -> Result<Box<WriteBack>, DecodeError> {
+    let (namespace, key, budget_ms) = target(&mut reader)?;
+    Ok(Box::new(WriteBack { namespace, key, object: reader.rest(), budget_ms }))
+}
+
 fn put_want(out: &mut Vec<u8>, want: Want, is_use: bool) {
     out.put_u8(match want {
         Want::Digest => 0,
@@ -159,6 +174,7 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Ping => out.put_u8(kind::PING),
         Message::Pong => out.put_u8(kind::PONG),
+        Message::DiskFull(is_full) => out.put_slice(&[kind::DISK_FULL, u8::from(*is_full)]),
         Message::Draining => out.put_u8(kind::DRAINING),
         Message::DrainHeard => out.put_u8(kind::DRAIN_HEARD),
         Message::Join => out.put_u8(kind::JOIN),
@@ -247,6 +263,7 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
             let owner = NodeId(reader.u64("owner")?);
             Ok(Message::Hint { op, namespace, key, owner, object: reader.rest(), budget_ms })
         }
+        kind::WRITE_BACK => Ok(Message::WriteBack { op, write: write_back(reader)? }),
         kind::RELAY => Ok(Message::Relay { op, write: relay::write(reader)? }),
         kind::WRITE_REPLY => Ok(Message::WriteReply { op, result: write_result(&mut reader)? }),
         kind::READ => {

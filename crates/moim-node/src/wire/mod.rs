@@ -99,6 +99,7 @@ mod kind {
     pub(super) const EXCHANGE_REPLY: u8 = 0x11;
     pub(super) const HEAT: u8 = 0x12;
     pub(super) const HEAT_REPLY: u8 = 0x13;
+    pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
     pub(super) const PING: u8 = 0x81;
     pub(super) const PONG: u8 = 0x82;
@@ -118,6 +119,7 @@ mod kind {
     pub(super) const WRITE_GROUP: u8 = 0xa0;
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
     pub(super) const RECOVERY: u8 = 0xb0;
+    pub(super) const DISK_FULL: u8 = 0xc0;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -246,6 +248,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
     match kind {
         kind::PING => Ok(Message::Ping),
         kind::PONG => Ok(Message::Pong),
+        kind::DISK_FULL => Ok(Message::DiskFull(reader.u8("is full")? == 1)),
         kind::DRAINING => Ok(Message::Draining),
         kind::DRAIN_HEARD => Ok(Message::DrainHeard),
         kind::JOIN => Ok(Message::Join),

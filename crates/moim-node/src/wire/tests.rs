@@ -135,6 +135,12 @@ fn outcomes(key: &Bytes) -> Vec<Outcome> {
     outcomes
 }
 
+fn write_back(op: OpId) -> Message {
+    let (namespace, key, object) = (NamespaceId(3), "key".into(), "object".into());
+    let write = crate::message::WriteBack { namespace, key, object, budget_ms: 2 };
+    Message::WriteBack { op, write: Box::new(write) }
+}
+
 fn hint(op: OpId) -> Message {
     let (key, object) = (Bytes::from_static(b"key"), Bytes::from_static(b"object"));
     Message::Hint { op, namespace: NamespaceId(3), key, owner: NodeId(7), object, budget_ms: 1 }
@@ -246,6 +252,9 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Checked { version: 3, namespace, is_empty: true },
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),
+        write_back(op),
+        Message::DiskFull(true),
+        Message::DiskFull(false),
         relay(op),
         write_group(op, None),
         write_group(op, Some(NodeId(7))),

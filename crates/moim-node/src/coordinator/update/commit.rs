@@ -115,7 +115,10 @@ impl Coordinator {
         let edits: Vec<Edit> =
             std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
         step.is_writing = true;
-        step.failed = step.ahead_of_clock(&edits, turn);
+        let has_values = edits.iter().any(|edit| edit.value.is_some());
+        step.failed = step
+            .ahead_of_clock(&edits, turn)
+            .or_else(|| has_values.then(|| Self::lack_of_room(&step.admitted, turn)).flatten());
         if step.failed.is_some() {
             return;
         }

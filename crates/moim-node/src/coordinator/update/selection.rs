@@ -75,7 +75,7 @@ impl Coordinator {
         let own = turn.own();
         let is_able = |node: NodeId| {
             let is_able = if node == own {
-                turn.has_room_for(admitted.conflict, action)
+                turn.has_room_for(admitted, action)
                     && Self::may_serve(admitted, action, turn)
                     && !turn.is_ahead()
             } else {

@@ -48,9 +48,9 @@ use crate::message::{LONG_HELD, Message, OpId, WriteResult};
 use crate::status::{NodeStats, WriteRetryView};
 use crate::stored::Stored;
 use crate::target::{Asker, Target};
-use crate::turn::NOTHING;
 use crate::turn::Timer;
 use crate::turn::Turn;
+use crate::turn::{NOTHING, Purpose};
 use record::{HintRecord, oldest_stamp};
 use write_retries::RetryId;
 
@@ -314,8 +314,9 @@ impl Replica {
         if !turn.placement.owns(&target) {
             self.hint_room(&target, room_bytes, turn).map_err(WriteResult::Refused)?;
         }
-        let incoming = Self::admit_object(until_mono_ms, namespace, object, turn)
-            .map_err(WriteResult::Refused)?;
+        let incoming =
+            Self::admit_object(until_mono_ms, namespace, object, Purpose::Ordinary, turn)
+                .map_err(WriteResult::Refused)?;
         if turn.placement.version() > 1 && turn.placement.owns(&target) {
             // The coordinator knows a later ring. This node would drop the copy as soon as it hears
             // of that ring.
