@@ -27,12 +27,14 @@
 //! | `latency` | the latency of reads |
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
 //! | [`context_text`] | the causal context as text for clients |
+//! | `allowance` | the memory and CPU time that the system allows this process |
 //! | `accept` | accepts connections |
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |
 
 mod accept;
+mod allowance;
 mod alone;
 mod buffer_pool;
 mod clock;

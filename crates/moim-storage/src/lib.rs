@@ -365,6 +365,10 @@ pub trait Engine: Send + Sync {
         drop(throttle);
     }
 
+    /// Tells the engine whether its disk is short of space. While it is, the engine frees the space of deleted and
+    /// overwritten data promptly, even if that takes much more compaction work than usual.
+    fn set_short_of_space(&self, _is_short: bool) {}
+
     /// Stats for metrics.
     fn stats(&self) -> EngineStats;
 

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use moim_storage::lsm::LsmOptions;
 use moim_storage::{Durability, Engine, Family, StorageError};
 
 use disk::{open, put};
@@ -89,6 +90,16 @@ fn a_full_disk_can_be_closed_and_opened() {
     check(&engine, written);
     insist(&engine, written);
     check(&engine, written + 1);
+}
+
+#[test]
+fn small_writes_continue_when_no_whole_segment_fits() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let options = LsmOptions { segment_bytes: 2 * DISK_BYTES as u64, ..LsmOptions::default() };
+    let engine = disk::open_with(&disk.engine(), options.clone(), None).unwrap();
+    (0..200).for_each(|number| write(&engine, number).unwrap());
+    drop(engine);
+    check(&disk::open_with(&disk.engine(), options, None).unwrap(), 200);
 }
 
 /// Writes until the disk is full and stays so: a flush or a compaction under way may still give back room. Answers the first

@@ -4,7 +4,6 @@
 //! list (`keys`) names every key once, with its comment; reading, overriding, printing and suggesting a name for a
 //! mistyped one all go through it. What is not served yet is refused, never accepted and ignored.
 
-mod allowance;
 mod check;
 mod error;
 mod keys;
@@ -26,7 +25,6 @@ use moim_core::ring::{Copies, PartitionCount};
 use moim_node::options::Options;
 use toml::{Table, Value};
 
-pub use self::allowance::Allowance;
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
@@ -34,6 +32,7 @@ pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
 pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
 pub use self::text_file::{read_password, read_text};
+pub use crate::allowance::Allowance;
 
 /// The file that is read when none is named, if it is there.
 pub const FILE_DEFAULT: &str = "moim.toml";

@@ -1,5 +1,5 @@
-//! How much room the disk has, from its two observers: whoever looks at the file system now and then, and the committer
-//! when a group did not fit. The node is told when the answer changes.
+//! Combines two observations into the state of the disk ([`DiskRoom`]), and tells the node when it changes. The space
+//! watcher reports whether usage is above the limit, and the committer reports when a group of writes does not fit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::inbox::Mailbox;
 
-/// What is known of the room; shared by the observers.
+/// The state of the disk, shared by the space watcher and the committer.
 #[derive(Debug)]
 pub(crate) struct Room {
     mailbox: Arc<Mailbox>,
@@ -21,7 +21,7 @@ pub(crate) struct Room {
 
 #[derive(Debug, Default)]
 struct RoomSeen {
-    /// Little is left.
+    /// Usage is above the limit.
     low: bool,
     /// A group did not fit.
     stuck: bool,
@@ -33,12 +33,12 @@ impl Room {
         Self { mailbox, seen: Mutex::default(), stuck: AtomicBool::new(false) }
     }
 
-    /// The file system has little room, or enough again.
+    /// Records whether usage is above the limit.
     pub(crate) fn set_low(&self, low: bool) {
         self.change(|seen| seen.low = low);
     }
 
-    /// A group does not fit, or did at last.
+    /// Records whether the committer is waiting for room.
     pub(crate) fn set_stuck(&self, stuck: bool) {
         self.stuck.store(stuck, Ordering::Release);
         self.change(|seen| seen.stuck = stuck);
@@ -57,7 +57,7 @@ impl Room {
             (false, false) => DiskRoom::Enough,
         };
         if std::mem::replace(&mut seen.told, room) != room {
-            // Within the lock, so that the node hears changes in their order.
+            // Sent under the lock, so that the node receives changes in order.
             self.mailbox.push(Input::DiskRoom(room));
         }
     }

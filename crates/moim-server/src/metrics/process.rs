@@ -24,6 +24,11 @@ pub(crate) fn of_process() -> Vec<Metric> {
             )
         },
         Metric::gauge(
+            "moim_process_cpu_limit_cores",
+            "Cores that the process may use: its CPU quota, or the cores that it may run on if those are fewer.",
+            crate::allowance::cpu_limit_cores().unwrap_or(0.0),
+        ),
+        Metric::gauge(
             "moim_process_threads",
             "Threads of the process.",
             count(kilobytes(&status, "Threads:")),

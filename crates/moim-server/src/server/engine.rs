@@ -17,6 +17,7 @@ use tracing::{error, warn};
 use super::directory::Directory;
 use super::error::ServerError;
 use super::home::Home;
+use super::space::Space;
 use super::upgrade;
 use crate::clock;
 use crate::config::{Config, EngineKind, Memory, NodeConfig};
@@ -25,6 +26,13 @@ use crate::config::{Config, EngineKind, Memory, NodeConfig};
 /// load the others.
 const SET_ASIDE_MAX: usize = 3;
 const OFTEN: Duration = Duration::from_hours(1);
+
+/// A compaction needs room for up to one table of each of its inputs, and a flush for up to two and a half memory
+/// tables. Both must fit into the tenth of the disk that stays free, so they are smaller on disks below 16 GiB.
+const TABLES_PER_DISK: u64 = 256;
+const TABLE_BYTES_MIN: u64 = 256 << 10;
+const MEMTABLES_PER_DISK: u64 = 64;
+const MEMTABLE_BYTES_MIN: u64 = 1 << 20;
 
 /// Looks at an engine that others may still use, before it is closed.
 const CLOSE_LOOKS: u32 = 1_000;
@@ -152,8 +160,7 @@ fn open_on_disk(
     directory: &Directory,
     passed: &PassedTime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
-    let memory = Memory::of(&config.node);
-    let memtable_bytes = usize::try_from(memory.memtable_bytes).unwrap_or(usize::MAX);
+    let memtable_bytes = usize::try_from(memtable_bytes(&config.node)).unwrap_or(usize::MAX);
     let tables = tables(&config.node);
     upgrade::run(directory, &tables)?;
     let options = LsmOptions {
@@ -166,9 +173,27 @@ fn open_on_disk(
     Ok(Arc::new(engine))
 }
 
+/// Returns a node's share of one `part` of its file system, so that files can be sized to fit the disk's margin.
+fn part_of_disk(node: &NodeConfig, part: u64) -> u64 {
+    match Space::of(&node.data_dir) {
+        Ok(space) if space.size_bytes > 0 => {
+            space.size_bytes / part / u64::from(node.shards.max(1))
+        }
+        _ => u64::MAX,
+    }
+}
+
+fn memtable_bytes(node: &NodeConfig) -> u64 {
+    let wanted = Memory::of(node).memtable_bytes;
+    let fitting = part_of_disk(node, MEMTABLES_PER_DISK).max(MEMTABLE_BYTES_MIN);
+    if node.memtable_bytes == 0 { wanted.min(fitting) } else { wanted }
+}
+
 fn tables(node: &NodeConfig) -> TableOptions {
     let memory = Memory::of(node);
+    let usual_bytes = TableOptions::default().table_bytes;
     TableOptions {
+        table_bytes: part_of_disk(node, TABLES_PER_DISK).clamp(TABLE_BYTES_MIN, usual_bytes),
         // What memory tables take, one written to and one being written out, is not there for blocks.
         cache_bytes: memory.engine_bytes.saturating_sub(2 * memory.memtable_bytes),
         tables_max: super::descriptors::tables(node.shards),

@@ -11,11 +11,13 @@ mod descriptors;
 mod directory;
 mod engine;
 mod error;
+mod file_size;
 mod home;
 mod listeners;
 mod node;
 pub(crate) mod proven;
 mod removal;
+mod reserve;
 mod session;
 mod space;
 mod stopping;
@@ -70,6 +72,7 @@ impl std::fmt::Debug for Server {
 /// Runs a server on this thread until SIGTERM or SIGINT. Logs to stderr.
 pub fn run(mut config: Config) -> Result<(), ServerError> {
     start_log();
+    file_size::handle_limit();
     descriptors::provide(&mut config.node);
     compare_memory(config.node.memory_bytes);
     if config.node.memory_bytes < LARGE_PAGES_FROM_BYTES {

@@ -302,8 +302,7 @@ impl NodeSession {
             EngineKind::Memory => drop(spawn_local(chores::reclaim(Arc::clone(&self.engine)))),
             EngineKind::Lsm => {
                 let (room, watched) = (Arc::clone(&self.room), self.space.clone());
-                let watch =
-                    space::watch(node.data_dir.clone(), node.disk_used_percent_max, room, watched);
+                let watch = space::watch(node.clone(), Arc::clone(&self.engine), room, watched);
                 drop(spawn_local(watch));
             }
         }

@@ -1,6 +1,8 @@
-//! Watches how much of the file system of the data directory is in use, so that writes are refused before they fail:
-//! a compaction needs room for what it writes before it gives back what it read, so a disk that is full to the brim
-//! could not even delete.
+//! Watches the file system of the data directory, so that the node rejects values before writes to the disk fail.
+//!
+//! A compaction needs room for its output before it frees its input, so a completely full disk could not even delete.
+//! Above `node.disk_used_percent_max` the disk is *low*: the node rejects new values, and the storage engine frees space
+//! as fast as it can. If the file system fills up anyway, the node releases its reserve (`reserve`).
 
 use std::cell::Cell;
 use std::io;
@@ -9,32 +11,35 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use moim_storage::Engine;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::reserve::Reserve;
+use crate::config::NodeConfig;
 use crate::disk::Room;
 use crate::metrics::{Metric, count};
 
-/// How often it is looked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval between two measurements.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How far, in percent, use must fall below the limit before writes are taken again: what stands at the limit would
-/// otherwise open and close with every compaction.
+/// How many percent below the limit usage must fall before values are accepted again. Without this gap, a disk at the
+/// limit would change its state with every compaction.
 const RELIEF_PERCENT: u8 = 2;
 
-/// The file system of a directory, as it was seen last.
+/// A measurement of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Space {
-    /// What this user can have of it, used or not.
+    /// The space that this user may use, including the space in use.
     pub(super) size_bytes: u64,
-    /// What is left of that.
+    /// The free part of that space.
     pub(super) available_bytes: u64,
 }
 
 impl Space {
-    /// Asks the system; may block.
+    /// Measures the file system of a directory. May block.
     pub(super) fn of(directory: &Path) -> io::Result<Self> {
-        let of = rustix::fs::statvfs(directory)?;
+        let of = rustix::io::retry_on_intr(|| rustix::fs::statvfs(directory))?;
         let bytes = |blocks: u64| blocks.saturating_mul(of.f_frsize);
         let used_bytes = bytes(of.f_blocks.saturating_sub(of.f_bfree));
         let available_bytes = bytes(of.f_bavail);
@@ -49,14 +54,14 @@ impl Space {
         u128::from(used_bytes) * 100 > u128::from(self.size_bytes) * u128::from(percent)
     }
 
-    /// Whether there is too little room, given whether there was.
-    fn is_low(self, limit_percent: u8, was_low: bool) -> bool {
+    /// Whether the disk is low, given its previous state.
+    pub(super) fn is_low(self, limit_percent: u8, was_low: bool) -> bool {
         let relief = if was_low { RELIEF_PERCENT } else { 0 };
         self.exceeds(limit_percent.saturating_sub(relief))
     }
 }
 
-/// The last look, for metrics.
+/// The latest measurement, for metrics.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SpaceReading(Rc<Cell<(Space, bool)>>);
 
@@ -76,60 +81,95 @@ impl SpaceReading {
                 "Size of the file system of the data directory.",
                 space.size_bytes,
             ),
-            gauge("moim_disk_available_bytes", "Room that is left on it.", space.available_bytes),
+            gauge(
+                "moim_disk_available_bytes",
+                "Free space on the file system of the data directory.",
+                space.available_bytes,
+            ),
             gauge(
                 "moim_disk_low",
-                "1 if more than node.disk_used_percent_max of it is in use, so that no new values are taken.",
+                "1 if disk usage is above node.disk_used_percent_max, so that the node rejects new values.",
                 u64::from(low),
             ),
         ]
     }
 }
 
-/// Looks for ever, and says when room gets low or is there again.
+/// Checks the file system once a second, and tells the node and the engine when the disk becomes low or has room again.
 pub(super) async fn watch(
-    directory: PathBuf,
-    limit_percent: u8,
+    node: NodeConfig,
+    engine: Arc<dyn Engine>,
     room: Arc<Room>,
     watched: SpaceReading,
 ) {
-    let mut silent = false;
+    let limit_percent = node.disk_used_percent_max;
+    let reserve = Reserve::new(node.shards);
+    let mut probe = Probe { directory: node.data_dir, limit_percent, engine, reserve, errors: 0 };
+    let mut has_warned = false;
     loop {
-        let path = directory.clone();
-        // It may block: a network file system that hangs must not stop the loop.
-        let looked = tokio::task::spawn_blocking(move || Space::of(&path)).await;
-        match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(space) => note(space, limit_percent, &room, &watched),
-            Err(error) if !silent => {
-                silent = true;
-                warn!(
-                    "how full the disk is cannot be found out: {error}; writes are refused only when they fail"
-                );
+        // A network file system that hangs must not block the node's thread.
+        let measuring = tokio::task::spawn_blocking(move || (probe.measure(), probe));
+        let Ok((measured, returned)) = measuring.await else { return };
+        probe = returned;
+        match measured {
+            Ok(space) => {
+                let is_low = note(space, limit_percent, &room, &watched);
+                probe.engine.set_short_of_space(is_low || room.is_stuck());
             }
+            Err(error) if !std::mem::replace(&mut has_warned, true) => warn!(
+                "cannot measure the free disk space: {error}; values are rejected only once a write to the disk fails"
+            ),
             Err(_) => {}
         }
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
-fn note(space: Space, limit_percent: u8, room: &Room, watched: &SpaceReading) {
+/// The part of the watch that may block.
+struct Probe {
+    directory: PathBuf,
+    limit_percent: u8,
+    engine: Arc<dyn Engine>,
+    reserve: Reserve,
+    /// The engine's failed writes, flushes and compactions at the last check.
+    errors: u64,
+}
+
+impl Probe {
+    /// Measures the file system, and then takes or releases the reserve.
+    fn measure(&mut self) -> io::Result<Space> {
+        let space = Space::of(&self.directory)?;
+        let stats = self.engine.stats();
+        let errors = stats.full_errors + stats.background_errors;
+        let has_run_out = std::mem::replace(&mut self.errors, errors) < errors;
+        self.reserve.release_if_needed(space, has_run_out);
+        if !has_run_out {
+            self.reserve.take_if_possible(&self.directory, space, self.limit_percent);
+        }
+        Ok(space)
+    }
+}
+
+/// Records a measurement. Returns whether the disk is low.
+fn note(space: Space, limit_percent: u8, room: &Room, watched: &SpaceReading) -> bool {
     let (_, was_low) = watched.0.get();
     let low = space.is_low(limit_percent, was_low);
     watched.0.set((space, low));
     if low == was_low {
-        return;
+        return low;
     }
     room.set_low(low);
     let left_mib = space.available_bytes >> 20;
     if low {
         warn!(
             left_mib,
-            "more than {limit_percent} % of the disk is in use: this node takes no new values. Free or add space, or \
-             raise node.disk_used_percent_max"
+            "more than {limit_percent} % of the disk is in use: this node rejects new values. Delete keys, add \
+             servers, free disk space, or raise node.disk_used_percent_max"
         );
     } else {
-        info!(left_mib, "there is room on the disk again: this node takes new values");
+        info!(left_mib, "there is room on the disk again: this node accepts new values");
     }
+    low
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::blocks::are_whole;
+use super::interrupted::{exists, retried};
 use super::lock::Lock;
 use super::{File, Files};
 use crate::StorageError;
@@ -41,7 +42,8 @@ impl DiskFiles {
     /// The files in `directory`, which is made if it is not there.
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         let unnamed = unnamed(directory);
-        fs::create_dir_all(directory).map_err(|error| failed("make", directory, &error))?;
+        retried(|| fs::create_dir_all(directory))
+            .map_err(|error| failed("make", directory, &error))?;
         for parent in unnamed.into_iter().filter_map(Path::parent) {
             sync_directory(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
         }
@@ -68,13 +70,10 @@ impl Files for DiskFiles {
     type File = DiskFile;
 
     fn list(&self) -> Result<Vec<String>, StorageError> {
-        let unlisted = |error: Error| failed("list", &self.directory, &error);
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&self.directory).map_err(unlisted)? {
-            if let Ok(name) = entry.map_err(unlisted)?.file_name().into_string() {
-                names.push(name);
-            }
-        }
+        let entries = retried(|| fs::read_dir(&self.directory)?.collect::<Result<Vec<_>, _>>());
+        let entries = entries.map_err(|error| failed("list", &self.directory, &error))?;
+        let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
+        let mut names: Vec<String> = names.collect();
         names.sort();
         Ok(names)
     }
@@ -91,7 +90,7 @@ impl Files for DiskFiles {
         let file = DiskFile::new(file, path);
         if let Err(error) = set_aside(&file, bytes) {
             // A file without its space is of no use, and the disk may need what it has got.
-            drop(fs::remove_file(&file.path));
+            drop(retried(|| fs::remove_file(&file.path)));
             return Err(error);
         }
         Ok(Arc::new(file))
@@ -106,12 +105,13 @@ impl Files for DiskFiles {
 
     fn remove(&self, name: &str) -> Result<(), StorageError> {
         let path = self.path(name);
-        fs::remove_file(&path).map_err(|error| failed("remove", &path, &error))
+        retried(|| fs::remove_file(&path)).map_err(|error| failed("remove", &path, &error))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError> {
         let path = self.path(to);
-        fs::rename(self.path(from), &path).map_err(|error| failed("replace", &path, &error))
+        retried(|| fs::rename(self.path(from), &path))
+            .map_err(|error| failed("replace", &path, &error))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
@@ -125,8 +125,8 @@ impl Files for DiskFiles {
     fn link(&self, name: &str, other: &Self) -> Result<(), StorageError> {
         let (from, to) = (self.path(name), other.path(name));
         // Another file system takes a copy.
-        let linked = fs::hard_link(&from, &to).or_else(|_| {
-            fs::copy(&from, &to)?;
+        let linked = retried(|| fs::hard_link(&from, &to)).or_else(|_| {
+            retried(|| fs::copy(&from, &to))?;
             fs::File::open(&to)?.sync_all()
         });
         linked.map_err(|error| failed("link", &to, &error))
@@ -164,8 +164,8 @@ impl DiskFile {
 
 impl File for DiskFile {
     fn bytes(&self) -> Result<u64, StorageError> {
-        let metadata = self.file.metadata().map_err(|error| failed("measure", &self.path, &error));
-        Ok(metadata?.len())
+        let metadata = retried(|| self.file.metadata());
+        Ok(metadata.map_err(|error| failed("measure", &self.path, &error))?.len())
     }
 
     fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, StorageError> {
@@ -227,7 +227,8 @@ impl File for DiskFile {
     }
 
     fn release(&self) {
-        let nameless = self.file.metadata().ok().filter(|metadata| metadata.nlink() == 0);
+        let nameless =
+            retried(|| self.file.metadata()).ok().filter(|metadata| metadata.nlink() == 0);
         let parts = nameless.map_or(0, |metadata| metadata.len().div_ceil(RELEASE_BYTES));
         // What an error leaves goes when the file is closed.
         drop((0..parts).rev().try_for_each(|part| self.file.set_len(part * RELEASE_BYTES)));
@@ -240,10 +241,10 @@ fn set_aside(file: &DiskFile, bytes: u64) -> Result<(), StorageError> {
     if bytes == 0 {
         return Ok(());
     }
-    match fallocate(&file.file, FallocateFlags::empty(), 0, bytes) {
+    match retried(|| Ok(fallocate(&file.file, FallocateFlags::empty(), 0, bytes)?)) {
         Ok(()) => Ok(()),
-        Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => fill(file, bytes),
-        Err(error) => Err(failed("set space aside for", &file.path, &error.into())),
+        Err(error) if error.kind() == ErrorKind::Unsupported => fill(file, bytes),
+        Err(error) => Err(failed("allocate space for", &file.path, &error)),
     }
 }
 
@@ -259,7 +260,7 @@ fn fill(file: &DiskFile, bytes: u64) -> Result<(), StorageError> {
 
 /// This directory, which the last process may have made without a sync, and those above it that are not there yet.
 fn unnamed(directory: &Path) -> Vec<&Path> {
-    let is_missing = |above: &&Path| !above.as_os_str().is_empty() && !above.exists();
+    let is_missing = |above: &&Path| !above.as_os_str().is_empty() && !exists(above);
     let above = directory.ancestors().skip(1).take_while(is_missing);
     std::iter::once(directory).chain(above).collect()
 }
@@ -273,6 +274,10 @@ fn failed(doing: &str, path: &Path, error: &Error) -> StorageError {
     let what = format!("{doing} {}: {error}", path.display());
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StorageError::Full(what),
+        ErrorKind::FileTooLarge => StorageError::Io(format!(
+            "{what}; the file has reached the size limit of this process or of its file system. Remove the limit \
+             (ulimit -f unlimited, or LimitFSIZE=infinity in systemd) and restart the server"
+        )),
         _ => StorageError::Io(what),
     }
 }
@@ -290,6 +295,17 @@ mod tests {
         drop(DiskFiles::open(&tables).unwrap());
         assert_eq!(unnamed(&tables), [&*tables]);
         assert_eq!(unnamed(Path::new("no such/place")).len(), 2);
+    }
+
+    #[test]
+    fn errors_of_the_system_keep_their_meaning() {
+        use rustix::io::Errno;
+        for unsupported in [Errno::OPNOTSUPP, Errno::NOSYS] {
+            assert_eq!(Error::from(unsupported).kind(), ErrorKind::Unsupported);
+        }
+        let of = |errno: Errno| failed("write", Path::new("table"), &errno.into());
+        assert!(matches!(of(Errno::DQUOT), StorageError::Full(_)));
+        assert!(matches!(of(Errno::FBIG), StorageError::Io(what) if what.contains("ulimit -f")));
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
+use super::interrupted::retried;
+
 /// A locked file; free for others when this is dropped.
 #[derive(Debug)]
 pub struct Lock(File);
@@ -12,7 +14,11 @@ impl Lock {
     pub fn take(path: &Path) -> Result<Self, TryLockError> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
         let file = file.map_err(TryLockError::Error)?;
-        file.try_lock()?;
+        let locked = retried(|| match file.try_lock() {
+            Err(TryLockError::Error(error)) => Err(error),
+            outcome => Ok(outcome),
+        });
+        locked.map_err(TryLockError::Error)??;
         Ok(Self(file))
     }
 }

@@ -12,6 +12,7 @@
 
 pub(crate) mod blocks;
 pub mod disk;
+pub(crate) mod interrupted;
 pub mod lock;
 pub mod memory;
 

@@ -15,6 +15,7 @@ use std::{fs, io};
 use super::manifest::CURRENT;
 use super::{Format1, file_number};
 use crate::files::disk::{DiskFiles, TABLES_DIRECTORY};
+use crate::files::interrupted::{exists, is_dir, retried};
 use crate::files::{File as _, Files};
 use crate::tables::{TableEngine, TableOptions};
 use crate::{Family, StorageError};
@@ -41,7 +42,7 @@ pub struct Conversion {
 impl Conversion {
     /// What there is to convert; `None` where there are no tables of RocksDB's.
     pub fn find(directory: &Path) -> Result<Option<Self>, StorageError> {
-        if !directory.exists() {
+        if !exists(directory) {
             return Ok(None);
         }
         let old = Format1::open(DiskFiles::open(directory)?, LOG_BYTES_MAX)?;
@@ -97,7 +98,7 @@ impl Conversion {
 
     fn is_begun(&self) -> Result<bool, StorageError> {
         let path = self.directory.join(BEGUN);
-        match fs::read(&path) {
+        match retried(|| fs::read(&path)) {
             Ok(begun) => Ok(begun == self.current()?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(StorageError::Io(format!("read {}: {error}", path.display()))),
@@ -121,7 +122,7 @@ impl Conversion {
 /// Removes what RocksDB has left in a directory whose own tables are in force. May be called again after it was interrupted, and
 /// where there is nothing of it.
 pub fn remove_old(directory: &Path) -> Result<(), StorageError> {
-    if !directory.exists() {
+    if !exists(directory) {
         return Ok(());
     }
     let files = DiskFiles::open(directory)?;
@@ -139,7 +140,8 @@ pub fn remove_old(directory: &Path) -> Result<(), StorageError> {
 }
 
 fn remove(path: &Path) -> Result<(), StorageError> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let removed =
+        retried(|| if is_dir(path) { fs::remove_dir_all(path) } else { fs::remove_file(path) });
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(StorageError::Io(format!("remove {}: {error}", path.display())))

@@ -39,6 +39,7 @@ pub use self::convert::{Conversion, remove_old};
 pub use self::live::LiveRecords;
 
 use self::manifest::{CURRENT, FamilyFiles, Manifest, TableFile, UNNAMED};
+use crate::files::interrupted::exists;
 use crate::files::{File as _, Files};
 use crate::{Family, StorageError};
 
@@ -47,7 +48,7 @@ const HAS_LOG: &[u8] = b"commit-log";
 
 /// Whether there are tables of this format in a directory.
 pub fn is_in(directory: &Path) -> bool {
-    directory.join(CURRENT).exists()
+    exists(&directory.join(CURRENT))
 }
 
 /// A directory of tables in disk format 1.

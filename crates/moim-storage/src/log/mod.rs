@@ -67,6 +67,9 @@ use crate::{Batch, Durability, StorageError};
 /// A buffer that a large group has grown is not kept above this.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
+/// The size of a segment when the disk has no room for one of the usual size.
+const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
 /// Sizes of a log, and its seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogOptions {
@@ -163,6 +166,19 @@ impl<F: Files> CommitLog<F> {
     /// Finds a place for a record of these batches. After [`StorageError::Full`] there is no room on the disk for
     /// another segment; if there are segments to release, that makes room.
     pub(crate) fn make_room(&mut self, batches: &[Batch]) -> Result<Room, StorageError> {
+        self.make_room_in(batches, self.options.segment_bytes)
+    }
+
+    /// Like [`Self::make_room`], but a new segment is small. For a disk that is almost full.
+    pub(crate) fn make_small_room(&mut self, batches: &[Batch]) -> Result<Room, StorageError> {
+        self.make_room_in(batches, self.options.segment_bytes.min(SMALL_SEGMENT_BYTES))
+    }
+
+    fn make_room_in(
+        &mut self,
+        batches: &[Batch],
+        segment_bytes: u64,
+    ) -> Result<Room, StorageError> {
         self.check()?;
         let payload_bytes = record::payload_bytes(batches);
         if payload_bytes > PAYLOAD_BYTES_MAX {
@@ -175,7 +191,7 @@ impl<F: Files> CommitLog<F> {
         if !self.is_sealed && self.segments.back().is_some_and(fits) {
             return Ok(Room::Ready);
         }
-        let bytes = self.options.segment_bytes.max(HEADER_BLOCK_BYTES as u64 + needed);
+        let bytes = segment_bytes.max(HEADER_BLOCK_BYTES as u64 + needed);
         let bytes = bytes.next_multiple_of(BLOCK_BYTES as u64);
         let in_use_bytes = self.in_use_bytes() + self.preparing_bytes;
         if !self.segments.is_empty() && in_use_bytes + bytes > self.options.log_bytes_max {

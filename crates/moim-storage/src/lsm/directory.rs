@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::{LsmEngine, LsmOptions};
 use crate::files::disk::{DiskFiles, LOG_DIRECTORY, TABLES_DIRECTORY};
+use crate::files::interrupted::is_file;
 use crate::log;
 use crate::tables::{MANIFEST, TableEngine, TableOptions};
 use crate::{ReclaimRule, StorageError, format1};
@@ -34,7 +35,7 @@ impl DiskLsm {
         let tables_directory = directory.join(TABLES_DIRECTORY);
         let (control, manifest) =
             (log_directory.join(log::CONTROL_NAME), tables_directory.join(MANIFEST));
-        if control.is_file() && !manifest.is_file() {
+        if is_file(&control) && !is_file(&manifest) {
             return Err(StorageError::Corruption(format!("{} is gone", manifest.display())));
         }
         let files = DiskFiles::open_alone(&tables_directory)?;
@@ -42,7 +43,7 @@ impl DiskLsm {
         let mut tables =
             TableEngine::open(files, TableOptions { run_bytes, ..tables.clone() }, rule.clone())?;
         let has_log = tables.has_log();
-        if has_log && !control.is_file() {
+        if has_log && !is_file(&control) {
             return Err(StorageError::Corruption(format!("{} is gone", control.display())));
         }
         tables.start_compactor()?;

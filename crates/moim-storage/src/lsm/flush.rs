@@ -3,6 +3,9 @@
 //! If the disk is full, the flush is retried every [`AGAIN_AFTER`]. Once the log and the active table have reached
 //! their limits, writes fail with [`StorageError::Full`]. Any other flush error stops all further writes, as a failed
 //! sync does.
+//!
+//! While the disk is short of space, the flusher returns spare log segments to the file system and flushes deletions
+//! within seconds, because they free nothing until a compaction sees them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -177,12 +180,32 @@ impl<F: Files, T: Tables> Inner<F, T> {
                     Ok(Room::Capped) => {}
                     // A flush gives segments back, unless none are in use.
                     Err(StorageError::Full(_)) if writer.log.in_use_bytes() > 0 => {}
+                    Err(full @ StorageError::Full(_)) => {
+                        drop(writer);
+                        return self.with_last_room(batches, full);
+                    }
                     Err(error) => return Err(error),
                 }
             }
             self.freeze(&mut writer, Stay::Brief);
-            writer = self.await_flush(writer)?;
+            writer = match self.await_flush(writer) {
+                Err(full @ StorageError::Full(_)) => return self.with_last_room(batches, full),
+                flushed => flushed?,
+            };
         }
+    }
+
+    /// Continues the log in a small segment when the disk has no room for a whole segment or a flush. The writes that
+    /// free space, such as deletions, must still get through. Returns `full` if even that does not fit.
+    fn with_last_room(
+        &self,
+        batches: &[Batch],
+        full: StorageError,
+    ) -> Result<MutexGuard<'_, Writer<F>>, StorageError> {
+        let mut writer = self.writer.lock();
+        let fits = !self.is_memory_full(&mut writer)
+            && writer.log.make_small_room(batches)? == Room::Ready;
+        if fits { Ok(writer) } else { Err(full) }
     }
 
     /// Has the log cleaned or the active table flushed, if that is due: by the flusher, if there is one.
@@ -348,7 +371,10 @@ impl<F: Files, T: Tables> Inner<F, T> {
         // Those of the trees take no room worth a flush, and come with each slice of time that passes.
         let has_erased = self.memtables.read().active.erased(Family::Data).next().is_some();
         flushing.erased_looks = if has_erased { flushing.erased_looks + 1 } else { 0 };
-        if flushing.erased_looks >= ERASED_LOOKS {
+        let is_overdue = flushing.erased_looks >= ERASED_LOOKS;
+        let is_short = self.is_short_of_space.load(Ordering::Relaxed);
+        while is_short && writer.log.trim(Spare::Any).unwrap_or(false) {}
+        if is_overdue || (is_short && self.may_free_space(&writer)) {
             self.freeze(&mut writer, Stay::Brief);
             return writer;
         }
@@ -373,6 +399,15 @@ impl<F: Files, T: Tables> Inner<F, T> {
             writer = self.writer.lock();
         }
         writer
+    }
+
+    /// Whether flushing the active table may let compactions free space. Runs are flushed one at a time, so that they do
+    /// not pile up while a long compaction is running.
+    fn may_free_space(&self, writer: &Writer<F>) -> bool {
+        let memtables = self.memtables.read();
+        let active = &memtables.active;
+        let has_data = active.len(Family::Data) > 0 || active.erased(Family::Data).next().is_some();
+        has_data && !self.tables.has_runs() && writer.log.check().is_ok()
     }
 
     fn is_worth_writing_out(&self, writer: &Writer<F>) -> bool {

@@ -39,7 +39,7 @@ mod tests;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -82,6 +82,8 @@ struct Inner<F: Files, T: Tables> {
     /// Held by a sync: the kernel tells one caller of a write that failed in the background, and another at the same time
     /// that all is well. Locked before `writer`.
     syncing: Mutex<()>,
+    /// See [`Engine::set_short_of_space`].
+    is_short_of_space: AtomicBool,
     counters: EngineCounters,
 }
 
@@ -144,6 +146,7 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
             taken: Taken::default(),
             changing: Mutex::default(),
             syncing: Mutex::default(),
+            is_short_of_space: AtomicBool::new(false),
             counters: EngineCounters::default(),
         };
         Ok(Self { inner: Arc::new(inner), flusher: None })
@@ -343,6 +346,11 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
 
     fn throttle_compactions(&self, throttle: CompactionThrottle) {
         self.inner.tables.throttle_compactions(throttle);
+    }
+
+    fn set_short_of_space(&self, is_short: bool) {
+        self.inner.is_short_of_space.store(is_short, Ordering::Relaxed);
+        self.inner.tables.set_short_of_space(is_short);
     }
 
     fn stats(&self) -> EngineStats {

@@ -22,6 +22,11 @@ pub trait Tables: Engine {
 
     /// Whether writers are idle from now on, so that nothing need wait for more of its kind to be compacted with.
     fn set_idle(&self, _is_idle: bool) {}
+
+    /// Whether runs of user data are still waiting for their first compaction.
+    fn has_runs(&self) -> bool {
+        false
+    }
 }
 
 /// A memory table on its way to the tables, without what may be reclaimed.

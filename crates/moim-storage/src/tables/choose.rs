@@ -9,6 +9,9 @@
 //! compaction and the upper levels grew too large. Merging level 0 into them again and again would use all the disk's
 //! bandwidth, and no data would ever move down. Level 0 is compacted regardless of cost only when readers and writers
 //! would soon have to wait.
+//!
+//! While the disk is short of space, cost is ignored ([`choose_for_space`]). Deleted ranges are removed first, and then
+//! all data moves to the last level, where each deletion meets the value that it deletes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +40,9 @@ const DOWN_FACTOR_IDLE: u64 = 64;
 
 /// A table of which this part lies in deleted ranges is written anew while there is nothing else to do.
 const ERASED_PART: u64 = 8;
+
+/// The same while the disk is short of space.
+const ERASED_PART_SHORT: u64 = 64;
 
 /// The same of what has expired. With less, tables would be written too often, and more would take too much room: half of this
 /// on average, beside the slice of time that has expired and is not yet due.
@@ -95,8 +101,22 @@ pub(super) fn choose<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Pla
         .or_else(|| {
             runs.into_iter().chain(from_overfull(levels, limits)).min_by_key(|plan| plan.cost)
         })
-        .or_else(|| from_erased(levels))
+        .or_else(|| from_erased(levels, ERASED_PART))
         .or_else(|| from_expired(levels, EXPIRED_PERCENT))
+}
+
+/// Returns the next compaction that may free space. It never merges level 0 with itself, because that writes all of its
+/// output before it frees anything.
+pub(super) fn choose_for_space<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
+    let runs = || runs_down(levels, limits);
+    let lowest = || (1..LEVELS - 1).rev().find(|&level| !levels.0[level].is_empty());
+    (levels.runs().count() >= RUNS_URGENT)
+        .then(runs)
+        .flatten()
+        .or_else(|| from_erased(levels, ERASED_PART_SHORT))
+        .or_else(|| from_expired(levels, EXPIRED_PERCENT))
+        .or_else(|| Some(down(levels, lowest()?, 0..1)))
+        .or_else(runs)
 }
 
 /// Everything into the last level.
@@ -177,20 +197,12 @@ fn from_runs<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
     if count < count_min {
         return None;
     }
-    let targets = targets(levels, limits);
-    // Nothing may pass what is newer than what lies below it.
-    let to = (1..LEVELS).find(|level| !levels.0[*level].is_empty() || targets[*level] > 0)?;
-    let mut sources = runs(levels, count);
+    let down = runs_down(levels, limits)?;
+    let met_bytes: u64 = down.sources[count..].iter().map(|met| bytes(met.tables())).sum();
     let own_bytes = Weights::of(levels).all(&levels.0[0]);
-    let met = met(&sources, &levels.0[to]);
-    let met_bytes = bytes(&levels.0[to][met.clone()]);
     let factor = if limits.writers_idle { DOWN_FACTOR_IDLE } else { DOWN_FACTOR };
     if met_bytes <= own_bytes.saturating_mul(factor) {
-        if !met.is_empty() {
-            sources.push(Source::new(&levels.0[to], met));
-        }
-        let cost = met_bytes.saturating_mul(100) / own_bytes.max(1);
-        return Some(Plan { sources, to, is_move: false, cost });
+        return Some(Plan { cost: met_bytes.saturating_mul(100) / own_bytes.max(1), ..down });
     }
     let alike = match count {
         // Writers wait for these, however unlike they are.
@@ -199,6 +211,19 @@ fn from_runs<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
         _ => alike(levels),
     };
     (alike > 1).then(|| Plan { sources: runs(levels, alike), to: 0, is_move: false, cost: 0 })
+}
+
+/// Returns the compaction of all runs into the highest level in use, or `None` if there are no runs.
+fn runs_down<F: Files>(levels: &Levels<F>, limits: Limits) -> Option<Plan<F>> {
+    let mut sources = Some(runs(levels, usize::MAX)).filter(|runs| !runs.is_empty())?;
+    let targets = targets(levels, limits);
+    // Newer data must not end up below older data.
+    let to = (1..LEVELS).find(|level| !levels.0[*level].is_empty() || targets[*level] > 0)?;
+    let met = met(&sources, &levels.0[to]);
+    if !met.is_empty() {
+        sources.push(Source::new(&levels.0[to], met));
+    }
+    Some(Plan { sources, to, is_move: false, cost: 0 })
 }
 
 /// How many of the newest runs are about as large as those before them together.
@@ -275,9 +300,9 @@ fn from_expired<F: Files>(levels: &Levels<F>, percent_min: u8) -> Option<Plan<F>
 }
 
 /// A table of which much lies in deleted ranges, written anew where it is.
-fn from_erased<F: Files>(levels: &Levels<F>) -> Option<Plan<F>> {
+fn from_erased<F: Files>(levels: &Levels<F>, part: u64) -> Option<Plan<F>> {
     let is_worth_it =
-        |table: &TableRef<F>| table.erased_bytes.saturating_mul(ERASED_PART) >= table.table.bytes;
+        |table: &TableRef<F>| table.erased_bytes.saturating_mul(part) >= table.table.bytes;
     (1..LEVELS).find_map(|to| Some(anew(levels, to, levels.0[to].iter().position(is_worth_it)?)))
 }
 

@@ -70,7 +70,9 @@ impl<F: Files> Store<F> {
         families.sort_by_key(|family| usize::MAX - version.of(*family).runs().count());
         for family in families {
             let limits = self.limits(version.of(family));
-            while let Some(plan) = self.plan(family, |levels| choose::choose(levels, limits))? {
+            let is_short = family == Family::Data && self.is_short_of_space.load(Ordering::Relaxed);
+            let choose = if is_short { choose::choose_for_space } else { choose::choose };
+            while let Some(plan) = self.plan(family, |levels| choose(levels, limits))? {
                 if !plan.is_move {
                     return self.compaction(family, &plan, limits.table_bytes).map(Some);
                 }

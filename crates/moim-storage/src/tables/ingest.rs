@@ -14,9 +14,8 @@ use crate::files::Files;
 use crate::lsm::{Run, Tables};
 use crate::{Family, StorageError};
 
-/// A run lies in tables of this size: each goes as soon as it has been compacted. Smaller ones would give back little more, and each
-/// is one to look at for every read.
-const RUN_TABLE_BYTES: u64 = if cfg!(test) { 400 } else { 64 << 20 };
+/// The size of the tables of a run in unit tests, so that even small runs consist of several.
+const TEST_RUN_TABLE_BYTES: u64 = 400;
 
 /// What is written of one family of a run.
 struct Made<F: Files> {
@@ -39,6 +38,10 @@ impl<F: Files + 'static> Tables for TableEngine<F> {
         if before != is_idle {
             self.store.schedule.want();
         }
+    }
+
+    fn has_runs(&self) -> bool {
+        self.store.version().of(Family::Data).runs().next().is_some()
     }
 }
 
@@ -67,7 +70,9 @@ impl<F: Files> Store<F> {
     }
 
     fn write_run(&self, run: &Run<'_>, family: Family) -> Result<Vec<Table<F>>, StorageError> {
-        let mut builder = TablesBuilder::new(self, RUN_TABLE_BYTES);
+        // A compaction frees a table only when it has read all of it, so small disks need small tables here too.
+        let table_bytes = if cfg!(test) { TEST_RUN_TABLE_BYTES } else { self.options.table_bytes };
+        let mut builder = TablesBuilder::new(self, table_bytes);
         let mut step_bytes = 0;
         let written = run.entries(family).try_for_each(|(key, value)| {
             builder.add(&key, value.as_deref())?;

@@ -45,6 +45,7 @@ mod tests;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -189,6 +190,12 @@ impl<F: Files + 'static> Engine for TableEngine<F> {
 
     fn throttle_compactions(&self, throttle: CompactionThrottle) {
         self.store.schedule.set_throttle(throttle);
+    }
+
+    fn set_short_of_space(&self, is_short: bool) {
+        if self.store.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short {
+            self.store.schedule.want();
+        }
     }
 
     fn stats(&self) -> EngineStats {

@@ -17,6 +17,7 @@ use super::table::{self, Table, TableWriter};
 use super::version::Version;
 use super::{Schedule, TableOptions};
 use crate::files::Files;
+use crate::files::interrupted::exists;
 use crate::{Family, ReclaimRule, StorageError};
 
 /// A deleted range: from, to.
@@ -38,6 +39,8 @@ pub(super) struct Store<F: Files> {
     next: AtomicU64,
     /// Whether writers are known to be idle.
     pub(super) writers_idle: AtomicBool,
+    /// See [`crate::Engine::set_short_of_space`].
+    pub(super) is_short_of_space: AtomicBool,
     pub(super) schedule: Schedule<F>,
     pub(super) counters: TableCounters,
 }
@@ -171,6 +174,7 @@ impl<F: Files> Store<F> {
             resident_bytes: AtomicU64::new(0),
             next: AtomicU64::new(next),
             writers_idle: AtomicBool::new(false),
+            is_short_of_space: AtomicBool::new(false),
             schedule: Schedule::default(),
             counters: TableCounters::default(),
         };
@@ -236,7 +240,7 @@ impl<F: Files> Store<F> {
 
     /// Makes a copy of what is in force, by links.
     pub(super) fn checkpoint(&self, directory: &Path) -> Result<(), StorageError> {
-        if directory.exists() {
+        if exists(directory) {
             let what = format!("copy to {}: it exists already", directory.display());
             return Err(StorageError::Io(what));
         }

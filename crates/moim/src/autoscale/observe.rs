@@ -1,4 +1,5 @@
-//! Samples of the cluster, over the interface that everybody has: `/v1/status`, `/v1/nodes`, `/v1/namespaces` and `/metrics` (INV-10).
+//! Samples the load of a cluster through its public interfaces: `/v1/status`, `/v1/nodes`, `/v1/namespaces` and
+//! `/metrics` (INV-10).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,6 +19,9 @@ const AT_ONCE: usize = 32;
 /// Processor time of a process, in seconds.
 const CPU_METRIC: &str = "moim_process_cpu_seconds_total ";
 
+/// The number of cores that a process may use. Releases 1 and 2 do not report it.
+const CPU_LIMIT_METRIC: &str = "moim_process_cpu_limit_cores ";
+
 /// Members that a new server is told of: any of them is enough, and one may be down.
 const HOSTS_MAX: usize = 3;
 
@@ -29,7 +33,8 @@ pub(super) struct Observer {
     /// HTTP addresses of the other servers, in case that it does not answer.
     others: Vec<String>,
     began: Instant,
-    /// What 100 percent of a server's processors are; 0: a core for each of its nodes.
+    /// The number of cores that count as 100 percent. If 0, it is one for each node of a server, or the server's CPU
+    /// limit if that is lower.
     cores: u32,
     /// Processor time of each server when it was looked at last.
     cpu: BTreeMap<String, Cpu>,
@@ -40,6 +45,7 @@ pub(super) struct Observer {
 struct Cpu {
     at: Instant,
     seconds: f64,
+    limit_cores: Option<f64>,
 }
 
 /// What a server says of itself.
@@ -184,16 +190,17 @@ impl Observer {
     ) -> Result<super::decide::Figures, &'static str> {
         let Some(Answer { locals, is_ready, cpu }) = answer else {
             self.cpu.remove(address);
-            return Err("does not say how it is");
+            return Err("does not report its status");
         };
         let before = self.cpu.insert(address.to_owned(), cpu);
         if !is_ready || locals.len() < nodes {
             return Err("does not serve yet");
         }
         let before = before.filter(|before| before.seconds <= cpu.seconds);
-        let before = before.ok_or("was not seen for long enough to say what it does")?;
+        let before = before.ok_or("has not been observed long enough to measure its load")?;
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        let cores = f64::from(if self.cores > 0 { self.cores } else { nodes });
+        let usable = cpu.limit_cores.unwrap_or(f64::MAX).min(nodes.into());
+        let cores = if self.cores > 0 { self.cores.into() } else { usable };
         let passed = cpu.at.duration_since(before.at).as_secs_f64().max(0.001);
         let most = |figure: fn(&Local) -> f64| locals.iter().map(figure).fold(0.0, f64::max);
         Ok([
@@ -245,13 +252,15 @@ fn answer(node: &Node) -> Option<Answer> {
     let metrics = node.call(Call { path: "/metrics".to_owned(), ..Call::default() }).ok()?;
     let at = Instant::now();
     let metrics = String::from_utf8(metrics.body).ok()?;
-    let seconds = metrics.lines().find_map(|line| line.strip_prefix(CPU_METRIC)?.parse().ok())?;
+    let value = |name| metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    let seconds = value(CPU_METRIC)?;
+    let limit_cores = value(CPU_LIMIT_METRIC).filter(|&cores: &f64| cores > 0.0);
     let is_ready = status.ready && status.shards.iter().all(|shard| shard.ready);
     let locals = match status.shards.len() {
         0 => vec![status.local],
         _ => status.shards.into_iter().map(|shard| shard.local).collect(),
     };
-    Some(Answer { locals, is_ready, cpu: Cpu { at, seconds } })
+    Some(Answer { locals, is_ready, cpu: Cpu { at, seconds, limit_cores } })
 }
 
 /// Why the ring is to be left alone, if it is.
@@ -330,6 +339,24 @@ mod tests {
     }
 
     #[test]
+    fn cpu_load_is_measured_against_the_quota() {
+        let percent = |cores, limit_cores| {
+            let node = Node::at("127.0.0.1:1".to_owned(), PATIENCE);
+            let (mut observer, began) = (Observer::new(&node, cores), Instant::now());
+            let mut look = |after_s, seconds| {
+                let cpu = Cpu { at: began + Duration::from_secs(after_s), seconds, limit_cores };
+                let answer = Answer { locals: vec![Local::default()], is_ready: true, cpu };
+                observer.server("a", 1, Some(answer)).map(|figures| figures[0])
+            };
+            assert!(look(0, 0.0).is_err());
+            look(8, 4.0)
+        };
+        assert_eq!(percent(0, Some(0.5)), Ok(100.0));
+        assert_eq!(percent(0, Some(8.0)), Ok(50.0), "one node uses about one core");
+        assert_eq!(percent(2, Some(0.5)), Ok(25.0), "the operator's number wins");
+    }
+
+    #[test]
     fn a_server_has_figures_from_the_second_look_on() {
         let node = Node::at("127.0.0.1:1".to_owned(), PATIENCE);
         let mut observer = Observer::new(&node, 0);
@@ -345,7 +372,7 @@ mod tests {
                 Local { writes_per_second: 2.0, p99_ms: Some(7), ..Local::default() },
             ],
             is_ready: true,
-            cpu: Cpu { at: began + Duration::from_secs(after_s), seconds },
+            cpu: Cpu { at: began + Duration::from_secs(after_s), seconds, limit_cores: None },
         };
         assert!(observer.server("a", 2, Some(answer(0, 8.0))).is_err());
         assert_eq!(observer.server("a", 2, Some(answer(10, 18.0))), Ok([50.0, 7.0, 7.0, 60.0]));

@@ -70,7 +70,10 @@ const KEYS: [(&str, &str); 21] = [
     ("servers_max", "The largest number of servers."),
     ("processors_percent_min", "Processor time of a server, on average over all servers."),
     ("processors_percent_max", ""),
-    ("cores", "Cores that are 100 percent of a server's processors. 0: one for each of its nodes."),
+    (
+        "cores",
+        "Cores that count as 100 percent of a server's CPU. 0: one for each of its nodes, or its CPU quota if that is lower.",
+    ),
     (
         "operations_per_second_min",
         "Reads and writes that a server coordinates, on average over all servers.",

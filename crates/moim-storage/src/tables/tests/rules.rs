@@ -102,6 +102,31 @@ fn a_deleted_range_gives_its_space_back() {
     assert_eq!(page.entries.len(), 50);
 }
 
+/// A deletion in Moim is a short value that replaces a long one, and far too small to be worth a compaction by itself.
+#[test]
+fn short_of_space_small_deletions_free_space_without_using_much() {
+    let files = MemoryFiles::default();
+    let options =
+        TableOptions { block_bytes: 300, table_bytes: 4_000, run_bytes: 2_000, ..options() };
+    let tables = TableEngine::open(files.clone(), options, None).unwrap();
+    for key in 0..200 {
+        bring(&tables, &[put(key, noise(key, 1_000))]).unwrap();
+        settle(&tables);
+    }
+    let before = files_bytes(&files);
+    bring(&tables, &(0..200).step_by(2).map(|key| put(key, "-")).collect::<Vec<_>>()).unwrap();
+    settle(&tables);
+    assert!(files_bytes(&files) > before / 10 * 9, "they wait while there is room");
+    tables.set_short_of_space(true);
+    while tables.step().unwrap().is_some() {
+        assert!(files_bytes(&files) < before / 10 * 11, "{} of {before}", files_bytes(&files));
+    }
+    assert!(files_bytes(&files) < before / 10 * 6, "{} of {before}", files_bytes(&files));
+    let page = tables.scan(Family::Data, b""..&[0xff], WHOLE).unwrap();
+    let lengths: Vec<usize> = page.entries.iter().map(|(_, value)| value.len()).collect();
+    assert_eq!(lengths, [1, 1_000].repeat(100));
+}
+
 /// On a real disk, where what is given back is cut off for all who have the file open.
 #[test]
 fn a_table_is_released_when_neither_a_reader_nor_a_checkpoint_has_it() {

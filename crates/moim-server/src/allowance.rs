@@ -1,13 +1,19 @@
-//! How much memory this process may have: what the machine has, or less where control groups say so, as containers do.
-//! Whoever goes beyond a group's limit is killed by the kernel.
+//! Finds the memory and CPU time that this process may use. That is what the machine has, or less if control groups set
+//! limits, as they do in containers. The kernel kills a process that exceeds a memory limit.
 //!
-//! Groups nest, and the narrowest limit counts. A container may see only its own part of the tree (`cgroup_namespaces(7)`):
-//! then the narrowest in sight.
+//! Groups nest, and the lowest limit applies. A container may see only its own part of the tree
+//! (`cgroup_namespaces(7)`). Version 1 still reports the memory limit of the hidden parents, in `memory.stat`.
 
 use std::path::{Component, Path, PathBuf};
 
-/// Limits in a group's directory: of version 2, the second from which on the kernel slows a process down; of version 1.
-const LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+/// The files that state a memory limit, and the text before the number. The first two belong to version 2, where the
+/// kernel slows a process down above `memory.high`.
+const LIMITS: [(&str, &str); 4] = [
+    ("memory.max", ""),
+    ("memory.high", ""),
+    ("memory.limit_in_bytes", ""),
+    ("memory.stat", "hierarchical_memory_limit "),
+];
 
 /// Memory that this process may have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,20 +38,48 @@ impl Allowance {
 
     /// The same where the system's files are below `root`.
     fn in_system(root: &Path) -> Option<Self> {
-        let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-        let (mounts, own) = (read("proc/self/mountinfo"), read("proc/self/cgroup"));
-        let groups = mounts.lines().filter_map(|mount| Mount::parse(mount)?.groups(&own));
-        let limits = groups.flatten().flat_map(|group| {
-            let group = root.join(group.strip_prefix("/").unwrap_or(&group));
-            LIMITS.map(|name| group.join(name))
+        let limits = groups(root, "memory").into_iter().flat_map(|group| {
+            LIMITS.map(|(name, prefix)| {
+                let source = group.join(name);
+                let text = std::fs::read_to_string(&source).ok()?;
+                // A group without a limit says `max`.
+                let bytes =
+                    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())?;
+                Some(Self { bytes, source })
+            })
         });
-        let limits = limits.filter_map(|source| {
-            // Without a limit it says `max`.
-            let bytes = std::fs::read_to_string(&source).ok()?.trim().parse().ok()?;
-            Some(Self { bytes, source })
-        });
-        limits.chain(machine(root)).min_by_key(|limit| limit.bytes)
+        limits.flatten().chain(machine(root)).min_by_key(|limit| limit.bytes)
     }
+}
+
+/// Returns how many cores this process may use: those that it may run on, or its CPU quota if that is lower.
+pub(crate) fn cpu_limit_cores() -> Option<f64> {
+    let allowed = rustix::thread::sched_getaffinity(Some(rustix::process::getpid()));
+    let allowed = allowed.ok().map(|cores| f64::from(cores.count()));
+    cpu_quota_cores(Path::new("/")).into_iter().chain(allowed).reduce(f64::min)
+}
+
+/// Returns the lowest CPU quota of this process's groups, in cores.
+fn cpu_quota_cores(root: &Path) -> Option<f64> {
+    let quotas = groups(root, "cpu").into_iter().filter_map(|group| {
+        let read = |name| std::fs::read_to_string(group.join(name)).ok();
+        let v1 = || Some(format!("{} {}", read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?));
+        let text = read("cpu.max").or_else(v1)?;
+        // Without a quota, version 2 says `max` and version 1 says -1.
+        let mut numbers = text.split_whitespace().map(|word| word.parse::<f64>().ok());
+        let (quota_us, period_us) = (numbers.next()??, numbers.next()??);
+        (quota_us > 0.0 && period_us > 0.0).then(|| quota_us / period_us)
+    });
+    quotas.reduce(f64::min)
+}
+
+/// Returns the directories of this process's group and of its visible parents, for one controller.
+fn groups(root: &Path, controller: &str) -> Vec<PathBuf> {
+    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let (mounts, own) = (read("proc/self/mountinfo"), read("proc/self/cgroup"));
+    let mounts = mounts.lines().filter_map(|line| Mount::parse(line, controller));
+    let groups = mounts.filter_map(|mount| mount.groups(&own, controller)).flatten();
+    groups.map(|group| root.join(group.strip_prefix("/").unwrap_or(&group))).collect()
 }
 
 /// What the machine has, as `/proc/meminfo` says it.
@@ -66,28 +100,28 @@ struct Mount<'a> {
 }
 
 impl<'a> Mount<'a> {
-    /// The tree that a line mounts, if it can have limits of memory.
-    fn parse(line: &'a str) -> Option<Self> {
+    /// Returns the tree that a line mounts, if it may have the controller.
+    fn parse(line: &'a str, controller: &str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let (root, point) = (place.next()?, place.next()?);
         let mut kind = kind.split(' ');
         let is_v2 = match kind.next()? {
             "cgroup2" => true,
-            "cgroup" if kind.nth(1)?.split(',').any(|option| option == "memory") => false,
+            "cgroup" if kind.nth(1)?.split(',').any(|option| option == controller) => false,
             _ => return None,
         };
         Some(Self { root: Path::new(root), point: Path::new(point), is_v2 })
     }
 
     /// Directories of the process's own group and those around it, by `/proc/self/cgroup` (cgroups(7)).
-    fn groups(&self, own: &str) -> Option<Vec<PathBuf>> {
+    fn groups(&self, own: &str, controller: &str) -> Option<Vec<PathBuf>> {
         let path = own.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
             let is_here = if self.is_v2 {
                 controllers.is_empty()
             } else {
-                controllers.split(',').any(|controller| controller == "memory")
+                controllers.split(',').any(|name| name == controller)
             };
             is_here.then_some(Path::new(path))
         })?;
@@ -112,14 +146,19 @@ mod tests {
         36 32 0:33 /docker/a1 /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
         42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
 
-    /// The allowance in a system with these files, and by which of them.
-    fn allowed(files: &[(&str, &str)]) -> Option<(u64, String)> {
+    fn system_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let system = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = system.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
+        system
+    }
+
+    /// Returns the allowance in a system with these files, and the file that states it.
+    fn allowed(files: &[(&str, &str)]) -> Option<(u64, String)> {
+        let system = system_with(files);
         let found = Allowance::in_system(system.path())?;
         let source = found.source.strip_prefix(system.path()).unwrap();
         Some((found.bytes, source.display().to_string()))
@@ -176,6 +215,45 @@ mod tests {
         assert_eq!(system("536870912\n"), (536_870_912, limit.to_owned()));
         // What it says without a limit.
         assert_eq!(system("9223372036854771712\n").1, "proc/meminfo");
+    }
+
+    #[test]
+    fn version_1_reports_the_limit_of_a_hidden_parent() {
+        let stat = "sys/fs/cgroup/memory/memory.stat";
+        let system = [
+            ("proc/meminfo", MEMORY),
+            ("proc/self/mountinfo", V1),
+            ("proc/self/cgroup", "3:memory:/docker/a1\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            (stat, "rss 4096\nhierarchical_memory_limit 536870912\nhierarchical_memsw_limit 7\n"),
+        ];
+        assert_eq!(allowed(&system), Some((536_870_912, stat.to_owned())));
+    }
+
+    #[test]
+    fn the_lowest_cpu_quota_counts_in_both_versions() {
+        let v2 = |outer, inner| {
+            let system = system_with(&[
+                ("proc/self/mountinfo", V2),
+                ("proc/self/cgroup", "0::/pod/moim\n"),
+                ("sys/fs/cgroup/pod/cpu.max", outer),
+                ("sys/fs/cgroup/pod/moim/cpu.max", inner),
+            ]);
+            cpu_quota_cores(system.path())
+        };
+        assert_eq!(v2("max 100000\n", "max 100000\n"), None);
+        assert_eq!(v2("max 100000\n", "150000 100000\n"), Some(1.5));
+        assert_eq!(v2("25000 50000\n", "150000 100000\n"), Some(0.5));
+        let v1 = |quota| {
+            let system = system_with(&[
+                ("proc/self/mountinfo", V1),
+                ("proc/self/cgroup", "5:cpuset:/other\n4:cpu,cpuacct:/a1\n"),
+                ("sys/fs/cgroup/cpu/a1/cpu.cfs_quota_us", quota),
+                ("sys/fs/cgroup/cpu/a1/cpu.cfs_period_us", "100000\n"),
+            ]);
+            cpu_quota_cores(system.path())
+        };
+        assert_eq!((v1("-1\n"), v1("50000\n")), (None, Some(0.5)));
     }
 
     #[test]
