@@ -143,7 +143,7 @@ impl Stage {
         Some(())
     }
 
-    fn must_succeed(&mut self, intention: &Intention) -> Option<Operation> {
+    pub(crate) fn must_succeed(&mut self, intention: &Intention) -> Option<Operation> {
         let mut intention = intention.clone();
         let mut operation = self.world.ask_and_wait(intention.clone());
         for _ in 0..OVERLOADS_MAX {

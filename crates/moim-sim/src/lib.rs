@@ -16,6 +16,7 @@
 //! | [`check`] | the guarantees and their checkers |
 //! | [`freshness`] | measuring how often reads find siblings |
 //! | [`run`], `audit` | the phases of a run, and the final checks after healing |
+//! | `rescue` | a node joins a cluster whose disks are full |
 //! | [`sessions`] | simulating hours of expiring sessions |
 //! | [`gossip`] | simulating gossip alone, with up to a thousand members |
 //! | [`random`] | seeded random numbers |
@@ -37,6 +38,7 @@ pub mod nemesis;
 pub mod plan;
 pub mod profile;
 pub mod random;
+mod rescue;
 pub mod run;
 pub mod sessions;
 pub mod step;

@@ -42,6 +42,8 @@ pub enum Fault {
     SlowDisk,
     /// A disk is full: nothing becomes durable on it for a while.
     FullDisk,
+    /// A disk becomes low on space and stays so, or has room again if it was.
+    LowDisk,
     /// A disk fails some reads for a while.
     ReadErrors,
     /// A disk fails, and the node with it, which starts again on the same disk later.

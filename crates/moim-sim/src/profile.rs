@@ -66,10 +66,12 @@ pub enum Profile {
     Namespaces,
     /// One clock is an hour ahead or behind.
     HourOff,
+    /// Disks are low on space for a long time, or full, while the ring changes.
+    FullDisks,
 }
 
 /// Every profile.
-pub const PROFILES: [Profile; 25] = [
+pub const PROFILES: [Profile; 26] = [
     Profile::Calm,
     Profile::Lossy,
     Profile::Partitions,
@@ -95,6 +97,7 @@ pub const PROFILES: [Profile; 25] = [
     Profile::LostMembers,
     Profile::Namespaces,
     Profile::HourOff,
+    Profile::FullDisks,
 ];
 
 /// What a profile asks for.
@@ -244,6 +247,15 @@ const HOUR_OFF: Shape = Shape {
     ..USUAL
 };
 
+const FULL_DISKS: Shape = Shape {
+    faults: &[(5, Fault::LowDisk), (2, Fault::FullDisk), (2, Fault::Crash), (1, Fault::Split)],
+    pace: STEADY,
+    ..USUAL
+};
+
+/// Runs of a thousand that have the profile [`Profile::FullDisks`].
+const FULL_DISK_RUNS: u32 = 40;
+
 impl Shape {
     /// The same where three copies are read and written at quorums: often at that, sometimes at all three.
     #[must_use]
@@ -267,7 +279,9 @@ impl Shape {
 impl Profile {
     /// Chooses one, the kinds that find most more often.
     pub fn draw(random: &mut Random) -> Self {
-        random.weighted(&[
+        // Drawn from a stream of its own, so that all other seeds keep their profile.
+        let has_full_disks = random.fork("full disks").chance(FULL_DISK_RUNS);
+        let other = random.weighted(&[
             (6, Self::Calm),
             (10, Self::Lossy),
             (10, Self::Partitions),
@@ -293,7 +307,8 @@ impl Profile {
             (6, Self::LostMembers),
             (8, Self::Namespaces),
             (6, Self::HourOff),
-        ])
+        ]);
+        if has_full_disks { Self::FullDisks } else { other }
     }
 
     /// Chooses which namespaces a run uses.
@@ -377,6 +392,7 @@ impl Profile {
             Self::LostMembers => LOST_MEMBERS,
             Self::Namespaces => NAMESPACES,
             Self::HourOff => HOUR_OFF,
+            Self::FullDisks => FULL_DISKS,
         }
     }
 
@@ -408,6 +424,7 @@ impl Profile {
             Self::LostMembers => "lost-members",
             Self::Namespaces => "namespaces",
             Self::HourOff => "hour-off",
+            Self::FullDisks => "full-disks",
         }
     }
 }

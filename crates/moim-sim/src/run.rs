@@ -21,12 +21,12 @@ const FOUNDING_US_MAX: u64 = 20_000_000;
 /// A request and its clients' patience, many times over, in microseconds.
 const WORK_US_MAX: u64 = 3_600_000_000;
 /// Owed copies are offered again after at most `task_retry_max_ms`. In microseconds.
-const SETTLING_US_MAX: u64 = 60_000_000;
+pub(crate) const SETTLING_US_MAX: u64 = 60_000_000;
 
 /// After so many microseconds nobody asks for other namespaces any more.
 const ASKED_US: u64 = 11_000_000;
 /// How long after everything works again, and all are connected, requests may still fail. In microseconds.
-const NOTICE_US: u64 = 1_500_000;
+pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same where a clock was far off: stamps from the future are refused until it has come. In microseconds.
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 
@@ -192,6 +192,7 @@ impl Stage {
             disks_lost: self.world.plan.disks_lost_max(),
             forgets: abilities::FORGETS,
             by_centre: self.world.plan.by_centre,
+            ring_changes: self.world.plan.spares > 0,
             ..Levels::strict(shape.n, shape.r, shape.w)
         };
         let clock_pairs_max = self.world.options().clock_pairs_max;
@@ -243,6 +244,9 @@ impl Stage {
             self.world.run_until(NOTICE_FAR_OFF_US, |_| false);
             self.read_at_usual_levels(wrong)?;
             self.world.pass_an_hour();
+        }
+        if self.world.plan.profile == Profile::FullDisks {
+            self.rescue()?;
         }
         self.settle()?;
         self.probe()?;

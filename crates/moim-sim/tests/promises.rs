@@ -86,6 +86,17 @@ fn faults_happen() {
 }
 
 #[test]
+fn full_disks_meet_ring_changes_and_are_rescued() {
+    let has_all = (1..=20).any(|seed| {
+        let report = run(Settings { ring_changes: None, ..short(seed, Profile::FullDisks) });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+        let wanted = ["joins", "disks low during a ring change", "rescues of full disks"];
+        wanted.iter().all(|what| report.faults.contains_key(what))
+    });
+    assert!(has_all, "no run rescued full disks");
+}
+
+#[test]
 fn levels_that_promise_nothing_fail_sometimes() {
     for (profile, property) in [
         (Profile::Weak, Property::ReadsSeeWrites),

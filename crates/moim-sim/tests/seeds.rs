@@ -205,6 +205,12 @@ const FOUND_IN_CHANGES: &[(u64, Profile, Workload, &str)] = &[
         "a read of all owners was expected to do without one of them",
     ),
     (
+        2924,
+        Profile::OneCopy,
+        Workload::Usual,
+        "a failed write that only a sloppy read had shown was expected to survive a ring change",
+    ),
+    (
         2456,
         Profile::Centres,
         Workload::Usual,

@@ -1,7 +1,7 @@
 //! Decides which guarantees hold between two requests, given their read and write levels and the
 //! faults of the run. For example, a read must see an earlier write only if their quorums overlap.
 
-use crate::history::{CENTRES, Needed, Operation};
+use crate::history::{Answer, CENTRES, Needed, Operation};
 
 /// A deletion, and what a clock remembers, is kept at least this long, in microseconds: the clocks of all nodes have
 /// to pass it by as much as clocks may differ, and then owners are compared twice.
@@ -30,6 +30,8 @@ pub struct Levels {
     pub forgets: bool,
     /// Copies in each data centre, where levels may count them.
     pub by_centre: [u8; CENTRES],
+    /// Whether the ring changes during the run.
+    pub ring_changes: bool,
 }
 
 impl Levels {
@@ -44,6 +46,7 @@ impl Levels {
             disks_lost: 0,
             forgets: false,
             by_centre: [0; CENTRES],
+            ring_changes: false,
         }
     }
 
@@ -68,7 +71,18 @@ impl Levels {
         };
         let meet = asked.all + remember(copies.all) > self.n || (0..CENTRES).any(meet_in);
         let among_owners = !self.sloppy || !(later.by_fallbacks || earlier.by_fallbacks);
-        left && ((among_owners && meet) || later.id >= self.healed_from)
+        let has_spread = later.id >= self.healed_from && !self.may_be_dropped(earlier);
+        left && ((among_owners && meet) || has_spread)
+    }
+
+    /// Whether a ring change may discard the versions that a request has returned.
+    ///
+    /// A read in which a fallback counted does not write its result back to a quorum. It can return
+    /// a write that failed and is stored on one owner only. If that owner gives the partition away
+    /// before anti-entropy reaches it, the write disappears, as a failed write may. Acknowledged
+    /// writes are not excused, because each is checked against later reads by itself.
+    fn may_be_dropped(self, request: &Operation) -> bool {
+        self.ring_changes && request.by_fallbacks && matches!(request.answer, Answer::Read { .. })
     }
 
     /// How many of so many owners are certain to be in a data centre.
@@ -155,6 +169,26 @@ mod tests {
         );
         assert_eq!(judged([false, true, false]), 0);
         assert_eq!(judged([false, false, true]), 0);
+    }
+
+    #[test]
+    fn a_ring_change_may_drop_only_what_a_sloppy_read_alone_has_shown() {
+        // Returns whether a read after healing must see what the earlier request wrote or read.
+        let is_promised = |is_read: bool, by_fallbacks, ring_changes| {
+            let mut story = Story::default();
+            let earlier =
+                if is_read { story.read((0, 1), 1, 10) } else { story.put((0, 1), 1, 10) };
+            earlier.by_fallbacks = by_fallbacks;
+            let earlier = earlier.clone();
+            let later = story.read((2, 3), 1, 10).clone();
+            let (sloppy, healed_from) = (true, later.id);
+            let levels = Levels { sloppy, healed_from, ring_changes, ..Levels::strict(3, 2, 2) };
+            if is_read { levels.rereads(&later, &earlier) } else { levels.reads(&later, &earlier) }
+        };
+        assert!(!is_promised(true, true, true));
+        assert!(is_promised(true, true, false), "in a fixed ring every copy reaches the owners");
+        assert!(is_promised(true, false, true), "a read among owners has written back");
+        assert!(is_promised(false, true, true), "an acknowledged write is never dropped");
     }
 
     #[test]

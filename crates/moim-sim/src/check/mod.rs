@@ -92,6 +92,8 @@ pub enum Property {
     HintsAreHandedOver,
     /// After healing, repairs that people have asked for come to their end within a bounded time.
     RepairsEnd,
+    /// A ring change that needs no room on full disks finishes while they are full.
+    FullDisksAreRescued,
     /// After healing, nothing is held any more of namespaces that were deleted, within a bounded time.
     DeletedIsGone,
     /// At the moment of its acknowledgement a write is on the synced disks of W owners (INV-2, INV-5).
@@ -129,6 +131,7 @@ impl Property {
             Self::TheHeardAreNotDown => "members with heartbeats are not declared down",
             Self::CopiesArrive => "copies arrive everywhere",
             Self::HintsAreHandedOver => "hints are handed over",
+            Self::FullDisksAreRescued => "full disks are rescued",
             Self::RepairsEnd => "repairs end",
             Self::DeletedIsGone => "deleted namespaces are gone",
             Self::AcknowledgedIsHeld => "acknowledged writes are durable",

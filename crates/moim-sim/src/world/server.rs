@@ -88,6 +88,8 @@ pub(crate) struct Room {
     pub(crate) full: bool,
     /// Little is left.
     pub(crate) low: bool,
+    /// Little is left, and healing does not change that.
+    pub(crate) stays_low: bool,
     pub(crate) told: DiskRoom,
 }
 
@@ -229,7 +231,7 @@ impl Server {
 
     /// What whoever runs the node would say of the disk's room: that it is full shows when something does not fit.
     pub(crate) fn room_now(&self) -> DiskRoom {
-        match (self.room.full && self.disk.has_unsynced(), self.room.low) {
+        match (self.room.full && self.disk.has_unsynced(), self.room.low || self.room.stays_low) {
             (true, _) => DiskRoom::Exhausted,
             (false, true) => DiskRoom::Low,
             (false, false) => DiskRoom::Enough,

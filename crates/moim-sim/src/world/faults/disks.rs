@@ -1,12 +1,13 @@
 //! Injects disk faults: disks that are slow, full, unreadable, failed, lost, or replaced by an old
 //! copy.
 
-use moim_node::Input;
+use moim_core::NodeId;
+use moim_node::{Input, Node};
 
 use super::Sequel;
 use crate::world::World;
 use crate::world::disk::Disk;
-use crate::world::server::Doom;
+use crate::world::server::{Doom, Server};
 
 /// Reads of a thousand that fail while a disk has read errors.
 const READ_ERRORS: u32 = 200;
@@ -52,6 +53,72 @@ impl World {
             self.plan_sequel(fuse_us, Sequel::DiskExhausted(node));
         }
         self.tell_room(node);
+    }
+
+    /// Makes a disk low on space until further notice, or ends that.
+    pub(super) fn keep_disk_low(&mut self, node: usize, is_low: bool) {
+        if is_low && self.latest_record().is_some_and(|record| record.next.is_some()) {
+            self.count_fault("disks low during a ring change");
+        }
+        self.servers[node].room.stays_low = is_low;
+        self.tell_room(node);
+    }
+
+    /// Makes the disks of all founders low and gives all others room. A spare node joins, if there is one.
+    pub(crate) fn begin_rescue(&mut self) {
+        for node in 0..self.servers.len() {
+            self.keep_disk_low(node, node < self.plan.nodes);
+        }
+        self.join();
+    }
+
+    pub(crate) fn count_rescue(&mut self) {
+        self.count_fault("rescues of full disks");
+    }
+
+    pub(crate) fn end_rescue(&mut self) {
+        for node in 0..self.servers.len() {
+            self.keep_disk_low(node, false);
+        }
+        self.stirred_us = self.now_us;
+    }
+
+    /// Whether the running ring change has to store data on a founder: a founder gets a partition without giving more
+    /// away, the number of copies falls, or a leaving node holds hints.
+    pub(crate) fn change_needs_founders_room(&self) -> bool {
+        let is_latest = |node: &&Node| node.record() == self.latest_record();
+        let Some(node) = self.nodes().find(is_latest) else { return false };
+        let Some((ring, next)) = node.record().and_then(|it| Some((&it.ring, it.next.as_ref()?)))
+        else {
+            return false;
+        };
+        let owners = |partition| {
+            node.namespaces().all().map(move |policy| {
+                let next_n = policy.next_n.as_ref().unwrap_or(&policy.n);
+                let before: Vec<NodeId> = ring.holders_of(partition, &policy.n).collect();
+                (before, next.holders_of(partition, next_n).collect::<Vec<_>>())
+            })
+        };
+        let moves: Vec<Vec<_>> = ring.partitions().all().map(|at| owners(at).collect()).collect();
+        let grows = |founder: &Server| {
+            let id = founder.id();
+            let gains = |of: &&Vec<(Vec<NodeId>, Vec<NodeId>)>| {
+                of.iter().any(|(before, after)| after.contains(&id) && !before.contains(&id))
+            };
+            let loses = |of: &&Vec<(Vec<NodeId>, Vec<NodeId>)>| {
+                of.iter().any(|(before, _)| before.contains(&id))
+                    && of.iter().all(|(_, after)| !after.contains(&id))
+            };
+            let gained = moves.iter().filter(gains).count();
+            gained > 0 && gained >= moves.iter().filter(loses).count()
+        };
+        let leaves_with_hints = |server: &Server| {
+            let has_hints = server.node.as_ref().is_some_and(|node| node.stats().hints > 0);
+            has_hints && next.member(server.id()).is_none()
+        };
+        self.servers[..self.plan.nodes].iter().any(grows)
+            || moves.iter().flatten().any(|(before, after)| after.len() < before.len())
+            || self.servers.iter().any(leaves_with_hints)
     }
 
     pub(super) fn exhaust_disk(&mut self, node: usize) {

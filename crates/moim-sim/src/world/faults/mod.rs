@@ -108,6 +108,7 @@ impl World {
             Fault::Restart => self.restart(node, lasts_us),
             Fault::SlowDisk => self.slow_disk(node, lasts_us),
             Fault::FullDisk => self.fill_disk(node, lasts_us),
+            Fault::LowDisk => self.keep_disk_low(node, !self.servers[node].room.stays_low),
             Fault::ReadErrors => self.fail_reads(node, lasts_us),
             Fault::DiskFailure => self.fail_disk(node, lasts_us),
             Fault::LostDisk => self.lose_disk(node, lasts_us, false),
