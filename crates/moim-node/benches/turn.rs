@@ -107,6 +107,7 @@ impl Cluster {
 
                     Effect::Disconnect(..)
                     | Effect::Introduced(_)
+                    | Effect::Learned(_)
                     | Effect::Adopted(_)
                     | Effect::Halted(_) => {}
                 }

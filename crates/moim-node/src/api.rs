@@ -15,7 +15,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Batch, Family};
 
 use crate::heat::{HeatReport, Usage};
-use crate::membership::{Change, Hello, Record};
+use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
 use crate::program::Program;
 use crate::update::{Reply, Update, UpdateError};
@@ -582,6 +582,9 @@ pub enum Effect {
     /// Connect to the members of this record, which describes the cluster that this node is
     /// joining.
     Introduced(Box<Record>),
+    /// This joining node has adopted the settings of its cluster. Store them durably before the
+    /// next commit, and start the node with them in future.
+    Learned(Box<Settings>),
     /// This cluster record has been adopted and is durable. It lists the peers and their addresses.
     Adopted(Box<Record>),
     /// The node can no longer serve, because its disk failed or another process has its identity.

@@ -15,7 +15,7 @@ use crate::api::{Outcome, Request, Why};
 use crate::exchange::{Answer, Ask, Terms};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
-use crate::membership::Record;
+use crate::membership::{Record, Settings};
 use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
 
@@ -279,6 +279,8 @@ pub enum Message {
         /// The time up to which the partitions are complete.
         until: Hlc,
     },
+    /// The sender's cluster settings, sent when the hashes in the two hellos differ.
+    Settings(Box<Settings>),
     /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
     /// members.
     Join,

@@ -411,6 +411,11 @@ impl Namespaces {
         self.by_id.values().chain([&self.scripts]).map(Namespace::factors).collect()
     }
 
+    /// The policy of the numbered namespaces that the configuration does not define.
+    pub fn usual(&self) -> &Namespace {
+        &self.usual
+    }
+
     /// The policy of a namespace.
     pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
         let other = || if id == SCRIPTS { Some(&self.scripts) } else { self.by_id.get(&id) };

@@ -49,6 +49,7 @@ struct Machine {
     skew_ms: i64,
     inputs: Vec<Input>,
     starts: u64,
+    namespaces: Namespaces,
     /// The number in the node's addresses. It is the node's id, or the id of the node that it
     /// replaced.
     address: u64,
@@ -66,6 +67,7 @@ impl Machine {
             skew_ms: 0,
             inputs: Vec::new(),
             starts: 0,
+            namespaces: namespaces(),
             address,
         }
     }
@@ -223,7 +225,7 @@ impl World {
             stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
             founding_members,
             partitions: PartitionCount::new(256).expect("a power of two"),
-            namespaces: namespaces(),
+            namespaces: machine.namespaces.clone(),
             options: self.options.clone(),
         };
         machine.node = Some(Node::new(now, boot).expect("boots"));
@@ -286,6 +288,10 @@ impl World {
                 writeln!(self.out, "{id} disconnects {}: {why}", peer.0).unwrap();
             }
             Effect::Introduced(_) => {}
+            Effect::Learned(settings) => {
+                machine.namespaces = settings.namespaces;
+                writeln!(self.out, "{id} adopts the cluster's settings").unwrap();
+            }
             Effect::Adopted(record) => {
                 if record.member(NodeId(id)).is_none() {
                     writeln!(self.out, "{id} has left").unwrap();
@@ -370,6 +376,15 @@ impl World {
         self.crash(id);
         self.machines.insert(new, Machine::new(id));
         self.start(new);
+    }
+
+    /// Starts a node with an empty disk. It joins if `founders` is 0. An unconfigured node has only
+    /// the default namespaces.
+    fn add(&mut self, id: u64, founders: usize, is_unconfigured: bool) {
+        let namespaces = if is_unconfigured { Namespaces::default() } else { namespaces() };
+        self.founders = founders;
+        self.machines.insert(id, Machine { namespaces, ..Machine::new(id) });
+        self.start(id);
     }
 
     /// A node of another cluster dials this one.
@@ -531,11 +546,8 @@ impl World {
         let node = |at: usize| words[at].parse::<u64>().expect("a node");
         match words[0] {
             _ if self.change_record(words) => {}
-            "join" => {
-                self.founders = 0;
-                self.machines.insert(node(1), Machine::new(node(1)));
-                self.start(node(1));
-            }
+            "join" => self.add(node(1), 0, words.contains(&"unconfigured")),
+            "found" => self.add(node(1), self.founders, words.contains(&"unconfigured")),
             "submit" => self.collects = false,
             "reads" => self.machines.get_mut(&node(1)).expect("known").steer_reads(words[2]),
             "crash" => self.crash(node(1)),

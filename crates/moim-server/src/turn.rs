@@ -8,7 +8,7 @@
 
 use std::rc::Rc;
 
-use moim_node::membership::FeatureLevel;
+use moim_node::membership::{FeatureLevel, Settings};
 use moim_node::{Effect, Input, Node, Now, Outcome};
 use tokio::time::Instant;
 use tracing::error;
@@ -36,6 +36,18 @@ pub(crate) struct TurnTask {
     effects: Vec<Effect>,
     ended: Vec<Ended>,
     level_mark: Option<LevelMark>,
+    settings_store: Option<SettingsStore>,
+}
+
+/// Durably stores the settings that a joining node adopts. It blocks the loop, once.
+struct SettingsStore(Box<StoreSettings>);
+
+type StoreSettings = dyn Fn(&Settings) -> Result<(), String>;
+
+impl std::fmt::Debug for SettingsStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SettingsStore")
+    }
 }
 
 /// Marks the data directory with a feature level, before the disk gets anything that older versions cannot read.
@@ -86,12 +98,30 @@ impl TurnTask {
     pub(crate) fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
         let now = handle.now();
         let (inputs, effects, ended) = (Vec::new(), Vec::new(), Vec::new());
-        Self { handle, disk, links, now, inputs, effects, ended, level_mark: None }
+        Self {
+            handle,
+            disk,
+            links,
+            now,
+            inputs,
+            effects,
+            ended,
+            level_mark: None,
+            settings_store: None,
+        }
     }
 
     /// The node has a data directory, which is marked with its feature level.
     pub(crate) fn marking(self, level_mark: Option<LevelMark>) -> Self {
         Self { level_mark, ..self }
+    }
+
+    /// Sets the function that stores the settings which the node adopts from its cluster.
+    pub(crate) fn storing_settings(
+        self,
+        store: impl Fn(&Settings) -> Result<(), String> + 'static,
+    ) -> Self {
+        Self { settings_store: Some(SettingsStore(Box::new(store))), ..self }
     }
 
     /// Turns whenever something has arrived or is due. Never ends.
@@ -179,6 +209,13 @@ impl TurnTask {
                 Effect::Send(peer, message) => self.links.send(peer, message),
                 Effect::Disconnect(peer, why) => self.links.disconnect(peer, &why),
                 Effect::Introduced(record) => self.links.adopt(&record),
+                Effect::Learned(settings) => {
+                    let stored = self.settings_store.as_ref().map(|store| (store.0)(&settings));
+                    if let Some(Err(why)) = stored {
+                        let why = format!("failed to store the cluster's settings: {why}");
+                        self.handle.input(Input::DiskFailed(why));
+                    }
+                }
                 Effect::Adopted(record) => {
                     self.links.adopt(&record);
                     if self.handle.view(Node::has_left) {

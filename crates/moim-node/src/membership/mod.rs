@@ -7,6 +7,7 @@ mod founding;
 mod level;
 mod lineage;
 mod loss;
+mod settings;
 
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
@@ -14,6 +15,7 @@ pub use lineage::recoveries;
 pub(crate) use lineage::{are_recovered_apart, recovered_version};
 pub(crate) use loss::{Damage, LOSSES_MAX};
 pub use loss::{LOSS_WAIT_MS, Loss};
+pub use settings::{Difference, Settings};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub(crate) const BUNDLES_SINCE: u16 = 0x0101;
 pub(crate) const REVISIONS_SINCE: u16 = 0x0102;
 
 /// Since this version nodes take part in changes of the ring.
-pub(crate) const RING_CHANGES_SINCE: u16 = 0x0103;
+pub const RING_CHANGES_SINCE: u16 = 0x0103;
 
 /// Since this version nodes pass writes on within their data centre.
 pub(crate) const RELAYS_SINCE: u16 = 0x0104;
@@ -43,6 +45,12 @@ pub const PROOFS_SINCE: u16 = 0x0105;
 /// Since this version nodes take part in a forced recovery.
 pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
 
+/// The version from which nodes send each other their cluster settings.
+pub(crate) const SETTINGS_SINCE: u16 = 0x0106;
+
+/// The number of differing settings that one message lists.
+const DIFFERENCES_LISTED_MAX: usize = 5;
+
 const _: () = {
     let since = [
         BUNDLES_SINCE,
@@ -51,6 +59,7 @@ const _: () = {
         RELAYS_SINCE,
         PROOFS_SINCE,
         RECOVERY_SINCE,
+        SETTINGS_SINCE,
     ];
     let mut at = 0;
     while at < since.len() {
@@ -225,8 +234,8 @@ pub enum HelloRefused {
     Level(u16, FeatureLevel),
     /// It belongs to another cluster.
     Cluster(u64),
-    /// Its `[cluster]` settings or namespaces differ.
-    Settings,
+    /// Its cluster settings differ. The list is empty if the peer is too old to send them.
+    Settings(Vec<Difference>),
     /// It has this node's own id.
     Duplicate,
     /// It is no member of the cluster.
@@ -250,9 +259,20 @@ impl std::fmt::Display for HelloRefused {
                 level.protocol()
             ),
             Self::Cluster(theirs) => write!(f, "it belongs to another cluster ({theirs:016x}): check its peers' addresses"),
-            Self::Settings => f.write_str(
-                "its [cluster] settings or namespaces differ from this node's: make them the same on every node",
+            Self::Settings(differences) if differences.is_empty() => f.write_str(
+                "its [cluster] settings or namespaces differ from this node's, and it runs an older version of Moim that \
+                 cannot send them: configure the same on every node, or upgrade it",
             ),
+            Self::Settings(differences) => {
+                f.write_str("its cluster settings differ: ")?;
+                for difference in differences.iter().take(DIFFERENCES_LISTED_MAX) {
+                    write!(f, "{difference}; ")?;
+                }
+                if differences.len() > DIFFERENCES_LISTED_MAX {
+                    write!(f, "{} more differ; ", differences.len() - DIFFERENCES_LISTED_MAX)?;
+                }
+                f.write_str("restart the server that has the wrong value")
+            }
             Self::Duplicate => f.write_str(
                 "it has this node's own id: a data directory was copied; give the copy a fresh directory",
             ),

@@ -179,6 +179,7 @@ impl Node {
             Message::HandedOver { op } => self.coordinator.on_handed_over(from, op, turn),
             Message::Founding { digest } => self.on_founding(from, digest),
             Message::Record(record) => self.on_record(from, *record),
+            Message::Settings(settings) => self.on_settings(from, *settings),
             Message::Join => self.ring_change.on_join(from, turn),
             Message::Adopted { version } => self.on_adopted(from, version),
             Message::Moving { version, progress } => {

@@ -8,7 +8,9 @@ use super::Node;
 use crate::api::Effect;
 use crate::copies::Refill;
 use crate::keyspace;
-use crate::membership::{FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record};
+use crate::membership::{
+    FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
+};
 use crate::message::Message;
 use crate::stability::Stability;
 use crate::turn::{KeptRecord, Timer, Turn};
@@ -17,7 +19,13 @@ use crate::wire;
 impl Node {
     pub(crate) fn on_peer_up(&mut self, hello: &Hello) {
         let node = hello.info.member.node;
+        self.note_settings_of(hello);
         if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
+            if matches!(refused, HelloRefused::Settings(_)) && hello.protocol >= SETTINGS_SINCE {
+                // The peer sends its settings too. Both sides disconnect when they can name the
+                // differences.
+                return self.send_settings(node);
+            }
             if matches!(refused, HelloRefused::Stranger | HelloRefused::Fenced)
                 && hello.cluster.is_some()
             {
@@ -43,20 +51,20 @@ impl Node {
         }
         if self.turn.founding.is_some() {
             self.meet_founder(hello);
-        } else if hello.cluster.is_none()
-            && let Some(record) = self.record().cloned()
-        {
-            self.turn.send_plain(node, Message::Record(Box::new(record)));
+        } else if hello.cluster.is_none() {
+            self.send_record(node);
         }
         self.compare_records(node);
         self.greet(&hello.info);
         self.replica.deliver(node, &mut self.turn);
     }
 
-    /// Counts a peer among the founding members, unless it belongs to a cluster: then it sends its record, if this node
-    /// is one of its members, and has nothing to do with it if not.
+    /// Counts a peer as a founder, unless it is joining or already belongs to a cluster. A joiner
+    /// receives the record once the founding is complete. A peer with a cluster sends its record if
+    /// this node is one of its members.
     fn meet_founder(&mut self, hello: &Hello) {
-        if let Some(founding) = self.turn.founding.as_mut().filter(|_| hello.cluster.is_none()) {
+        let is_founder = hello.cluster.is_none() && !hello.joins;
+        if let Some(founding) = self.turn.founding.as_mut().filter(|_| is_founder) {
             founding.meet(hello);
         }
         self.go_on_founding();
@@ -82,10 +90,10 @@ impl Node {
                 Err(HelloRefused::Level(hello.protocol, ours.level))
             }
             _ if node == own => Err(HelloRefused::Duplicate),
-            _ if !self.agrees_with(hello) => Err(HelloRefused::Settings),
             (Some(ours), Some(theirs)) if ours.cluster != theirs => {
                 Err(HelloRefused::Cluster(theirs))
             }
+            _ if !self.accepts_settings_of(hello) => Err(HelloRefused::Settings(Vec::new())),
             // By a later record than this node has it may have joined. By the same it has left, and may yet have to hand over what
             // it took before it knew.
             (Some(ours), _)
@@ -100,6 +108,7 @@ impl Node {
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
         self.turn.peers.down(node, self.turn.now.mono_ms, &self.turn.options);
         self.turn.drain.heard_by(node);
+        self.peer_settings.forget(node);
         self.stability.forget_completeness_of(node, &mut self.turn);
         self.give_up_on(node);
     }
@@ -171,6 +180,9 @@ impl Node {
 
     pub(crate) fn on_record(&mut self, from: NodeId, record: Record) {
         let Some(known) = self.turn.placement.record() else {
+            if !self.confirm_settings_by(from) {
+                return;
+            }
             if record.member(self.turn.own()).is_some() {
                 self.keep_record(record);
             } else if self.turn.joins() {
@@ -298,33 +310,5 @@ impl Node {
             let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
             self.turn.when_kept(batch, KeptRecord::Current);
         }
-    }
-
-    fn agrees_with(&self, hello: &Hello) -> bool {
-        match hello.agreed {
-            Some(theirs) => theirs == self.agreed(),
-            None => hello.settings == self.settings(),
-        }
-    }
-
-    /// Equal on two nodes exactly when the settings are that must be.
-    pub(crate) fn agreed(&self) -> u64 {
-        self.fingerprint_with(self.turn.placement.namespaces().fingerprint_without_limits())
-    }
-
-    /// The same as the first version has it, which compares limits too.
-    pub(crate) fn settings(&self) -> u64 {
-        self.fingerprint_with(self.turn.placement.namespaces().fingerprint())
-    }
-
-    fn fingerprint_with(&self, namespaces: u64) -> u64 {
-        let partitions = self
-            .turn
-            .placement
-            .record()
-            .map_or(self.turn.partitions, |record| record.ring.partitions());
-        let skew_ms = self.turn.options.max_clock_skew_ms;
-        let text = format!("{} {skew_ms} {namespaces:x}", partitions.get());
-        moim_core::fingerprint(text.as_bytes())
     }
 }

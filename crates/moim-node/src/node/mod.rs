@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `inputs` | dispatching messages, timers and disk reads |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
+//! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
 //! | `recovery` | forced recovery, and fencing the members that it leaves out |
 //! | `gossip` | sending heartbeats and acting on gossip |
@@ -22,6 +23,7 @@ mod inputs;
 mod meeting;
 mod records;
 mod recovery;
+mod settings;
 mod status;
 mod transfers;
 
@@ -42,6 +44,7 @@ use crate::replica::Replica;
 use crate::ring_change::{Recovery, RingChange};
 use crate::stability::Stability;
 use crate::turn::{Timer, Turn};
+use settings::PeerSettings;
 use transfers::Transfers;
 
 /// One member of the ring, driven by one event loop.
@@ -56,6 +59,7 @@ pub struct Node {
     ring_change: RingChange,
     recovery: Recovery,
     transfers: Transfers,
+    peer_settings: PeerSettings,
     /// The latest version of the cluster record that has been sent to the disk.
     kept_record: u64,
     /// The feature level of that record.
@@ -80,6 +84,7 @@ impl Node {
             ring_change: RingChange::new(votes),
             recovery: Recovery::default(),
             transfers: Transfers::default(),
+            peer_settings: PeerSettings::default(),
             kept_record: 0,
             kept_level: FeatureLevel::BASE,
             early: Vec::new(),
@@ -197,8 +202,8 @@ impl Node {
         Hello {
             protocol: PROTOCOL,
             cluster: self.record().map(|record| record.cluster),
-            settings: self.settings(),
-            agreed: Some(self.agreed()),
+            settings: self.full_hash(),
+            agreed: Some(self.agreed_hash()),
             run: self.turn.run,
             info: self.turn.info.clone(),
             record: self.turn.placement.version(),

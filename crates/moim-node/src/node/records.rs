@@ -136,8 +136,7 @@ impl Node {
             self.turn.send_plain(peer, Message::Adopted { version: own });
         } else if theirs < own && self.turn.peers.may_send_record(peer, own, self.turn.now.mono_ms)
         {
-            let Some(record) = self.turn.record().cloned() else { return };
-            self.turn.send_plain(peer, Message::Record(Box::new(record)));
+            self.send_record(peer);
         }
     }
 

@@ -210,6 +210,17 @@ impl Turn {
         self.founding.is_none() && self.placement.record().is_none()
     }
 
+    /// The number of partitions in the cluster record, or the configured one without a record.
+    pub(crate) fn partitions_in_force(&self) -> PartitionCount {
+        self.placement.record().map_or(self.partitions, |record| record.ring.partitions())
+    }
+
+    /// Replaces the tolerated clock difference with that of the cluster that this node joins.
+    pub(crate) fn set_max_clock_skew(&mut self, skew_ms: u64) {
+        self.options.max_clock_skew_ms = skew_ms;
+        self.peer_clocks = PeerClocks::new(self.now, skew_ms);
+    }
+
     /// Whether this node has been removed from the cluster.
     pub(crate) fn has_left(&self) -> bool {
         self.record().is_some_and(|record| record.excludes(self.own()))

@@ -76,6 +76,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Founding { .. }
         | Message::Complete { .. }
         | Message::Record(_)
+        | Message::Settings(_)
         | Message::Adopted { .. }
         | Message::Moving { .. }
         | Message::Checked { .. }
@@ -189,6 +190,10 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         Message::Record(record) => {
             out.put_u8(kind::RECORD);
             cluster::put_record(out, record);
+        }
+        Message::Settings(settings) => {
+            out.put_u8(kind::SETTINGS);
+            super::namespace::put_settings(out, settings);
         }
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);

@@ -6,10 +6,11 @@ use bytes::BufMut;
 use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::quorum::{COPIES_MAX, Level};
-use moim_core::ring::Copies;
+use moim_core::ring::{Copies, PartitionCount};
 
 use super::request::{level, level_code};
-use crate::namespace::{Agreed, Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace};
+use crate::membership::Settings;
+use crate::namespace::{Agreed, Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace, Namespaces};
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
 const AGREED_MAX: usize = 10_000;
@@ -47,6 +48,39 @@ pub(super) fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<NamespaceId>) {
 pub(super) fn ids(reader: &mut Reader) -> Result<BTreeSet<NamespaceId>, DecodeError> {
     let count = reader.count("namespaces", AGREED_MAX)?;
     (0..count).map(|_| reader.u32("namespace id").map(NamespaceId)).collect()
+}
+
+pub(super) fn put_settings(out: &mut Vec<u8>, settings: &Settings) {
+    out.put_u16(settings.partitions.get());
+    out.put_u64(settings.max_clock_skew_ms);
+    put_policy(out, settings.namespaces.usual());
+    out.put_varint(settings.namespaces.defined().count() as u64);
+    for policy in settings.namespaces.defined() {
+        put_policy(out, policy);
+    }
+}
+
+pub(super) fn settings(reader: &mut Reader) -> Result<Settings, DecodeError> {
+    let partitions = PartitionCount::new(u64::from(reader.u16("partitions")?));
+    let partitions = partitions.or(Err(DecodeError::Invalid("partitions")))?;
+    let max_clock_skew_ms = reader.u64("clock skew")?;
+    // A configuration cannot express a larger number, and sums with it must not overflow.
+    if !(1..=i64::MAX.unsigned_abs()).contains(&max_clock_skew_ms) {
+        return Err(DecodeError::Invalid("clock skew"));
+    }
+    let usual = configured_policy(reader)?;
+    let count = reader.count("namespaces", NAMESPACES_MAX)?;
+    let defined = (0..count).map(|_| configured_policy(reader)).collect::<Result<Vec<_>, _>>()?;
+    let namespaces =
+        Namespaces::new(&usual, defined).or(Err(DecodeError::Invalid("namespaces")))?;
+    Ok(Settings { partitions, max_clock_skew_ms, namespaces })
+}
+
+/// Reads a policy that comes from a configuration and not from a cluster record.
+fn configured_policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
+    let policy = policy(reader)?;
+    let is_configured = policy.made == 0 && policy.next_n.is_none();
+    is_configured.then_some(policy).ok_or(DecodeError::Invalid("configured namespace"))
 }
 
 fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {

@@ -141,6 +141,16 @@ fn write_back(op: OpId) -> Message {
     Message::WriteBack { op, write: Box::new(write) }
 }
 
+fn settings() -> Message {
+    use crate::namespace::{Namespace, Namespaces};
+    let carts = Namespace { ttl_ms: Some(7), n: 2.into(), ..Namespace::new("carts") };
+    Message::Settings(Box::new(crate::membership::Settings {
+        partitions: PartitionCount::DEFAULT,
+        max_clock_skew_ms: 9,
+        namespaces: Namespaces::new(&Namespace::new("0"), vec![carts]).unwrap(),
+    }))
+}
+
 fn hint(op: OpId) -> Message {
     let (key, object) = (Bytes::from_static(b"key"), Bytes::from_static(b"object"));
     Message::Hint { op, namespace: NamespaceId(3), key, owner: NodeId(7), object, budget_ms: 1 }
@@ -249,6 +259,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Draining,
         Message::DrainHeard,
         Message::Join,
+        settings(),
         Message::Checked { version: 3, namespace, is_empty: true },
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),

@@ -21,7 +21,6 @@ const LOG_REST_MS_MIN: u32 = 2_000;
 
 pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     check_cluster(config)?;
-    check_namespaces(config)?;
     check_node(&config.node)?;
     shards::check(&config.node)?;
     memory::check(&config.node)?;
@@ -34,7 +33,7 @@ fn fail(key: &str, what: impl Into<String>) -> Result<(), ConfigError> {
     Err(ConfigError::new(key, what))
 }
 
-fn check_cluster(config: &Config) -> Result<(), ConfigError> {
+pub(super) fn check_cluster(config: &Config) -> Result<(), ConfigError> {
     let cluster = &config.cluster;
     if cluster.name.is_empty() || cluster.name.len() > TEXT_BYTES_MAX {
         return fail("cluster.name", format!("a name of 1 to {TEXT_BYTES_MAX} bytes is expected"));
@@ -42,7 +41,7 @@ fn check_cluster(config: &Config) -> Result<(), ConfigError> {
     if cluster.max_clock_skew_ms == 0 {
         return fail("cluster.max_clock_skew_ms", "must be at least 1: clocks differ");
     }
-    Ok(())
+    check_namespaces(config)
 }
 
 fn check_namespaces(config: &Config) -> Result<(), ConfigError> {

@@ -5,6 +5,7 @@
 //! mistyped one all go through it. What is not served yet is refused, never accepted and ignored.
 
 mod check;
+mod cluster_file;
 mod error;
 mod keys;
 mod memory;
@@ -17,6 +18,7 @@ mod text_file;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +27,7 @@ use moim_core::ring::{Copies, PartitionCount};
 use moim_node::options::Options;
 use toml::{Table, Value};
 
+pub(crate) use self::cluster_file::{format_settings, parse_settings};
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
@@ -38,12 +41,21 @@ pub use crate::allowance::Allowance;
 pub const FILE_DEFAULT: &str = "moim.toml";
 
 /// The configuration of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub struct Config {
     /// `[cluster]`: the same on every node.
     pub cluster: ClusterConfig,
     /// `[node]`: may differ.
     pub node: NodeConfig,
+    /// The keys that the operator set, such as `cluster.n` or `cluster.namespaces.carts`.
+    explicit: BTreeSet<String>,
+}
+
+/// Configurations are equal if they have the same values, however those were set.
+impl PartialEq for Config {
+    fn eq(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.node == other.node
+    }
 }
 
 /// `[cluster]`. `keys` has a comment for each.
@@ -329,7 +341,7 @@ impl Config {
                 continue;
             }
             match KEYS.iter().find(|key| key.variable() == name) {
-                Some(key) => key.set_text(self, &text).map_err(at)?,
+                Some(key) => self.set_text(&key.path(), &text).map_err(at)?,
                 None if is_of_a_service(&name, &text) => {}
                 None => {
                     return Err(at(error::unknown(&name, KEYS.iter().map(keys::Key::variable))));
@@ -340,11 +352,23 @@ impl Config {
     }
 
     fn set(&mut self, path: &str, value: &Value) -> Result<(), String> {
+        self.explicit.insert(path.to_owned());
         find(path)?.set(self, value)
     }
 
     fn set_text(&mut self, path: &str, text: &str) -> Result<(), String> {
+        self.explicit.insert(path.to_owned());
         find(path)?.set_text(self, text)
+    }
+
+    /// Whether a file, variable or flag set this key, even if only to its default value.
+    pub(crate) fn is_explicit(&self, path: &str) -> bool {
+        self.explicit.contains(path)
+    }
+
+    /// Returns the configuration of one node of the server.
+    pub(crate) fn of_shard(&self, shard: u32) -> Self {
+        Self { node: self.node.of_shard(shard), ..self.clone() }
     }
 }
 

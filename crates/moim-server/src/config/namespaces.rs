@@ -104,7 +104,7 @@ impl NamespaceConfig {
     }
 
     /// What says this policy.
-    fn of(policy: &Namespace) -> Self {
+    pub(super) fn of(policy: &Namespace) -> Self {
         Self {
             name: policy.name.clone(),
             conflict: policy.conflict,
@@ -181,8 +181,10 @@ impl Config {
             let in_namespace = |what: String| format!("namespace '{name}': {what}");
             let entries =
                 entries.as_table().ok_or_else(|| in_namespace("a table is expected".to_owned()))?;
+            self.explicit.insert(format!("cluster.namespaces.{name}"));
             for (key, value) in entries {
                 find(key).and_then(|key| key.set(namespace, value)).map_err(in_namespace)?;
+                self.explicit.insert(format!("cluster.namespaces.{name}.{key}"));
             }
         }
         Ok(())
@@ -192,12 +194,14 @@ impl Config {
     pub fn add_namespace(&mut self, text: &str) -> Result<(), String> {
         let (name, settings) = text.split_once(':').unwrap_or((text, ""));
         let namespace = self.cluster.namespace_mut(name)?;
+        self.explicit.insert(format!("cluster.namespaces.{name}"));
         for setting in split_settings(settings) {
             let in_namespace = |what: String| format!("namespace '{name}': {what}");
             let (key, value) = setting
                 .split_once('=')
                 .ok_or_else(|| in_namespace(format!("'{setting}' is not of the form key=value")))?;
             find(key).and_then(|key| key.set_text(namespace, value)).map_err(in_namespace)?;
+            self.explicit.insert(format!("cluster.namespaces.{name}.{key}"));
         }
         Ok(())
     }

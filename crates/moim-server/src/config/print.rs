@@ -55,15 +55,14 @@ impl Config {
             comment(text, "#   # ", key.comment);
             line(text, "#   ", key.name, &key.show(&example));
         }
+        self.print_defined_namespaces(text);
+    }
+
+    pub(super) fn print_defined_namespaces(&self, text: &mut String) {
         for namespace in &self.cluster.namespaces {
             let name = &namespace.name;
             let name = Value::String(name.clone());
-            writeln!(
-                text,
-                "
-[cluster.namespaces.{name}]"
-            )
-            .expect(WRITABLE);
+            writeln!(text, "\n[cluster.namespaces.{name}]").expect(WRITABLE);
             for key in NAMESPACE_KEYS {
                 let value = key.show(namespace);
                 // What is as in [cluster] has no value of its own.
@@ -75,7 +74,7 @@ impl Config {
     }
 }
 
-fn line(text: &mut String, prefix: &str, name: &str, value: &Value) {
+pub(super) fn line(text: &mut String, prefix: &str, name: &str, value: &Value) {
     writeln!(text, "{prefix}{name} = {value}").expect(WRITABLE);
 }
 

@@ -32,7 +32,7 @@ const PASS_EVERY: Duration = Duration::from_millis(500);
 /// Lets the engine give back what has expired. Ends with the runtime.
 pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
     loop {
-        passed.set(handle.view(Node::passed_ms));
+        handle.view(|node| passed.set(node.passed_ms(), node.options().max_clock_skew_ms));
         sleep(PASS_EVERY).await;
     }
 }

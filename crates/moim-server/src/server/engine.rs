@@ -38,13 +38,14 @@ const MEMTABLE_BYTES_MIN: u64 = 1 << 20;
 const CLOSE_LOOKS: u32 = 1_000;
 const CLOSE_LOOK: Duration = Duration::from_millis(10);
 
-/// By when something must have expired to be given back: the time of most clocks, as the node last knew it.
+/// The time by which a value must have expired to be reclaimed: the time of most clocks as the node
+/// last knew it, less the tolerated clock difference.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PassedTime(Arc<AtomicU64>);
 
 impl PassedTime {
-    pub(super) fn set(&self, unix_ms: u64) {
-        self.0.store(unix_ms, Ordering::Relaxed);
+    pub(super) fn set(&self, unix_ms: u64, max_clock_skew_ms: u64) {
+        self.0.store(unix_ms.saturating_sub(max_clock_skew_ms), Ordering::Relaxed);
     }
 }
 
@@ -61,7 +62,7 @@ pub(super) fn open(
     match config.node.engine {
         EngineKind::Memory => {
             warn!("engine = \"memory\": nothing is kept when this server stops");
-            Ok(Arc::new(MemoryEngine::new(Some(rule(config, passed)))))
+            Ok(Arc::new(MemoryEngine::new(Some(rule(passed)))))
         }
         EngineKind::Lsm => {
             if directory.is_emptied {
@@ -133,10 +134,10 @@ pub(super) fn close(mut engine: Arc<dyn Engine>) -> bool {
     false
 }
 
-fn rule(config: &Config, PassedTime(passed): &PassedTime) -> ReclaimRule {
-    let (grace_ms, passed) = (config.cluster.max_clock_skew_ms, Arc::clone(passed));
+fn rule(PassedTime(passed): &PassedTime) -> ReclaimRule {
+    let passed = Arc::clone(passed);
     Arc::new(move |_key: &[u8], value: &[u8]| {
-        keyspace::reclaim(value, passed.load(Ordering::Relaxed), grace_ms)
+        keyspace::reclaim(value, passed.load(Ordering::Relaxed), 0)
     })
 }
 
@@ -169,7 +170,7 @@ fn open_on_disk(
         ..LsmOptions::for_memtable(memtable_bytes)
     };
     let engine =
-        DiskLsm::open_directory(&directory.engine(), &tables, options, Some(rule(config, passed)))?;
+        DiskLsm::open_directory(&directory.engine(), &tables, options, Some(rule(passed)))?;
     Ok(Arc::new(engine))
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod proven;
 mod removal;
 mod reserve;
 mod session;
+mod settings;
 mod space;
 mod stopping;
 mod upgrade;
@@ -194,14 +195,13 @@ impl Server {
 
     /// As [`Self::open`], with ports that are open already.
     pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
-        let Config { cluster, node } = config;
-        let home = Home::open(&node)?;
+        let home = Home::open(&config.node)?;
         let (mut shared, own, addresses) = listeners.into_parts();
         let mut nodes = Vec::new();
         for ((directory, own), (shard, addresses)) in
             home.directories.into_iter().zip(own).zip((0..).zip(addresses))
         {
-            let config = Config { cluster: cluster.clone(), node: node.of_shard(shard) };
+            let config = config.of_shard(shard);
             nodes.push(ShardServer::open(config, directory, (shared.take(), own), addresses)?);
         }
         Ok(Self { nodes, _home: home.lock })

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
 use moim_node::keyspace::StoredTrees;
-use moim_node::membership::MemberInfo;
+use moim_node::membership::{MemberInfo, Settings};
 use moim_node::options::Options;
 use moim_node::{Boot, keyspace};
 use moim_storage::{Engine, Family, PageLimit, StorageError};
@@ -22,7 +22,7 @@ use super::error::ServerError;
 use super::listeners::{Addresses, Own, SharedListeners};
 use super::session;
 use super::stopping::{Stop, Stopping};
-use super::{copies, engine};
+use super::{copies, engine, settings};
 use crate::config::{Config, EngineKind, Memory, NodeConfig};
 use crate::shards::Shard;
 
@@ -131,7 +131,7 @@ fn boot(
     directory: &Directory,
     engine: &dyn Engine,
 ) -> Result<Boot, ServerError> {
-    let namespaces = config.cluster.namespaces().expect("checked when the configuration was read");
+    let Settings { partitions, max_clock_skew_ms, namespaces } = settings::load(config)?;
     copies::check(engine, &namespaces)?;
     Ok(Boot {
         info: info(&config.node, addresses, directory),
@@ -148,9 +148,9 @@ fn boot(
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: config.node.founding_members(),
-        partitions: config.cluster.partitions,
+        partitions,
         namespaces,
-        options: options(config),
+        options: Options { max_clock_skew_ms, ..options(config) },
     })
 }
 
@@ -198,7 +198,6 @@ fn options(config: &Config) -> Options {
         read_retry_ms: node.read_retry_ms,
         ping_interval_ms: node.ping_interval_ms,
         silence_ms: node.silence_ms,
-        max_clock_skew_ms: config.cluster.max_clock_skew_ms,
         cache_bytes: memory.objects_bytes,
         disk_used_percent_max: node.disk_used_percent_max,
         unsynced_bytes_max: memory.unsynced_bytes,

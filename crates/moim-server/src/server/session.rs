@@ -27,7 +27,7 @@ use super::proven::Proven;
 use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
-use super::usage;
+use super::{settings, usage};
 use crate::accept::accept_forever;
 use crate::clock::Clock;
 use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
@@ -205,7 +205,12 @@ impl NodeSession {
         let mark = notes.map(|notes| {
             LevelMark::new(move |level| notes.has_level(level).map_err(|error| error.to_string()))
         });
-        let task = TurnTask::new(handle.clone(), disk, Rc::clone(&links)).marking(mark);
+        let stored_for = config.clone();
+        let task = TurnTask::new(handle.clone(), disk, Rc::clone(&links))
+            .marking(mark)
+            .storing_settings(move |adopted| {
+                settings::store(&stored_for, adopted).map_err(|error| error.to_string())
+            });
         let turning = spawn_local(task.run());
         let space = SpaceReading::default();
         let session = Self {
@@ -285,6 +290,7 @@ impl NodeSession {
         if self.shard.number() == 0 {
             spawn_local(one_slot::follow_configuration(self.handle.clone()));
         }
+        spawn_local(settings::warn_of_overridden(self.config.clone(), self.handle.clone()));
         let node = &self.config.node;
         let memory = Memory::of(node);
         let mib = |bytes: u64| bytes >> 20;

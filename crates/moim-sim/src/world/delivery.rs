@@ -106,7 +106,7 @@ impl World {
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
             // Everybody dials everybody.
-            Effect::Introduced(_) => {}
+            Effect::Introduced(_) | Effect::Learned(_) => {}
             Effect::Adopted(record) => {
                 self.stirred_us = self.now_us;
                 self.count("records adopted");
