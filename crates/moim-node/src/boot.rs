@@ -102,6 +102,13 @@ impl Boot {
         })
     }
 
+    /// Returns the peer address that the stored record has for this node, if it starts at another.
+    pub fn former_peer_address(&self) -> Option<String> {
+        let record = self.record().ok()??;
+        let stored = &record.member(self.info.member.node)?.peer_address;
+        (*stored != self.info.peer_address).then(|| stored.clone())
+    }
+
     /// What this node has voted.
     pub(crate) fn votes(&self) -> Result<StoredVotes, BootError> {
         let votes = self.stored_votes.clone().map(StoredVotes::decode).transpose();

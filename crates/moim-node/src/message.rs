@@ -281,6 +281,13 @@ pub enum Message {
     },
     /// The sender's cluster settings, sent when the hashes in the two hellos differ.
     Settings(Box<Settings>),
+    /// Rejects a new connection, because an earlier process with the receiver's id is alive.
+    Duplicate {
+        /// The peer address of the earlier process.
+        peer_address: String,
+        /// How long the sender has known that process.
+        known_ms: u64,
+    },
     /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
     /// members.
     Join,

@@ -288,6 +288,11 @@ impl Peers {
         self.by_id.get(&node).map(|peer| &peer.info)
     }
 
+    /// Returns the description in a peer's hello, if the peer is connected.
+    pub(crate) fn connected_info(&self, node: NodeId) -> Option<&MemberInfo> {
+        self.by_id.get(&node).filter(|peer| peer.connected).map(|peer| &peer.info)
+    }
+
     /// Whether a peer is up and not draining.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.state == PeerState::Up && !peer.leaving)

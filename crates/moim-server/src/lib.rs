@@ -47,6 +47,7 @@ pub mod http;
 mod inbox;
 mod latency;
 mod links;
+mod log_limit;
 mod memory;
 pub mod metrics;
 mod one_slot;

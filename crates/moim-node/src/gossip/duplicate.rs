@@ -32,12 +32,12 @@ pub struct Duplicate {
 
 impl std::fmt::Display for Duplicate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "another process runs with this node's id {}", self.node)?;
+        write!(f, "another process is already running as node {}", self.node)?;
         if let Some(address) = &self.peer_address {
             write!(f, " at {address}")?;
         }
         f.write_str(
-            " and began earlier: a data directory was copied; give the copy a fresh directory",
+            ": a data directory was copied. To add a server, start it with an empty data directory and --join",
         )
     }
 }
@@ -69,6 +69,8 @@ impl Gossip {
         let their_start = (theirs.saturating_sub(entry.published.raised), entry.published.run);
         if answers >= ANSWERS && their_start < (self.first_generation, self.published.run) {
             let peer_address = entry.profile.as_ref().map(|info| info.peer_address.clone());
+            // A relaying member may have attached this process's profile to the other's state.
+            let peer_address = peer_address.filter(|address| *address != self.info.peer_address);
             news.duplicate = Some(Duplicate { node: self.info.member.node, peer_address });
         }
     }

@@ -48,6 +48,15 @@ pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
 /// The version from which nodes send each other their cluster settings.
 pub(crate) const SETTINGS_SINCE: u16 = 0x0106;
 
+/// The version from which nodes run a key exchange before they prove the secret.
+pub const KEY_EXCHANGE_SINCE: u16 = 0x0106;
+
+/// The version from which a node is told when another process has its id.
+pub const DUPLICATES_SINCE: u16 = 0x0106;
+
+/// The number of secrets that a node can accept at once, and so of its shares and codes.
+pub const SECRETS_MAX: usize = 2;
+
 /// The number of differing settings that one message lists.
 const DIFFERENCES_LISTED_MAX: usize = 5;
 
@@ -60,6 +69,8 @@ const _: () = {
         PROOFS_SINCE,
         RECOVERY_SINCE,
         SETTINGS_SINCE,
+        KEY_EXCHANGE_SINCE,
+        DUPLICATES_SINCE,
     ];
     let mut at = 0;
     while at < since.len() {
@@ -219,6 +230,10 @@ pub struct Hello {
 pub enum Proof {
     /// A code that only who knows the secret can make of the two hellos.
     Code([u8; 32]),
+    /// The sender's shares of a key exchange, one for each of its secrets.
+    Shares(Vec<[u8; 32]>),
+    /// The codes that follow from a key exchange, one for each of the receiver's shares.
+    Codes(Vec<[u8; 32]>),
     /// The speaker has no secret.
     NoSecret,
     /// The other side's own proof was made with another secret.

@@ -9,7 +9,7 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::gossip::entry::GossipEntry;
-use crate::gossip::{GossipMessage, Own, Reach};
+use crate::gossip::{Duplicate, GossipMessage, Own, Reach};
 use crate::keyspace;
 use crate::membership::MemberInfo;
 use crate::message::Message;
@@ -52,13 +52,18 @@ impl Node {
     }
 
     /// Handles a gossip list from a peer.
-    pub(crate) fn on_gossip(&mut self, from: NodeId, entries: &[GossipEntry]) {
+    pub(crate) fn on_gossip(&mut self, from: NodeId, mut entries: Vec<GossipEntry>) {
         let known = self.record().is_some_and(|record| record.member(from).is_some());
         if !known {
             return;
         }
         self.turn.stats.gossip_received += 1;
-        let news = self.turn.gossip.hear(entries, self.turn.now.mono_ms);
+        for entry in entries.iter_mut().filter(|entry| entry.profile.is_some()) {
+            // A connected member's hello is current. Other addresses are stale, or a copy's.
+            let Some(known) = self.turn.peers.connected_info(entry.member) else { continue };
+            entry.profile.take_if(|profile| profile.take_addresses(known));
+        }
+        let news = self.turn.gossip.hear(&entries, self.turn.now.mono_ms);
         if news.raised {
             self.turn.stats.rival_words += 1;
             self.keep_generation();
@@ -72,6 +77,21 @@ impl Node {
         if let Some(duplicate) = news.duplicate {
             self.halt(duplicate.to_string());
         }
+    }
+
+    /// Stops serving, because a peer is connected to an earlier process with this node's id.
+    pub(super) fn on_duplicate(&mut self, peer_address: String) {
+        let duplicate = Duplicate { node: self.turn.own(), peer_address: Some(peer_address) };
+        self.halt(duplicate.to_string());
+    }
+
+    /// Corrects the addresses in a record that came from another node, which may have had stale
+    /// ones for this node or for its connected peers.
+    pub(super) fn restore_known_addresses(&mut self) {
+        let peers = &self.turn.peers;
+        let connected = peers.iter().filter_map(|(node, _)| peers.connected_info(node));
+        let known: Vec<_> = connected.chain([&self.turn.info]).cloned().collect();
+        self.members_moved(&known);
     }
 
     /// Updates a newly connected member's addresses and sends it a gossip list.

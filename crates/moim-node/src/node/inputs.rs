@@ -180,6 +180,7 @@ impl Node {
             Message::Founding { digest } => self.on_founding(from, digest),
             Message::Record(record) => self.on_record(from, *record),
             Message::Settings(settings) => self.on_settings(from, *settings),
+            Message::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
             Message::Join => self.ring_change.on_join(from, turn),
             Message::Adopted { version } => self.on_adopted(from, version),
             Message::Moving { version, progress } => {
@@ -190,7 +191,7 @@ impl Node {
             }
             Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
             Message::Recovery(message) => self.on_recovery(from, *message),
-            Message::Gossip(entries) => self.on_gossip(from, &entries),
+            Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
             Message::Complete { until } => self.stability.on_complete(from, until, turn),

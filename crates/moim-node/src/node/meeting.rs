@@ -222,6 +222,7 @@ impl Node {
         self.know_members();
         self.refuse_older_peers();
         self.turn.when_kept(batch, KeptRecord::Current);
+        self.restore_known_addresses();
     }
 
     /// Disconnects peers that are too old for the record's level. They connected before this node had the record.

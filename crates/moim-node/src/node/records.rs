@@ -106,6 +106,7 @@ impl Node {
         self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
         self.members_moved(&moved);
+        self.restore_known_addresses();
         self.take_early();
     }
 

@@ -8,7 +8,7 @@ use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 
 use super::{namespace, recovery};
-use crate::membership::{FeatureLevel, Hello, MemberInfo, Proof, Record};
+use crate::membership::{FeatureLevel, Hello, MemberInfo, Proof, Record, SECRETS_MAX};
 
 /// The format of a record that has never changed. Release 1 knows no other.
 const RECORD_FORMAT: u8 = 1;
@@ -66,6 +66,11 @@ pub(super) fn put_proof(out: &mut Vec<u8>, proof: &Proof) {
         }
         Proof::NoSecret => out.put_u8(1),
         Proof::OtherSecret => out.put_u8(2),
+        Proof::Shares(items) | Proof::Codes(items) => {
+            out.put_u8(if matches!(proof, Proof::Shares(_)) { 3 } else { 4 });
+            out.put_varint(items.len() as u64);
+            out.put_slice(items.as_flattened());
+        }
     }
 }
 
@@ -74,8 +79,15 @@ pub(super) fn proof(reader: &mut Reader) -> Result<Proof, DecodeError> {
         0 => Ok(Proof::Code(code(reader, "proof")?)),
         1 => Ok(Proof::NoSecret),
         2 => Ok(Proof::OtherSecret),
+        3 => codes(reader, "shares").map(Proof::Shares),
+        4 => codes(reader, "codes").map(Proof::Codes),
         _ => Err(DecodeError::Invalid("proof")),
     }
+}
+
+fn codes(reader: &mut Reader, field: &'static str) -> Result<Vec<[u8; 32]>, DecodeError> {
+    let count = reader.count(field, SECRETS_MAX)?;
+    (0..count).map(|_| code(reader, field)).collect()
 }
 
 fn code(reader: &mut Reader, field: &'static str) -> Result<[u8; 32], DecodeError> {

@@ -76,6 +76,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Founding { .. }
         | Message::Complete { .. }
         | Message::Record(_)
+        | Message::Duplicate { .. }
         | Message::Settings(_)
         | Message::Adopted { .. }
         | Message::Moving { .. }
@@ -194,6 +195,11 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         Message::Settings(settings) => {
             out.put_u8(kind::SETTINGS);
             super::namespace::put_settings(out, settings);
+        }
+        Message::Duplicate { peer_address, known_ms } => {
+            out.put_u8(kind::DUPLICATE);
+            out.put_length_prefixed(peer_address.as_bytes());
+            out.put_u64(*known_ms);
         }
         Message::Gossip(entries) => {
             out.put_u8(kind::GOSSIP);

@@ -116,7 +116,8 @@ mod kind {
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
     pub(super) const CHECKED: u8 = 0x97;
-    pub(super) const SETTINGS: u8 = 0x9c;
+    pub(super) const SETTINGS: u8 = 0xa8;
+    pub(super) const DUPLICATE: u8 = 0xa9;
     pub(super) const WRITE_GROUP: u8 = 0xa0;
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
     pub(super) const RECOVERY: u8 = 0xb0;
@@ -256,6 +257,10 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::FOUNDING => Ok(Message::Founding { digest: reader.u64("digest")? }),
         kind::RECORD => Ok(Message::Record(Box::new(cluster::record(&mut reader)?))),
         kind::SETTINGS => Ok(Message::Settings(Box::new(namespace::settings(&mut reader)?))),
+        kind::DUPLICATE => Ok(Message::Duplicate {
+            peer_address: reader.text("peer address")?,
+            known_ms: reader.u64("known since")?,
+        }),
         kind::GOSSIP => Ok(Message::Gossip(gossip::entries(&mut reader)?)),
         kind::COMPLETE => Ok(Message::Complete { until: Hlc::from_u64(reader.u64("time")?) }),
         kind::ADOPTED => Ok(Message::Adopted { version: reader.u64("version")? }),

@@ -260,6 +260,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::DrainHeard,
         Message::Join,
         settings(),
+        Message::Duplicate { peer_address: "a:1".to_owned(), known_ms: 7 },
         Message::Checked { version: 3, namespace, is_empty: true },
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),

@@ -8,12 +8,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
+use moim_node::membership::Hello;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::backoff::Backoff;
 use super::hello::{self, SentHello};
+use super::problems::HEALTHY_AFTER;
 use super::{Dialed, Links, duplicate_id};
 
 /// How long a connection to one place may take to be made.
@@ -36,6 +37,8 @@ pub(super) enum Attempt {
     /// The address is this server's own.
     Own,
     Failed(String),
+    /// The attempt failed, and the reason has been logged.
+    Reported,
 }
 
 async fn connect(place: SocketAddr) -> Result<TcpStream, String> {
@@ -80,7 +83,12 @@ impl Links {
         let (mut backoff, mut peer) = (Backoff::new(), expected);
         loop {
             self.until_wanted(peer).await;
-            match self.attempt(&address).await {
+            let attempt = self.attempt(&address).await;
+            if self.is_checking_move.get() {
+                self.tried.borrow_mut().insert(address.clone());
+            }
+            match attempt {
+                Attempt::Reported => {}
                 Attempt::Own if expected.is_none() => tokio::time::sleep(OWN_WAIT).await,
                 Attempt::Own => self.log_failure(&address, "this server itself answers"),
                 Attempt::Failed(why) => self.log_failure(&address, &why),
@@ -94,18 +102,15 @@ impl Links {
                     if begun.elapsed() >= STABLE {
                         backoff = Backoff::new();
                     }
+                    if begun.elapsed() >= HEALTHY_AFTER {
+                        self.log.borrow_mut().forget(&address);
+                    }
                     if self.own > node {
                         tokio::time::sleep(PATIENCE).await;
                     }
                 }
             }
             tokio::time::sleep(backoff.next()).await;
-        }
-    }
-
-    pub(super) fn log_failure(&self, address: &str, why: &str) {
-        if self.log.borrow_mut().admits(address, why) {
-            info!("cannot reach the peer at {address}: {why}; trying on");
         }
     }
 
@@ -143,7 +148,7 @@ impl Links {
     }
 
     /// Connects and begins a link, by rule 1 of the module.
-    async fn attempt(self: &Rc<Self>, address: &str) -> Attempt {
+    pub(super) async fn attempt(self: &Rc<Self>, address: &str) -> Attempt {
         let lookup = async { Ok(tokio::net::lookup_host(address).await?.collect()) };
         match self.resolved(address, lookup).await {
             Ok(places) => self.attempt_any(address, &places).await,
@@ -184,9 +189,36 @@ impl Links {
             Ok(()) => hello::in_time(hello::hear(&mut stream)).await,
             Err(error) => Err(hello::HelloError::Io(error)),
         };
-        heard
-            .and_then(|theirs| self.answer(stream, theirs))
-            .unwrap_or_else(|error| Attempt::Failed(self.explain(address, &error)))
+        let attempt = match heard {
+            Ok(theirs) if self.is_checking_move.get() && self.is_duplicate(&theirs.hello) => {
+                self.meet_original(stream, theirs).await
+            }
+            heard => heard.and_then(|theirs| self.answer(stream, theirs)),
+        };
+        attempt.unwrap_or_else(|error| {
+            self.log_handshake_failure(address, &error);
+            Attempt::Reported
+        })
+    }
+
+    /// Whether a hello comes from another process with this node's id.
+    fn is_duplicate(&self, hello: &Hello) -> bool {
+        hello.info.member.node == self.own && hello.run != self.run
+    }
+
+    /// Gives way to the process from which this node was copied, once that has proven the secret.
+    async fn meet_original(
+        &self,
+        stream: TcpStream,
+        theirs: SentHello,
+    ) -> Result<Attempt, hello::HelloError> {
+        let pending = self.introduce(&stream, &theirs)?;
+        let (mut reader, _writer) = stream.into_split();
+        if let Some(pending) = pending {
+            pending.complete(&mut reader).await?;
+        }
+        self.on_duplicate(self.own, theirs.hello.info.peer_address, u64::MAX);
+        Ok(Attempt::Reported)
     }
 
     /// Answers a hello if that begins a link. Does not wait between the look and the link, so that two addresses of one
@@ -197,14 +229,23 @@ impl Links {
         theirs: SentHello,
     ) -> Result<Attempt, hello::HelloError> {
         let node = theirs.hello.info.member.node;
-        if node == self.own && theirs.hello.run != self.run {
-            return Ok(Attempt::Failed(duplicate_id(node)));
+        if self.is_duplicate(&theirs.hello) {
+            return Ok(Attempt::Failed(duplicate_id(&theirs.hello)));
         }
         if self.is_within(node) {
             return Ok(Attempt::Own);
         }
         if self.is_cut_from(self.is_far(&theirs.hello)) {
             return Ok(Attempt::Failed("cut off for an experiment".to_owned()));
+        }
+        // Founders of release 2 would count a joiner as one of them, and never finish.
+        if theirs.hello.cluster.is_none() && !theirs.hello.joins && (self.hello)().joins {
+            let peer = format!("the peer at {}", theirs.hello.info.peer_address);
+            self.report(
+                &peer,
+                "it is still founding its cluster; this node joins once all founders are running",
+            );
+            return Ok(Attempt::Reported);
         }
         if !self.is_linked(node) && self.refused_until(node).is_none() {
             let owed = self.introduce(&stream, &theirs)?;

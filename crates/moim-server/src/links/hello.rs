@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::codec::DecodeError;
-use moim_node::membership::{Hello, Proof};
+use moim_node::membership::{FeatureLevel, Hello, HelloRefused, Proof};
 use moim_node::wire::{self, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
@@ -36,6 +36,8 @@ pub(super) enum HelloError {
     OldStranger(NodeId),
     /// It has given a proof before, and is of a version now that gives none.
     OldAgain(NodeId),
+    /// The peer's protocol version is too old for the cluster's feature level.
+    BelowLevel(u16, FeatureLevel),
 }
 
 impl fmt::Display for HelloError {
@@ -51,6 +53,7 @@ impl fmt::Display for HelloError {
             }
             Self::Malformed(error) => write!(f, "its hello is malformed: {error}"),
             Self::Io(error) => error.fmt(f),
+            Self::BelowLevel(protocol, level) => HelloRefused::Level(*protocol, *level).fmt(f),
             Self::NoSecretHere => {
                 write!(f, "it asks for the cluster's secret, and this node has none: {SAME_SECRET}")
             }
@@ -82,6 +85,7 @@ impl HelloError {
                 | Self::OtherSecret
                 | Self::OldStranger(_)
                 | Self::OldAgain(_)
+                | Self::BelowLevel(..)
         )
     }
 }
@@ -128,6 +132,13 @@ pub(super) fn say_at_once(stream: &TcpStream, frames: &[u8]) -> Result<(), Hello
         Ok(_part) => Err(HelloError::Io(std::io::ErrorKind::WriteZero.into())),
         Err(error) => Err(HelloError::Io(error)),
     }
+}
+
+/// Sends a proof without waiting.
+pub(super) fn say_proof(stream: &TcpStream, proof: &Proof) -> Result<(), HelloError> {
+    let mut frame = Vec::new();
+    wire::encode_proof(proof, &mut frame);
+    say_at_once(stream, &frame)
 }
 
 async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, HelloError> {

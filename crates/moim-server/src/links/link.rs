@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
+use moim_node::Input;
 use moim_node::membership::Hello;
 use moim_node::message::Message;
 use moim_node::wire;
@@ -18,8 +19,8 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::frames::FrameBuffer;
+use super::introduction::PendingProof;
 use super::last_write::LastWrite;
-use super::secret::Expected;
 use super::{Dialed, Links, far};
 use crate::out::Out;
 
@@ -49,6 +50,13 @@ pub(super) struct Link {
     pub(super) is_far: bool,
     /// Whether the peer is in a cluster, by its hello.
     pub(super) has_cluster: bool,
+    /// The peer's protocol version.
+    pub(super) protocol: u16,
+    /// The hash of the peer's cluster settings.
+    pub(super) agreed: Option<u64>,
+    /// The peer address in the peer's hello.
+    pub(super) advertised: String,
+    pub(super) opened: Instant,
     /// Where the peer's end is, for the log.
     pub(super) address: String,
     /// What the peer said of itself, until the link stands.
@@ -101,6 +109,10 @@ impl Link {
             dialed,
             is_far,
             has_cluster: hello.cluster.is_some(),
+            protocol: hello.protocol,
+            agreed: hello.agreed,
+            advertised: hello.info.peer_address.clone(),
+            opened: Instant::now(),
             address,
             bundling: RefCell::new(Bundling::new(hello.protocol)),
             hello: RefCell::new(Some(hello)),
@@ -130,12 +142,12 @@ impl Link {
         self: &Rc<Self>,
         links: &Rc<Links>,
         mut reader: OwnedReadHalf,
-        owed: Option<Expected>,
+        owed: Option<PendingProof>,
     ) {
         let (link, owner) = (Rc::clone(self), Rc::clone(links));
         let reading = tokio::task::spawn_local(async move {
             let proven = match owed {
-                Some(expected) => owner.take_proof(&link, &mut reader, expected).await,
+                Some(pending) => owner.take_proof(&link, &mut reader, pending).await,
                 None => Ok(()),
             };
             let why = match proven {
@@ -281,6 +293,11 @@ impl Link {
                 Err(error) => return error.to_string(),
             }
             let malformed = frames.take(self.peer, &mut inputs).err();
+            if let Some(Input::Peer(_, Message::Duplicate { peer_address, known_ms })) =
+                inputs.first()
+            {
+                return links.on_duplicate(self.peer, peer_address.clone(), *known_ms);
+            }
             if !inputs.is_empty() {
                 links.stand(self);
             }

@@ -21,22 +21,24 @@
 //! and dialed again, or began anew (or when a hello was on its way for as long as a link may be silent): what was on its
 //! way over it is lost then, and the node hears that the peer went before it hears that it came.
 //!
-//! **Who may have one.** With the hellos both sides prove that they know the cluster's secret, if they have one (`trust`,
-//! `secret`). The dialing side sends its proof behind its hello, the accepting side in front of the pong, so this takes no
-//! longer. A stranger is never a link that stands, and the node does not hear of it.
+//! **Admission.** After the hellos, both sides prove that they know the cluster's secret, if there is
+//! one (`trust`, `secret`). A process with the id of a live peer is rejected (`duplicates`). The node
+//! never learns of a connection that fails these checks.
 //!
 //! Frames wait in the link's out buffer until the pass of the loop ends and leave in one write. Left out: encryption, lanes
 //! of different urgency.
 
 mod backoff;
 mod dial;
+mod duplicates;
 mod far;
 mod frames;
 mod hello;
+mod introduction;
 mod last_write;
 mod link;
 mod local;
-mod log;
+mod problems;
 mod secret;
 mod trust;
 mod welcome;
@@ -45,28 +47,30 @@ mod welcome;
 mod tests;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_node::Input;
+use moim_node::gossip::Duplicate;
 use moim_node::membership::{Hello, MemberInfo, Record};
 use moim_node::message::Message;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::warn;
 
+use self::duplicates::Runs;
 pub use self::far::Cut;
+use self::introduction::PendingProof;
 use self::last_write::LastWrite;
 use self::link::{Link, LinkId};
 use self::local::Local;
-use self::log::LogLimit;
-use self::secret::Expected;
 pub(crate) use self::trust::{PROVEN_MAX, ProofHistory, Trust};
 use crate::inbox::Inbox;
+use crate::log_limit::LogLimit;
 use crate::shards::Shard;
 use crate::stats::LinkStats;
 
@@ -121,6 +125,14 @@ pub(crate) struct Links {
     log: RefCell<LogLimit>,
     /// Why the last peer that was dialed is not linked, if one of the two does not trust the other.
     distrust: RefCell<Option<String>>,
+    started: Instant,
+    runs: RefCell<Runs>,
+    /// The addresses that have been dialed since the start, while a move is being checked.
+    tried: RefCell<BTreeSet<String>>,
+    /// Whether this node has started at a new address and does not yet know if it is a copy.
+    is_checking_move: Cell<bool>,
+    /// The earlier process with this node's id, if one was found.
+    duplicate: RefCell<Option<Duplicate>>,
 }
 
 impl std::fmt::Debug for Links {
@@ -129,9 +141,12 @@ impl std::fmt::Debug for Links {
     }
 }
 
-/// Says that a process claims to be a node of this server, which it is not.
-fn duplicate_id(node: NodeId) -> String {
-    format!("another process uses the identity of {node}: was a data directory copied?")
+/// Describes a process that has the id of a running node.
+fn duplicate_id(hello: &Hello) -> String {
+    let (node, address) = (hello.info.member.node, &hello.info.peer_address);
+    format!(
+        "the process at {address} has the id of running node {node}: a data directory was copied"
+    )
 }
 
 /// Who opened a connection.
@@ -174,6 +189,11 @@ impl Links {
             is_retired: Cell::new(false),
             log: RefCell::default(),
             distrust: RefCell::default(),
+            started: Instant::now(),
+            runs: RefCell::default(),
+            tried: RefCell::default(),
+            is_checking_move: Cell::new(false),
+            duplicate: RefCell::default(),
         })
     }
 
@@ -271,6 +291,7 @@ impl Links {
         if let Some(local) = self.local.get() {
             local.shard.introduce((self.hello)());
         }
+        self.trust.raise_level(record.level);
         let address = |info: &MemberInfo| (info.member.node, info.peer_address.clone());
         let before = self.members.replace(record.members.iter().map(address).collect());
         let has_gone = |named: &String| {
@@ -288,7 +309,10 @@ impl Links {
     pub(crate) fn disconnect(&self, peer: NodeId, why: &str) {
         self.refuse(peer);
         if self.log.borrow_mut().admits(&format!("peer {peer}"), why) {
-            warn!(%peer, "turned away: {why}");
+            warn!(%peer, "rejected a peer: {why}");
+        }
+        if self.members.borrow().is_empty() || self.members.borrow().contains_key(&peer) {
+            self.distrust.replace(Some(format!("node {peer} was rejected: {why}")));
         }
         if let Some((local, number)) = self.neighbour(peer) {
             return local.shard.refuse(number, why);
@@ -378,7 +402,7 @@ impl Links {
     /// are to be none. With it comes the proof that the other side still owes, if it owes one.
     fn admit(
         self: &Rc<Self>,
-        (stream, owed): (TcpStream, Option<Expected>),
+        (stream, owed): (TcpStream, Option<PendingProof>),
         hello: Hello,
         dialed: Dialed,
     ) -> bool {
@@ -421,13 +445,8 @@ impl Links {
         let Some(hello) = link.stand() else { return };
         self.connects.set(self.connects.get() + 1);
         self.distrust.replace(None);
-        let Link { peer, address, dialed, .. } = link;
-        let repeats = || !self.log.borrow_mut().admits(&format!("link to {peer}"), "connected");
-        if self.was_refused(*peer) && repeats() {
-            debug!(%peer, %address, ?dialed, "connected, though turned away lately");
-        } else {
-            info!(%peer, %address, ?dialed, "connected");
-        }
+        self.runs.borrow_mut().note(link.peer, link.run);
+        self.log_connected(link);
         self.inbox.push(Input::PeerUp(Box::new(hello)));
     }
 
@@ -446,35 +465,12 @@ impl Links {
         if !self.forget(link) {
             return;
         }
-        let Link { peer, address, .. } = link;
-        match (link.stands(), self.was_refused(*peer)) {
-            (false, _) => debug!(%peer, %address, "it did not take a connection: {why}"),
-            (true, true) => debug!(%peer, %address, "disconnected: {why}"),
-            (true, false) => info!(%peer, %address, "disconnected: {why}"),
-        }
+        self.log_disconnected(link, why);
         if link.stands() {
-            self.suspect_other_cluster(link);
-            self.inbox.push(Input::PeerDown(*peer));
+            self.explain_rejection(link);
+            self.inbox.push(Input::PeerDown(link.peer));
         }
         self.lost.notify_waiters();
-    }
-
-    /// Members close the connections of a node that they do not know, and cannot say why. Whoever is to found a cluster with them
-    /// has most often lost its identity.
-    fn suspect_other_cluster(&self, link: &Link) {
-        let own = (self.hello)();
-        if !link.has_cluster || own.cluster.is_some() || own.joins {
-            return;
-        }
-        let why = format!(
-            "the peer at {} is in a cluster that does not know this node: give this one its identity.toml back if it has \
-             lost it; otherwise let it join (node.join in place of node.found)",
-            link.address
-        );
-        if self.log.borrow_mut().admits("cluster", "does not know this node") {
-            warn!("{why}");
-        }
-        self.distrust.replace(Some(why));
     }
 
     /// Whether this was the link to its peer, which has none now.

@@ -1,23 +1,26 @@
-//! Whom this node takes for a node of its cluster.
+//! Decides which peers must prove the cluster's secret, and how.
 //!
-//! Where its port can be reached from other machines, that is who proves that it knows the cluster's secret. Members that
-//! run a version without proofs are let in for as long as they have never given one, so that a cluster can be upgraded
-//! node by node. Who has given one is remembered across restarts, and nobody gets in under its name without.
+//! A node that has a secret demands a proof from every peer, on any address. Two exceptions let a
+//! cluster be upgraded node by node, and both end when its feature level is raised:
+//!
+//! - A peer of release 2 proves the secret without a key exchange.
+//! - A member of release 1, which has no proofs, is admitted as long as it has never given one.
+//!   Nodes that have given a proof are remembered across restarts.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use moim_core::NodeId;
-use moim_node::membership::{Hello, PROOFS_SINCE, Proof};
+use moim_node::membership::{FeatureLevel, Hello, KEY_EXCHANGE_SINCE, PROOFS_SINCE, Proof};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::hello::HelloError;
-use super::secret::{Expected, Hellos, Secret, Speaker};
+use super::secret::{self, Expected, Hellos, KeyExchange, Secret, Speaker};
 
-/// Nodes that are remembered. A cluster has had ten times as many as it can have members by then, and everybody has to
-/// prove the secret from there on.
+/// The number of remembered nodes, which is ten times the largest cluster. Once it is reached, every
+/// peer must give a proof.
 pub(crate) const PROVEN_MAX: usize = 10_000;
 
 /// Durably records that a node has given a proof. It blocks, and its error is for the log.
@@ -29,97 +32,106 @@ pub(crate) struct ProofHistory {
     pub(crate) record: RecordProof,
 }
 
-/// What this node can prove, and whom it asks for proofs.
+/// This node's secrets, and the peers that have proven them.
 pub(crate) struct Trust {
-    /// The first is proven to others, any is accepted from them. Empty: there is no secret.
+    /// This node proves the first and accepts any. Empty if there is no secret.
     secrets: Vec<Secret>,
-    /// Whether its port can be reached from other machines.
-    is_exposed: bool,
+    /// The cluster's feature level, as far as this node knows it.
+    level: Cell<FeatureLevel>,
     proven: RefCell<BTreeSet<NodeId>>,
-    /// The same on disk.
+    /// Stores additions to `proven`.
     kept: Option<Arc<Mutex<RecordProof>>>,
-    /// Members that were let in without a proof, which is said once.
+    /// Members that were admitted without a proof. Each is logged once.
     unproven: RefCell<BTreeSet<NodeId>>,
 }
 
+/// How two nodes prove the secret to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    /// This node has no secret.
+    Impossible,
+    /// The peer is a member whose version has no proofs.
+    Waived,
+    /// The peer's version has proofs but no key exchange.
+    Direct,
+    /// Both nodes run a key exchange first.
+    KeyExchange,
+}
+
 impl Trust {
-    /// No secret: anybody is taken at their word.
+    /// Has no secret, and admits any peer.
     pub(crate) fn in_anybody() -> Self {
         Self {
             secrets: Vec::new(),
-            is_exposed: false,
+            level: Cell::new(FeatureLevel::BASE),
             proven: RefCell::default(),
             kept: None,
             unproven: RefCell::default(),
         }
     }
 
-    /// In whoever knows one of these secrets, of which this node proves the first. Who has given a proof before is in `kept`.
-    pub(crate) fn in_secrets(
-        texts: &[&str],
-        is_exposed: bool,
-        kept: impl Into<ProofHistory>,
-    ) -> Self {
+    /// Admits peers that know one of these secrets. `kept` lists the nodes that have given a proof.
+    pub(crate) fn in_secrets(texts: &[&str], kept: impl Into<ProofHistory>) -> Self {
         let ProofHistory { nodes, record } = kept.into();
         Self {
             secrets: texts.iter().map(|text| Secret::new(text)).collect(),
-            is_exposed,
             proven: RefCell::new(nodes),
             kept: Some(Arc::new(Mutex::new(record))),
-            unproven: RefCell::default(),
+            ..Self::in_anybody()
         }
     }
 
-    /// A challenge for the other side of a connection, if it is to prove that it knows the secret. `is_asked`: it has asked
-    /// first; then it has to as well.
-    pub(super) fn challenge(&self, is_asked: bool) -> Result<Option<[u8; 32]>, HelloError> {
-        if self.secrets.is_empty() || !(self.is_exposed || is_asked) {
-            return Ok(None);
-        }
-        let mut challenge = [0; 32];
-        getrandom::fill(&mut challenge)
-            .map_err(|error| HelloError::Io(std::io::Error::other(error.to_string())))?;
-        Ok(Some(challenge))
+    /// Records the cluster's feature level, which never goes down.
+    pub(super) fn raise_level(&self, level: FeatureLevel) {
+        self.level.set(self.level.get().max(level));
     }
 
-    /// What the other side is told that has asked for a proof.
-    pub(super) fn prove(&self, speaker: Speaker, hellos: Hellos<'_>) -> Proof {
-        self.secrets.first().map_or(Proof::NoSecret, |secret| secret.prove(speaker, hellos))
+    /// Returns a new challenge for a hello, if this node has a secret.
+    pub(super) fn challenge(&self) -> Result<Option<[u8; 32]>, HelloError> {
+        (!self.secrets.is_empty()).then(secret::random).transpose()
     }
 
-    /// The proof that a speaker owes who was given a challenge.
-    pub(super) fn expect(&self, speaker: Speaker, hellos: Hellos<'_>) -> Expected {
-        Expected::new(&self.secrets, speaker, hellos)
+    /// Returns this node's proof and the proofs to accept, for [`Method::Direct`].
+    pub(super) fn direct_proofs(&self, role: Speaker, hellos: Hellos<'_>) -> (Proof, Expected) {
+        let proof = self.secrets.first().map_or(Proof::NoSecret, |it| it.prove(role, hellos));
+        (proof, Expected::new(&self.secrets, role.other(), hellos))
     }
 
-    /// Whether somebody can give a proof. Who cannot is let in only as a member that never did, or where none is wanted.
-    pub(super) fn can_prove(&self, hello: &Hello, is_member: bool) -> Result<bool, HelloError> {
-        if hello.protocol >= PROOFS_SINCE {
-            return Ok(true);
+    /// Starts the exchange for [`Method::KeyExchange`].
+    pub(super) fn key_exchange(
+        &self,
+        role: Speaker,
+        hellos: Hellos<'_>,
+    ) -> Result<KeyExchange, HelloError> {
+        KeyExchange::new(&self.secrets, role, hellos)
+    }
+
+    /// Returns the method for the sender of a hello, or the reason why its version is too old.
+    pub(super) fn method(&self, hello: &Hello, is_member: bool) -> Result<Method, HelloError> {
+        let (node, level) = (hello.info.member.node, self.level.get());
+        match hello.protocol {
+            _ if self.secrets.is_empty() => Ok(Method::Impossible),
+            protocol if protocol < level.protocol() => Err(HelloError::BelowLevel(protocol, level)),
+            KEY_EXCHANGE_SINCE.. => Ok(Method::KeyExchange),
+            PROOFS_SINCE.. => Ok(Method::Direct),
+            _ if !is_member => Err(HelloError::OldStranger(node)),
+            _ if self.has_proven(node) => Err(HelloError::OldAgain(node)),
+            _ => {
+                if self.unproven.borrow_mut().insert(node) {
+                    info!(%node, "admitted a member without a proof of the secret, because its version has none; upgrade it");
+                }
+                Ok(Method::Waived)
+            }
         }
-        if self.secrets.is_empty() || !self.is_exposed {
-            return Ok(false);
-        }
-        let node = hello.info.member.node;
-        if !is_member {
-            return Err(HelloError::OldStranger(node));
-        }
-        if self.has_proven(node) {
-            return Err(HelloError::OldAgain(node));
-        }
-        if self.unproven.borrow_mut().insert(node) {
-            info!(%node, "let in without proof of the cluster's secret until it is upgraded: its version has none");
-        }
-        Ok(false)
     }
 
     fn has_proven(&self, node: NodeId) -> bool {
         let proven = self.proven.borrow();
-        // By then the upgrade to this version is long past.
+        // A cluster that has had this many members finished its upgrade long ago.
         proven.contains(&node) || proven.len() >= PROVEN_MAX
     }
 
-    /// Remembers that a node has given a proof, on disk before it is let in.
+    /// Durably records that a node has given a proof.
     pub(super) async fn remember(&self, node: NodeId) {
         if self.has_proven(node) {
             return;
@@ -128,7 +140,7 @@ impl Trust {
         let Some(kept) = self.kept.clone() else { return };
         let keep = move || kept.lock()(node);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(keep).await {
-            warn!(%node, "it cannot be noted that it has proven the cluster's secret: {error}");
+            warn!(%node, "failed to record that the node has proven the cluster's secret: {error}");
         }
     }
 }

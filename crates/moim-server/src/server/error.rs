@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use moim_node::BootError;
+use moim_node::gossip::Duplicate;
 use moim_storage::StorageError;
 
 use crate::config::ConfigError;
@@ -75,6 +76,14 @@ pub enum ServerError {
         data: PathBuf,
         /// What happened to the node, and which data it keeps.
         kept: String,
+    },
+    /// The data directory is a copy, and the original node is running.
+    #[error("{data}: {duplicate}")]
+    Copy {
+        /// The data directory.
+        data: PathBuf,
+        /// The process that runs the original.
+        duplicate: Duplicate,
     },
     /// What is on disk was damaged again and again.
     #[error(

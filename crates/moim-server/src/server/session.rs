@@ -100,6 +100,7 @@ pub(super) async fn serve(
     let mut stop = pin!(stop);
     let Parts { config, shared, own, engine, passed, boot, set_aside, notes, shard, stopping } =
         parts;
+    let former_address = boot.former_peer_address();
     let (mut session, mut turning) =
         NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping))?;
     let mut is_useless = false;
@@ -114,6 +115,7 @@ pub(super) async fn serve(
     session.set_aside = set_aside;
     session.open_peers(own.peer)?;
     session.meet();
+    session.check_move(former_address).await?;
     let (shard_inbox, shard_handle) =
         ShardInbox::new(session.handle.view(Node::hello), session.handle.mailbox());
     let mut clients = Clients::open(&session, (shared, own.cluster), shard_inbox)?;
@@ -284,6 +286,16 @@ impl NodeSession {
         } else if self.config.node.has_others() {
             info!(nodes = found.len(), "waiting for all nodes that found the cluster");
         }
+    }
+
+    /// Fails if this node has started at a new address while its original is still running.
+    async fn check_move(&self, former_address: Option<String>) -> Result<(), ServerError> {
+        let Some(former) = former_address else { return Ok(()) };
+        // A copy of a cluster of one server is a cluster of its own, unless it is told to join.
+        let members = self.handle.view(|node| node.record().map_or(0, |it| it.members.len()));
+        let original = (members > self.shard.count()).then_some(former.as_str());
+        let checked = self.links.check_move(original).await;
+        checked.map_err(|duplicate| ServerError::Copy { data: self.server_directory(), duplicate })
     }
 
     fn start_chores(&self) {
@@ -481,8 +493,7 @@ fn trust(node: &NodeConfig) -> Result<Trust, ServerError> {
     if secrets.is_empty() {
         return Ok(Trust::in_anybody());
     }
-    let is_exposed = !node.listen_peer.ip().is_loopback();
-    Ok(Trust::in_secrets(&secrets, is_exposed, Proven::read(&node.data_dir)?))
+    Ok(Trust::in_secrets(&secrets, Proven::read(&node.data_dir)?))
 }
 
 fn syncing(config: &Config) -> Syncing {

@@ -116,9 +116,9 @@ impl Cluster {
         node.running = opened.map(|server| server.spawn().unwrap());
     }
 
-    /// Another server under the identity of a node that runs, as when its directory was copied. It finds that out, and
-    /// serves no more.
-    pub(crate) fn start_copy(&self, number: usize) -> Running {
+    /// Opens a second server with the identity of a running node, but without its data. Once started, it learns that it
+    /// is a copy and stops serving.
+    pub(crate) fn open_copy(&self, number: usize) -> Server {
         let mut config = self.nodes[number].config.clone();
         let node = &mut config.node;
         let copy = self.directory.path().join("copy");
@@ -135,7 +135,7 @@ impl Cluster {
         ] {
             listen.set_port(0);
         }
-        Server::open(config).unwrap().spawn().unwrap()
+        Server::open(config).unwrap()
     }
 
     /// With what a node is started.

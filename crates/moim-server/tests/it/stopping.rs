@@ -41,10 +41,11 @@ fn a_node_that_stops_lets_nobody_in_while_others_are_still_there() {
 #[test]
 fn a_node_that_no_longer_serves_leaves_its_clients_to_the_others() {
     let cluster = Cluster::start(3);
-    let copy = cluster.start_copy(2);
+    let copy = cluster.open_copy(2);
     let at = copy.addresses();
     let mut client = TcpStream::connect(at.redis).unwrap();
     client.write_all(b"PING\r\n").unwrap();
+    let _running = copy.spawn().unwrap();
     let mut answers = Vec::new();
     client.read_to_end(&mut answers).unwrap();
     assert_eq!(answers, b"+PONG\r\n");

@@ -1,3 +1,4 @@
+mod copies;
 mod far;
 mod halfway;
 mod names;

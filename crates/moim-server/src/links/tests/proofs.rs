@@ -1,16 +1,17 @@
-//! Who gets a link where the port can be reached from other machines, and who does not.
+//! Tests of which peers get a link to a node that has a secret.
 
 use std::path::Path;
 
-use moim_node::membership::Proof;
+use moim_node::membership::{FeatureLevel, PROOFS_SINCE, Proof};
 
+use super::super::secret::{Expected, Hellos, Secret, Speaker};
 use super::*;
 use crate::server::proven::Proven;
 
 /// How long an end may take to close a connection that it does not want: longer than a hello may.
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 
-/// An end at a port that is exposed, as far as it knows. Secrets behind the first are accepted as well. Its disk is gone at
+/// An end with a secret. Secrets behind the first are accepted as well. Its disk is gone at
 /// once, which keeps nobody out.
 async fn exposed(id: u64, secrets: &str) -> Rc<End> {
     exposed_on(tempfile::tempdir().unwrap().path(), id, secrets).await
@@ -19,16 +20,20 @@ async fn exposed(id: u64, secrets: &str) -> Rc<End> {
 /// The same with a data directory, where who has proven the secret is kept.
 async fn exposed_on(disk: &Path, id: u64, secrets: &str) -> Rc<End> {
     let secrets: Vec<_> = secrets.split_whitespace().collect();
-    let trust = Trust::in_secrets(&secrets, true, Proven::read(disk).unwrap());
+    let trust = Trust::in_secrets(&secrets, Proven::read(disk).unwrap());
     End::with(trust, (id, id), "127.0.0.1:0").await
 }
 
 /// Makes this end a member of a cluster of 1, 2 and 3.
 fn in_cluster(end: &End) {
+    in_cluster_at(end, FeatureLevel::BASE);
+}
+
+fn in_cluster_at(end: &End, level: FeatureLevel) {
     let members: Vec<_> = (1..=3).map(|id| hello(id, id).info).collect();
     let ring = members.iter().map(|info| info.member.clone()).collect();
     let ring = Ring::found(PartitionCount::DEFAULT, ring, 2).unwrap();
-    end.links.adopt(&Record::new(1, ring, members));
+    end.links.adopt(&Record { level, ..Record::new(1, ring, members) });
     // Nobody is at those addresses.
     end.links.dial(&[]);
 }
@@ -71,15 +76,6 @@ fn who_knows_the_secret_is_linked_whoever_dials() {
         b.dial(&[&a]);
         until("they are linked", || a.linked(2) && b.linked(1)).await;
         assert_talking(&a, &b).await;
-        // One that cannot be reached from other machines asks for nothing, and proves what it is asked for.
-        let disk = tempfile::tempdir().unwrap();
-        let trust = Trust::in_secrets(&["s"], false, Proven::read(disk.path()).unwrap());
-        let inner = End::with(trust, (3, 3), "127.0.0.1:0").await;
-        inner.dial(&[&a]);
-        b.dial(&[&inner]);
-        until("they are linked", || inner.linked(1) && inner.linked(2)).await;
-        assert_talking(&inner, &a).await;
-        assert_talking(&inner, &b).await;
     });
 }
 
@@ -119,10 +115,10 @@ fn who_has_another_secret_or_none_is_not_and_both_sides_say_why() {
 }
 
 #[test]
-fn a_proof_is_worth_nothing_to_who_sends_it_back_or_says_it_again() {
+fn reflected_and_replayed_proofs_are_rejected() {
     run(async {
         let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
-        // Somebody between them, who writes down what `b` says.
+        // A proxy records the handshake of `b`, up to its codes.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         b.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
         let (mut near, _) = listener.accept().await.unwrap();
@@ -130,19 +126,71 @@ fn a_proof_is_worth_nothing_to_who_sends_it_back_or_says_it_again() {
         let of_a = hello::hear(&mut far).await.unwrap();
         near.write_all(&of_a.frame).await.unwrap();
         let of_b = hello::hear(&mut near).await.unwrap();
-        let proof = proof_frame(&hello::hear_proof(&mut near).await.unwrap());
         b.links.dial(&[]);
+        let shares = proof_frame(&hello::hear_proof(&mut near).await.unwrap());
+        far.write_all(&[&of_b.frame[..], &shares].concat()).await.unwrap();
+        near.write_all(&proof_frame(&hello::hear_proof(&mut far).await.unwrap())).await.unwrap();
+        let codes = proof_frame(&hello::hear_proof(&mut near).await.unwrap());
         drop(far);
-        let recorded = [&of_b.frame[..], &proof].concat();
-        let refused = proof_frame(&Proof::OtherSecret);
-        assert_eq!(answer_to(&a, |_| recorded).await, refused, "said again");
-        // To `b` itself, as the proof that the accepting side owes it.
-        near.write_all(&proof).await.unwrap();
-        near.write_all(&frame(&Message::Pong)).await.unwrap();
-        assert_eq!(near.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a word");
+        // The codes go back to `b` as if they were those of the accepting side.
+        near.write_all(&[&codes[..], &frame(&Message::Pong)].concat()).await.unwrap();
+        assert_eq!(near.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a reply");
         assert!(b.links.log.borrow().has_said("another secret"));
+        let replayed = answer_to(&a, |_| [&of_b.frame[..], &shares, &codes].concat()).await;
+        assert!(replayed.ends_with(&proof_frame(&Proof::OtherSecret)));
         assert_nobody_came(&a).await;
         assert_nobody_came(&b).await;
+    });
+}
+
+fn of_release_2(id: u64, challenge: Option<[u8; 32]>) -> SentHello {
+    SentHello::new(Hello { protocol: PROOFS_SINCE, challenge, ..hello(id, id) })
+}
+
+#[test]
+fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
+    run(async {
+        let (a, secret) = (exposed(1, "s").await, [Secret::new("s")]);
+        in_cluster(&a);
+        let mut stream = TcpStream::connect(&a.address).await.unwrap();
+        let (theirs, own) =
+            (hello::hear(&mut stream).await.unwrap(), of_release_2(2, Some([7; 32])));
+        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame };
+        let proof = proof_frame(&secret[0].prove(Speaker::Dialing, hellos));
+        stream.write_all(&[&own.frame[..], &proof].concat()).await.unwrap();
+        let answer = hello::hear_proof(&mut stream).await.unwrap();
+        Expected::new(&secret, Speaker::Accepting, hellos).check(&answer).unwrap();
+        until("the dialing peer is linked", || a.linked(2)).await;
+
+        // On loopback, release 2 sends no challenge but answers one.
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
+        let ((mut stream, _), own) = (listener.accept().await.unwrap(), of_release_2(3, None));
+        stream.write_all(&own.frame).await.unwrap();
+        let theirs = hello::hear(&mut stream).await.unwrap();
+        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame };
+        let proof = proof_frame(&secret[0].prove(Speaker::Accepting, hellos));
+        stream.write_all(&[proof, frame(&Message::Pong)].concat()).await.unwrap();
+        until("the dialed peer is linked", || a.linked(3)).await;
+    });
+}
+
+#[test]
+fn older_versions_get_neither_a_link_nor_a_proof_once_the_level_is_raised() {
+    run(async {
+        let a = exposed(1, "s").await;
+        in_cluster_at(&a, FeatureLevel::STEPS);
+        for old in [of_old(2), of_release_2(2, Some([7; 32]))] {
+            assert!(answer_to(&a, |_| old.frame.to_vec()).await.is_empty());
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(&old.frame).await.unwrap();
+            assert_eq!(stream.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a reply");
+        }
+        a.links.dial(&[]);
+        assert!(a.links.log.borrow().has_said("upgrade that node"));
+        assert_nobody_came(&a).await;
     });
 }
 

@@ -1,0 +1,92 @@
+//! The dialing side of a new connection: its hello, and the proofs of the secret.
+
+use moim_node::membership::{Hello, Proof};
+use moim_node::wire;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
+
+use super::Links;
+use super::hello::{self, HelloError, SentHello};
+use super::link::Link;
+use super::secret::{Expected, Hellos, KeyExchange, Speaker};
+use super::trust::Method;
+
+/// The part of the proofs that remains after the dialing side has sent its hello.
+pub(super) enum PendingProof {
+    /// The peer's proof is due.
+    Direct(Expected),
+    /// The peer's shares are due, followed by the proofs of both sides.
+    KeyExchange(KeyExchange),
+}
+
+impl PendingProof {
+    /// Completes the proofs.
+    pub(super) async fn complete(self, reader: &mut OwnedReadHalf) -> Result<(), HelloError> {
+        hello::in_time(async {
+            let expected = match self {
+                Self::Direct(expected) => expected,
+                Self::KeyExchange(exchange) => {
+                    let (proof, expected) = exchange.finish(&hello::hear_proof(reader).await?)?;
+                    hello::say_proof(reader.as_ref(), &proof)?;
+                    expected
+                }
+            };
+            expected.check(&hello::hear_proof(reader).await?)
+        })
+        .await
+    }
+}
+
+impl Links {
+    /// Answers the peer's hello with this node's, and with the first step of the proofs.
+    pub(super) fn introduce(
+        &self,
+        stream: &TcpStream,
+        theirs: &SentHello,
+    ) -> Result<Option<PendingProof>, HelloError> {
+        let is_asked = theirs.hello.challenge.is_some();
+        let method = self.proof_method(&theirs.hello)?;
+        let challenge = if method == Method::Waived { None } else { self.trust.challenge()? };
+        let own = SentHello::new(Hello { challenge, ..(self.hello)() });
+        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame };
+        let (proof, pending) = match method {
+            Method::Waived => (None, None),
+            Method::Impossible => (Some(Proof::NoSecret), None),
+            Method::Direct => {
+                let (proof, expected) = self.trust.direct_proofs(Speaker::Dialing, hellos);
+                (Some(proof), Some(PendingProof::Direct(expected)))
+            }
+            Method::KeyExchange => {
+                let exchange = self.trust.key_exchange(Speaker::Dialing, hellos)?;
+                (Some(exchange.shares()), Some(PendingProof::KeyExchange(exchange)))
+            }
+        };
+        let mut frames = own.frame.to_vec();
+        if let Some(proof) = proof.filter(|_| is_asked) {
+            wire::encode_proof(&proof, &mut frames);
+        }
+        // A node without the secret sends its hello too, so that the peer can log the reason.
+        hello::say_at_once(stream, &frames)?;
+        if is_asked && method == Method::Impossible {
+            return Err(HelloError::NoSecretHere);
+        }
+        Ok(pending)
+    }
+
+    /// Completes the proofs on a link that this node dialed, before anything else is read from it.
+    pub(super) async fn take_proof(
+        &self,
+        link: &Link,
+        reader: &mut OwnedReadHalf,
+        pending: PendingProof,
+    ) -> Result<(), HelloError> {
+        let proven = pending.complete(reader).await;
+        match &proven {
+            Ok(()) => self.trust.remember(link.peer).await,
+            // The peer may have preferred another connection.
+            Err(HelloError::Closed) => {}
+            Err(why) => self.log_handshake_failure(&link.address, why),
+        }
+        proven
+    }
+}
