@@ -6,6 +6,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tracing::warn;
 
+use crate::log_limit::LogLimit;
+
 /// The wait after the system had no room for a connection: some must close before it makes sense to try again.
 const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
 
@@ -15,11 +17,10 @@ pub(crate) async fn accept_forever(
     port: &str,
     mut serve: impl FnMut(TcpStream),
 ) {
-    let mut failing = false;
+    let mut log = LogLimit::default();
     loop {
         match listener.accept().await {
             Ok((stream, _address)) => {
-                failing = false;
                 match stream.set_nodelay(true) {
                     Ok(()) => serve(stream),
                     // The client has gone again.
@@ -29,10 +30,9 @@ pub(crate) async fn accept_forever(
             // The client went away while it waited in the queue.
             Err(error) if is_clients_own(error.kind()) => {}
             Err(error) => {
-                if !failing {
+                if log.admits(port, &error.to_string()) {
                     warn!(port, "cannot accept connections: {error}; trying on");
                 }
-                failing = true;
                 tokio::time::sleep(NO_ROOM_WAIT).await;
             }
         }

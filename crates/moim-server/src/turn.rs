@@ -16,6 +16,7 @@ use tracing::error;
 use crate::disk::Disk;
 use crate::handle::{NodeHandle, ReplyCallback};
 use crate::links::Links;
+use crate::log_limit::LogLimit;
 
 /// Turns in one pass, when effects are answered at once (a read that needs no disk, a memory engine). Beyond it the
 /// rest waits for the next pass, so that no chain of answers keeps connections from being read.
@@ -56,11 +57,17 @@ pub(crate) struct LevelMark {
     write: Box<dyn Fn(FeatureLevel) -> Result<(), String>>,
     written: FeatureLevel,
     retry_mono_ms: u64,
+    log: LogLimit,
 }
 
 impl LevelMark {
     pub(crate) fn new(write: impl Fn(FeatureLevel) -> Result<(), String> + 'static) -> Self {
-        Self { write: Box::new(write), written: FeatureLevel::BASE, retry_mono_ms: 0 }
+        Self {
+            write: Box::new(write),
+            written: FeatureLevel::BASE,
+            retry_mono_ms: 0,
+            log: LogLimit::default(),
+        }
     }
 
     /// A failure does not stop the node: an older version still refuses to start, because it cannot read the cluster record.
@@ -71,9 +78,11 @@ impl LevelMark {
         match (self.write)(level) {
             Ok(()) => self.written = level,
             Err(why) => {
-                error!(
-                    "failed to mark the data directory with feature level {level}; retrying: {why}"
-                );
+                if self.log.admits("mark", &why) {
+                    error!(
+                        "failed to mark the data directory with feature level {level}; retrying: {why}"
+                    );
+                }
                 self.retry_mono_ms = mono_ms + MARK_RETRY_MS;
             }
         }

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use moim_server::config::read_password;
+use moim_server::config::{hidden_characters, read_password};
 
 use crate::ending::Trouble;
+use crate::print;
 
 /// Where the node is, if nobody says.
 pub(crate) const ADDRESS_DEFAULT: &str = "127.0.0.1:7379";
@@ -42,8 +43,12 @@ impl Connection {
     /// The password, from wherever it is.
     pub(crate) fn secret(&self) -> Result<Option<String>, Trouble> {
         let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
-        let password = read_password(path);
-        password.map(Some).map_err(|what| Trouble::usage(format!("--password-file {what}")))
+        let password = read_password(path)
+            .map_err(|what| Trouble::usage(format!("--password-file {what}")))?;
+        if let Some(found) = hidden_characters(&password) {
+            print::note(&format!("warning: {}: {found}", path.display()));
+        }
+        Ok(Some(password))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use moim_server::config::{Config, Overrides};
+use moim_server::config::{Config, Overrides, process_environment};
 
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -73,9 +73,13 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) fn run(self) -> Ended {
         let overrides = self.overrides()?;
-        let config = Config::load(&overrides, environment())
+        let config = process_environment()
+            .and_then(|environment| Config::load(&overrides, environment))
             .map_err(|error| Trouble::usage(format!("configuration: {error}")))?;
         if self.print_config {
+            for warning in config.warnings() {
+                print::note(&format!("warning: {warning}"));
+            }
             print::raw(config.print().as_bytes())?;
             return Ok(Ending::Done);
         }
@@ -128,12 +132,6 @@ impl Arguments {
         }
         Ok(overrides)
     }
-}
-
-/// Variables that are text; others cannot be ours.
-fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ fn has_words(name: &str, part: &str) -> bool {
 }
 
 /// How many letters must be inserted, removed, replaced or swapped with their neighbour to make one text of the other.
-fn distance(from: &str, to: &str) -> usize {
+pub(super) fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // cost[i][j]: of making the first j letters of `to` of the first i of `from`.
     let mut cost = vec![vec![0; to.len() + 1]; from.len() + 1];

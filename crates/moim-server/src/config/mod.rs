@@ -6,7 +6,9 @@
 
 mod check;
 mod cluster_file;
+mod environment;
 mod error;
+mod ineffective;
 mod keys;
 mod memory;
 mod namespaces;
@@ -28,17 +30,22 @@ use moim_node::options::Options;
 use toml::{Table, Value};
 
 pub(crate) use self::cluster_file::{format_settings, parse_settings};
+pub use self::environment::{PASSWORD_VARIABLES, process_environment};
 pub use self::error::ConfigError;
 use self::keys::KEYS;
 pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
 pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
-pub use self::text_file::{read_password, read_text};
+pub use self::text_file::{hidden_characters, read_password, read_text};
 pub use crate::allowance::Allowance;
 
 /// The file that is read when none is named, if it is there.
 pub const FILE_DEFAULT: &str = "moim.toml";
+
+/// Settings that protect the server or decide its cluster, and that an empty value turns off.
+const OFF_WHEN_EMPTY: [&str; 5] =
+    ["node.password", "node.password_file", "node.peer_secret_file", "node.found", "node.join"];
 
 /// The configuration of a server.
 #[derive(Clone, Debug, Default, Eq)]
@@ -49,6 +56,7 @@ pub struct Config {
     pub node: NodeConfig,
     /// The keys that the operator set, such as `cluster.n` or `cluster.namespaces.carts`.
     explicit: BTreeSet<String>,
+    warnings: Vec<String>,
 }
 
 /// Configurations are equal if they have the same values, however those were set.
@@ -270,13 +278,16 @@ impl Config {
             }
             None => {}
         }
-        config.read_environment(environment)?;
+        let environment: Vec<_> = environment.into_iter().collect();
+        config.read_environment(&environment)?;
         for (flag, key, text) in &overrides.settings {
-            config.set_text(key, text).map_err(|what| ConfigError::new(flag, what))?;
+            config.set_from(flag, key, text)?;
         }
         for text in &overrides.namespaces {
             config.add_namespace(text).map_err(|what| ConfigError::new("--namespace", what))?;
         }
+        let has_file = overrides.file.is_some() || Path::new(FILE_DEFAULT).exists();
+        config.review_environment(&environment, has_file)?;
         if config.node.memory_bytes == 0 {
             config.node.memory_bytes = memory::budget(allowance, config.node.shards);
         }
@@ -287,6 +298,7 @@ impl Config {
     /// Reads the files of secrets, checks everything.
     fn finish(&mut self) -> Result<(), ConfigError> {
         let node = &mut self.node;
+        let given_password = node.password.clone();
         let files = [
             ("node.password_file", &node.password_file, &mut node.password),
             ("node.peer_secret_file", &node.peer_secret_file, &mut node.peer_secret),
@@ -297,7 +309,17 @@ impl Config {
                 *secret = read_password(file).map_err(|what| ConfigError::new(key, what))?;
             }
         }
+        if !given_password.is_empty() && given_password != self.node.password {
+            self.warnings
+                .push("ignoring node.password: node.password_file overrides it".to_owned());
+        }
+        self.warnings.extend(ineffective::warnings(self));
         check::check(self)
+    }
+
+    /// Returns a warning for each setting or variable that has no effect or looks like a mistake.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
@@ -324,31 +346,19 @@ impl Config {
         Ok(())
     }
 
-    fn read_environment(
-        &mut self,
-        environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(), ConfigError> {
-        for (name, text) in environment {
-            // Other variables of this prefix belong to the commands of clients.
-            if !["MOIM_NODE_", "MOIM_CLUSTER_"].iter().any(|prefix| name.starts_with(prefix)) {
-                continue;
+    /// Sets a key from a flag or variable, which `source` names.
+    fn set_from(&mut self, source: &str, path: &str, text: &str) -> Result<(), ConfigError> {
+        // An unset shell variable expands to nothing, and the setting is then off.
+        if text.is_empty() && OFF_WHEN_EMPTY.contains(&path) {
+            if source == "--password-file" {
+                return Err(ConfigError::new(
+                    source,
+                    "the file name is empty: name a file, or omit the flag",
+                ));
             }
-            let at = |what| ConfigError::new(&name, what);
-            if name == "MOIM_CLUSTER_NAMESPACES" {
-                for namespace in text.split_whitespace() {
-                    self.add_namespace(namespace).map_err(at)?;
-                }
-                continue;
-            }
-            match KEYS.iter().find(|key| key.variable() == name) {
-                Some(key) => self.set_text(&key.path(), &text).map_err(at)?,
-                None if is_of_a_service(&name, &text) => {}
-                None => {
-                    return Err(at(error::unknown(&name, KEYS.iter().map(keys::Key::variable))));
-                }
-            }
+            self.warnings.push(format!("{source} is empty, so it does not set {path}"));
         }
-        Ok(())
+        self.set_text(path, text).map_err(|what| ConfigError::new(source, what))
     }
 
     fn set(&mut self, path: &str, value: &Value) -> Result<(), String> {
@@ -370,26 +380,6 @@ impl Config {
     pub(crate) fn of_shard(&self, shard: u32) -> Self {
         Self { node: self.node.of_shard(shard), ..self.clone() }
     }
-}
-
-/// Whether a variable is one of those that Kubernetes sets for every Service, here for one whose name begins with
-/// `moim-node` or `moim-cluster`: `…_SERVICE_HOST`, `…_SERVICE_PORT`, `…_SERVICE_PORT_HTTP`, `…_PORT=tcp://…`,
-/// `…_PORT_6379_TCP_ADDR`.
-fn is_of_a_service(name: &str, text: &str) -> bool {
-    const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
-    let is_port = |rest: &str| {
-        let (port, protocol) = rest.split_once('_').unwrap_or_default();
-        port.parse::<u16>().is_ok() && PROTOCOLS.iter().any(|known| protocol.starts_with(known))
-    };
-    let is_address = || {
-        let protocol = text.split_once("://").map(|(protocol, _)| protocol.to_ascii_uppercase());
-        protocol.is_some_and(|protocol| PROTOCOLS.contains(&protocol.as_str()))
-    };
-    name.ends_with("_SERVICE_HOST")
-        || name.ends_with("_SERVICE_PORT")
-        || name.contains("_SERVICE_PORT_")
-        || (name.ends_with("_PORT") && is_address())
-        || name.match_indices("_PORT_").any(|(at, found)| is_port(&name[at + found.len()..]))
 }
 
 /// What is wrong with a name that is no table's: most often it is a setting's, with no table above it.

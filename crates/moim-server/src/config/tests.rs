@@ -294,6 +294,37 @@ fn an_empty_password_file_is_no_password() {
 }
 
 #[test]
+fn settings_without_effect_cause_warnings() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("password");
+    std::fs::write(&path, "s3cret \r\n").unwrap();
+    let file = format!("password_file = '{}'", path.display());
+    for (text, warning) in [
+        ("durability_interval_ms = 5", "ignoring node.durability_interval_ms"),
+        ("engine = 'memory'\ndurability = 'os'", "ignoring node.durability:"),
+        (&format!("password = 'p'\n{file}"), "ignoring node.password:"),
+        (&file, "node.password_file: the secret ends with a space"),
+    ] {
+        let config = from_toml(&format!("[node]\n{text}")).unwrap();
+        assert!(config.warnings()[0].starts_with(warning), "{:?}", config.warnings());
+    }
+    assert_eq!(from_toml(&format!("[node]\n{file}")).unwrap().node.password, "s3cret ");
+    assert_eq!(from_toml(&Config::default().print()).unwrap().warnings(), [""; 0]);
+}
+
+#[test]
+fn an_empty_flag_or_variable_does_not_silently_turn_off_the_password() {
+    let mut overrides = Overrides::new();
+    overrides.set("--password-file", "node.password_file", "");
+    assert!(load(&overrides, &[]).unwrap_err().contains("the file name is empty"));
+    let config = load(&Overrides::new(), &[("MOIM_NODE_PASSWORD", "")]).unwrap();
+    assert_eq!(
+        config.warnings(),
+        ["MOIM_NODE_PASSWORD is empty, so it does not set node.password"]
+    );
+}
+
+#[test]
 fn what_is_advertised_has_no_port() {
     for host in ["10.0.0.1:8379", "db1:8379", "[fd00::1]:8379", "http://db1"] {
         for key in ["advertise_client", "advertise_peer"] {

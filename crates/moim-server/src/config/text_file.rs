@@ -23,6 +23,25 @@ pub fn read_password(path: &Path) -> Result<String, String> {
     password.map_err(|what| format!("{}: {what}", path.display()))
 }
 
+/// Describes characters in a secret that people do not see and rarely intend. They stay part of the
+/// secret, because clients and other nodes may already use it as it is.
+pub fn hidden_characters(secret: &str) -> Option<String> {
+    // Zero-width characters, a byte-order mark and a no-break space, as pasted from a web page.
+    let is_invisible = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{a0}' | '\u{200b}'..='\u{200f}' | '\u{feff}')
+    };
+    let found = match () {
+        () if secret.contains(['\r', '\n']) => "contains a line break",
+        () if secret.ends_with(char::is_whitespace) => "ends with a space or tab",
+        () if secret.starts_with(char::is_whitespace) => "begins with a space or tab",
+        () if secret.contains(is_invisible) => "contains an invisible character",
+        () => return None,
+    };
+    Some(format!(
+        "the secret {found}, which counts as part of it; remove that if it is not intended"
+    ))
+}
+
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks();
@@ -108,6 +127,16 @@ mod tests {
         assert!(refused(b"\xff\xfe\0\0a\0\0\0").contains("save it as UTF-8"));
         assert!(refused(b"\xff\xfea").contains("begins as UTF-16"));
         assert!(refused(b"\xff\xfe\0\xd8").contains("begins as UTF-16"));
+    }
+
+    #[test]
+    fn hidden_characters_are_reported_without_the_secret() {
+        for secret in
+            ["s3cret ", "s3cret\t", " s3cret", "s3\ncret", "s3\u{200b}cret", "s3\u{a0}cret"]
+        {
+            assert!(!hidden_characters(secret).unwrap().contains("s3"), "{secret:?}");
+        }
+        assert_eq!(["", "two words", "비밀"].map(hidden_characters), [None, None, None]);
     }
 
     #[test]

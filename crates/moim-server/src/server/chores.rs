@@ -12,6 +12,7 @@ use super::directory::Notes;
 use super::engine::PassedTime;
 use crate::disk::{CompactionLimiter, JUDGE_EVERY};
 use crate::handle::NodeHandle;
+use crate::log_limit::LogLimit;
 
 /// How often it is looked whether the node has become ready.
 const LOOK: Duration = Duration::from_millis(10);
@@ -39,12 +40,15 @@ pub(super) async fn pass_time(handle: NodeHandle, passed: PassedTime) {
 
 /// A memory engine has no threads that would do it.
 pub(super) async fn reclaim(engine: Arc<dyn Engine>) {
+    let mut log = LogLimit::default();
     loop {
         sleep(RECLAIM_EVERY).await;
         let entries = engine.stats().keys_estimate / RECLAIM_PART + 1;
         // Clients are served in between.
         for _ in 0..entries.div_ceil(RECLAIM_ENTRIES.into()) {
-            if let Err(error) = engine.reclaim(RECLAIM_ENTRIES.into()) {
+            if let Err(error) = engine.reclaim(RECLAIM_ENTRIES.into())
+                && log.admits("reclaim", "failed")
+            {
                 error!("expired values are not given back: {error}");
             }
             tokio::task::yield_now().await;

@@ -74,6 +74,9 @@ impl std::fmt::Debug for Server {
 pub fn run(mut config: Config) -> Result<(), ServerError> {
     start_log();
     file_size::handle_limit();
+    for warning in config.warnings() {
+        warn!("{warning}");
+    }
     descriptors::provide(&mut config.node);
     compare_memory(config.node.memory_bytes);
     if config.node.memory_bytes < LARGE_PAGES_FROM_BYTES {

@@ -35,6 +35,7 @@ use crate::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room
 use crate::handle::NodeHandle;
 use crate::inbox::Inbox;
 use crate::links::{Links, Trust};
+use crate::log_limit::LogLimit;
 use crate::one_slot;
 use crate::shards::Shard;
 use crate::stats::DiskStats;
@@ -46,8 +47,8 @@ pub const HAS_LEFT: &str = "this node has left the cluster";
 /// How long a node that has left waits for clients who say nothing: peers serve what it forwards for five seconds.
 const LEFT_LINGER_MAX: Duration = Duration::from_secs(3);
 
-/// How often a node that has left says what it still waits for.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+/// How long a node that has left waits for its hints to be delivered before it logs that.
+const HAND_OVER_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// How often it is looked whether there is nothing more to wait for.
 const LOOK: Duration = Duration::from_millis(10);
@@ -364,7 +365,7 @@ impl NodeSession {
 
     /// Waits until others have what the nodes of this server took for them while they did not know that they had left.
     async fn hand_over(&self) {
-        let mut told = Instant::now();
+        let (begun, mut log) = (Instant::now(), LogLimit::default());
         self.handle.view(Node::removal).inspect(removal::log_progress);
         loop {
             let hints = self.hints().await;
@@ -374,8 +375,7 @@ impl NodeSession {
             if self.shard.settle(hints == 0 && unfinished.is_none()) {
                 return;
             }
-            if told.elapsed() > TELL_EVERY {
-                told = Instant::now();
+            if begun.elapsed() > HAND_OVER_LOG_DELAY && log.admits("hand-over", "waiting") {
                 if let Some(removal) = &unfinished {
                     removal::log_progress(removal);
                 } else if hints > 0 {
@@ -422,12 +422,15 @@ impl NodeSession {
     /// Waits until the engine is found damaged and is better replaced. While it can still be written to, that waits for
     /// all other members: what is not damaged is served meanwhile, and they may lack what this node still has.
     async fn ruin(&self) -> StorageError {
+        let mut log = LogLimit::default();
         loop {
             let Damage { error, is_final } = self.faults.next_damage().await;
             if !engine::may_be_filled(&self.config) {
-                error!(
-                    "{error}; node.found names no others to be filled from: reads of what is damaged fail"
-                );
+                if log.admits("engine", "damaged") {
+                    error!(
+                        "{error}; reads of the damaged data fail, and node.found and node.join name no other server to refill from"
+                    );
+                }
                 continue;
             }
             if is_final {

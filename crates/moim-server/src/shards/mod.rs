@@ -24,6 +24,7 @@ use tracing::info;
 
 pub(crate) use self::task::ShardTask;
 use crate::inbox::Mailbox;
+use crate::log_limit::LogLimit;
 
 /// Bytes of messages that may wait for a node that does not take them, as of a connection. What comes on top of that
 /// closes the link; what one pass of the sender's loop has for a node may exceed it, as the largest object does.
@@ -68,6 +69,7 @@ struct Pair {
     /// The mailbox of the smaller number, and of the greater.
     link: Option<[Arc<Mailbox>; 2]>,
     refused_until: Option<Instant>,
+    log: LogLimit,
 }
 
 /// One node's place among those of its server. Without others for a server of one.
@@ -187,8 +189,10 @@ impl Shard {
         let nodes = (low.hello.info.member.node, high.hello.info.member.node);
         low.mailbox.push(Input::PeerUp(Box::new(high.hello)));
         high.mailbox.push(Input::PeerUp(Box::new(low.hello)));
-        *pair = Pair { link: Some([low.mailbox, high.mailbox]), refused_until: None };
-        info!(nodes = %format_args!("{}, {}", nodes.0, nodes.1), "connected to another node of this server");
+        (pair.link, pair.refused_until) = (Some([low.mailbox, high.mailbox]), None);
+        if pair.log.admits("link", "connected") {
+            info!(nodes = %format_args!("{}, {}", nodes.0, nodes.1), "connected to another node of this server");
+        }
     }
 
     /// Whether messages reach the other node.
@@ -240,7 +244,9 @@ impl Shard {
         let Some([low, high]) = pair.link.take() else { return };
         low.push(Input::PeerDown(nodes[self.number.max(other)]));
         high.push(Input::PeerDown(nodes[self.number.min(other)]));
-        info!(peer = %nodes[other], "disconnected from another node of this server: {why}");
+        if pair.log.admits("link", why) {
+            info!(peer = %nodes[other], "disconnected from another node of this server: {why}");
+        }
     }
 
     /// Hands a client's connection to another node; gives it back if that is not there or has too many on their way.

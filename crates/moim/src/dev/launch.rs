@@ -47,7 +47,17 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
     std::fs::create_dir_all(&directory).map_err(fault)?;
     let log = File::options().create(true).append(true).open(home.log(number)).map_err(fault)?;
     let log_from = log.metadata().map_err(fault)?.len();
-    let child = Command::new(std::env::current_exe().map_err(fault)?)
+    let mut command = Command::new(std::env::current_exe().map_err(fault)?);
+    // These variables are exported for the client commands, usually for another cluster.
+    for (variable, _) in moim_server::config::PASSWORD_VARIABLES {
+        command.env_remove(variable);
+        if number == 1 && std::env::var_os(variable).is_some() {
+            print::note(&format!(
+                "warning: the nodes of `moim dev` do not take their password from {variable}"
+            ));
+        }
+    }
+    let child = command
         .args(plan.arguments(number, &directory))
         // A moim.toml where the command was given is meant for another server.
         .current_dir(&directory)

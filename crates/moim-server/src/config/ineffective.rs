@@ -1,0 +1,37 @@
+//! Finds settings that are valid but have no effect, or probably not the intended one.
+
+use super::text_file::hidden_characters;
+use super::{Config, DurabilityKind, EngineKind, NodeConfig};
+
+/// Returns a warning for each such setting. The files of secrets must have been read.
+pub(super) fn warnings(config: &Config) -> Vec<String> {
+    let (node, default) = (&config.node, NodeConfig::default());
+    let mut warnings = Vec::new();
+    let has_interval = node.durability_interval_ms != default.durability_interval_ms;
+    if has_interval && node.durability != DurabilityKind::Interval {
+        warnings.push(
+            "ignoring node.durability_interval_ms: it applies only with node.durability = 'interval'"
+                .to_owned(),
+        );
+    }
+    let of_disk = [
+        ("durability", node.durability != default.durability),
+        ("log_rest_ms", node.log_rest_ms != default.log_rest_ms),
+        ("memtable_bytes", node.memtable_bytes != default.memtable_bytes),
+        ("disk_used_percent_max", node.disk_used_percent_max != default.disk_used_percent_max),
+    ];
+    let unused = of_disk.iter().filter(|(_, is_set)| *is_set && node.engine == EngineKind::Memory);
+    warnings.extend(unused.map(|(name, _)| {
+        format!("ignoring node.{name}: node.engine = 'memory' does not use the disk")
+    }));
+    let has_file = !node.password_file.as_os_str().is_empty();
+    let secrets = [
+        (if has_file { "node.password_file" } else { "node.password" }, &node.password),
+        ("node.peer_secret_file", &node.peer_secret),
+        ("node.peer_secret_also_file", &node.peer_secret_also),
+    ];
+    for (key, secret) in secrets {
+        warnings.extend(hidden_characters(secret).map(|found| format!("{key}: {found}")));
+    }
+    warnings
+}
