@@ -337,6 +337,9 @@ fn start_server(directory: &Path, cluster: &Observer) -> Result<Started, Trouble
     let process = Command::new(std::env::current_exe().map_err(fault)?)
         .args(words)
         .args(["--dc", &dc, "--zone", &zone])
+        // The path may be relative, and the server runs in another directory.
+        .env_remove("MOIM_PASSWORD_FILE")
+        .envs(cluster.node().password().map(|password| ("MOIM_PASSWORD", password)))
         .current_dir(&directory)
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(fault)?)

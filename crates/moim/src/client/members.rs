@@ -163,8 +163,18 @@ pub(crate) fn find<'a>(nodes: &'a Nodes, named: &str) -> Result<&'a document::No
         let document::Addresses { redis, cluster, http, peer } = &it.addresses;
         [redis, cluster, http, peer].contains(&&named.to_owned())
     };
-    if let Some(found) = all.iter().find(|it| it.node == named).or_else(|| all.iter().find(is_at)) {
+    if let Some(found) = all.iter().find(|it| it.node == named) {
         return Ok(found);
+    }
+    if let Some(first) = all.iter().find(is_at) {
+        // The nodes of one server share addresses. Two servers do when one took the other's.
+        let Some(other) = all.iter().filter(is_at).find(|it| it.machine != first.machine) else {
+            return Ok(first);
+        };
+        return Err(Trouble::failed(format!(
+            "two members have the address {named}: {} ({}) and {} ({}); name one by its id",
+            first.node, first.state, other.node, other.state
+        )));
     }
     let begins = |it: &&document::Node| !named.is_empty() && it.node.starts_with(named);
     let found: Vec<_> = all.iter().filter(begins).collect();
@@ -361,13 +371,17 @@ impl Add {
             node.get(&path(&[b"ring", b"plan"], &[("weight", weight.as_deref())]))?;
         let nodes: Nodes = node.get("/v1/nodes")?;
         let namespaces: document::Namespaces = node.get("/v1/namespaces")?;
-        let command = command(&nodes, &namespaces, self.weight) + &place(&nodes);
+        let mut command = command(&nodes, &namespaces, self.weight) + &place(&nodes);
+        if node.password().is_some() && !command.contains("--password-file") {
+            command += &password_flag(self.connection.password_file.as_deref());
+        }
         if node.json() {
             print::json(&HowToAdd { command, plan })?;
             return Ok(Ending::Done);
         }
         print::line(&format!(
-            "Run this where the new server is to be, with the [cluster] settings that the others have:\n\n  {command}\n\n\
+            "Run this where the new server is to be:\n\n  {command}\n\n\
+             If the members have a node.peer_secret_file, add --set node.peer_secret_file=FILE.\n\
              It would get {}.",
             amount(&plan)
         ))?;
@@ -447,6 +461,17 @@ pub(crate) fn command(
     words.join(" ")
 }
 
+/// Returns the flag that gives the cluster's password to a new server on this machine.
+fn password_flag(file: Option<&std::path::Path>) -> String {
+    let file = file.and_then(|file| std::path::absolute(file).ok());
+    let file = file.map_or_else(|| "FILE".to_owned(), |file| file.display().to_string());
+    if file.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
+        format!(" --password-file {file}")
+    } else {
+        format!(" --password-file '{}'", file.replace('\'', "'\\''"))
+    }
+}
+
 /// What a data centre or zone is called if nobody says so.
 const UNNAMED: &str = "default";
 
@@ -488,6 +513,22 @@ mod tests {
 
     fn three() -> Nodes {
         Nodes { nodes: vec![member("a1f0", 7_001), member("a2", 7_002), member("b3", 7_003)] }
+    }
+
+    #[test]
+    fn an_address_that_two_servers_have_names_neither() {
+        let successor = document::Node { machine: "other".to_owned(), ..member("c4", 7_003) };
+        let nodes = Nodes { nodes: vec![member("b3", 7_003), successor] };
+        let refused = find(&nodes, "127.0.0.1:9003").unwrap_err();
+        assert!(refused.words().contains("b3 (up) and c4 (up)"), "{refused}");
+    }
+
+    #[test]
+    fn the_password_file_is_quoted_for_the_shell() {
+        let flag = |file: &str| password_flag(Some(file.as_ref()));
+        assert_eq!(flag("/etc/moim.password"), " --password-file /etc/moim.password");
+        assert_eq!(flag("/it's here"), r" --password-file '/it'\''s here'");
+        assert_eq!(password_flag(None), " --password-file FILE");
     }
 
     #[test]

@@ -53,6 +53,11 @@ impl Node {
         Self { json: self.json, ..self.beside(address, REQUEST_PATIENCE) }
     }
 
+    /// The password with which it is asked.
+    pub(crate) fn password(&self) -> Option<&str> {
+        self.password.as_deref()
+    }
+
     /// Where it is.
     pub(crate) fn address(&self) -> &str {
         self.client.address()
