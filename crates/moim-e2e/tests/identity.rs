@@ -181,7 +181,8 @@ fn misnamed_variables_are_refused_or_taken() -> Result<()> {
         server.password = Some("s3cret".to_owned());
     })?;
     let written = Writer::fill(&cluster, &[1], workload())?;
-    let (member, file) = (cluster.addresses(1).peer, cluster.write_file("pw", "\u{feff}s3cret\r\n")?);
+    let (member, file) =
+        (cluster.addresses(1).peer, cluster.write_file("pw", "\u{feff}s3cret\r\n")?);
     let password = format!("MOIM_PASSWORD_FILE={}", file.display());
     cluster.launch_shell(2, &format!("MOIM_JOIN={member} {password} moim server"))?;
     ensure!(cluster.await_exit(2)?.code() == Some(2));

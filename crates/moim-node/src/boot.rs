@@ -1,4 +1,4 @@
-//! What a node begins from: who it is, randomness, and what its disk kept.
+//! The inputs with which a node starts: its identity, random numbers, settings and persisted state.
 
 use bytes::Bytes;
 use moim_core::ring::PartitionCount;
@@ -88,7 +88,7 @@ impl Boot {
         // Of a later one it may have been a member, and have left.
         if record.member(own).is_none() && record.version == 1 {
             return Err(BootError(format!(
-                "node {own} is no member of the stored cluster record: the data directory and the identity file belong to different nodes"
+                "node {own} is not a member in the stored cluster record: the data directory and the identity file belong to different nodes"
             )));
         }
         Ok(Some(record))

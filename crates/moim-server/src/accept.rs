@@ -1,4 +1,4 @@
-//! Accepting connections, whatever goes wrong with single ones.
+//! The accept loop for a listening socket. It survives errors on single connections.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) async fn accept_forever(
             Err(error) if is_clients_own(error.kind()) => {}
             Err(error) => {
                 if log.admits(port, &error.to_string()) {
-                    warn!(port, "cannot accept connections: {error}; trying on");
+                    warn!(port, "cannot accept connections: {error}; retrying");
                 }
                 tokio::time::sleep(NO_ROOM_WAIT).await;
             }

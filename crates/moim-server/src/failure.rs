@@ -74,7 +74,7 @@ pub(crate) fn describe(failure: &Failure, context: Context<'_>) -> String {
         },
         Failure::NotReady(reason) => not_ready(*reason),
         Failure::Stopped(why) => {
-            format!("this node's disk failed and it has stopped serving: {why}")
+            format!("this node has stopped serving: {why}")
         }
         Failure::DiskFull { node, limit_percent } => {
             disk_full(&context.node(*node), *limit_percent)

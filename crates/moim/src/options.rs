@@ -8,7 +8,7 @@ use moim_server::config::{hidden_characters, read_password};
 use crate::ending::Trouble;
 use crate::print;
 
-/// Where the node is, if nobody says.
+/// The default HTTP address of a node.
 pub(crate) const ADDRESS_DEFAULT: &str = "127.0.0.1:7379";
 
 /// Where the first node of a cluster of `moim dev` is.
@@ -17,7 +17,7 @@ pub(crate) const ADDRESS_DEV: &str = "127.0.0.1:8001";
 /// How to answer.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Output {
-    /// Answer in JSON, errors too.
+    /// Print results and errors as JSON.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Output {
 /// Which node to ask, and how to answer.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Connection {
-    /// HTTP address of any node. Without it: 127.0.0.1:7379, and if nothing listens there, 127.0.0.1:8001, the
+    /// The HTTP address of any node. The default is 127.0.0.1:7379 or, if nothing listens there, 127.0.0.1:8001, the
     /// first node of `moim dev`.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
     pub(crate) addr: Option<String>,
@@ -63,7 +63,7 @@ pub(crate) struct InNamespace {
 /// How long to wait for replicas.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Patience {
-    /// How long the node waits for replicas, as 250ms or 5s.
+    /// How long the node waits for replicas, such as 250ms or 5s.
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     pub(crate) timeout: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `moim server`: flags become overrides of the configuration; everything else is the server's own.
+//! `moim server`: turns flags into overrides of the configuration, and runs the server.
 
 use std::path::PathBuf;
 
@@ -14,10 +14,10 @@ pub(crate) struct Arguments {
     /// Read this file instead of moim.toml.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Keep everything of this node here: identity, lock, data.
+    /// The directory for this server's identity and data.
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Run so many nodes in this server, at most one a core.
+    /// The number of nodes in this server, at most one for each core.
     #[arg(long, value_name = "K", env = "MOIM_SHARDS")]
     shards: Option<String>,
     /// Listen for Redis clients here.
@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// Listen for Redis Cluster clients here.
     #[arg(long, value_name = "IP:PORT")]
     listen_cluster: Option<String>,
-    /// Listen for HTTP clients here: values, metrics, dashboard.
+    /// Listen for HTTP clients here: the API, metrics and the status page.
     #[arg(long, value_name = "IP:PORT")]
     listen_http: Option<String>,
     /// Listen for other nodes here.
@@ -35,34 +35,35 @@ pub(crate) struct Arguments {
     /// Host name or address at which clients and other nodes reach this node.
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// Found a cluster with the servers at these peer addresses, this one included; the same list on each.
+    /// Found a cluster with the servers at these peer addresses, including this one. Use the same list on each.
     #[arg(long, value_name = "HOST:PORT,…", conflicts_with = "join")]
     found: Option<String>,
-    /// Enter the living cluster that one of these peer addresses belongs to.
+    /// Join the running cluster at one of these peer addresses, and adopt its cluster settings.
     #[arg(long, value_name = "HOST:PORT,…")]
     join: Option<String>,
     /// The data centre of this node.
     #[arg(long, value_name = "NAME")]
     dc: Option<String>,
-    /// The rack or availability zone of this node; copies spread over zones.
+    /// The rack or availability zone of this node. Replicas are spread over zones.
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
     /// The capacity of this node relative to the others when it founds or joins a cluster.
     #[arg(long, value_name = "N")]
     weight: Option<String>,
-    /// Define a namespace, as carts:conflict=siblings,sloppy=false; may be repeated; the same on every node.
+    /// Define a namespace, such as carts:conflict=siblings,sloppy=false. May be repeated. All founders need the same.
     #[arg(long, value_name = "NAME:KEY=VALUE,…")]
     namespace: Vec<String>,
-    /// Where data is kept: lsm, on disk; or memory, nowhere.
+    /// The storage engine: lsm stores data on disk, and memory loses it when the server stops.
     #[arg(long, value_name = "ENGINE")]
     engine: Option<String>,
-    /// A file with the password that clients must give.
+    /// A file with the password that clients must send. It is also the secret between nodes, unless
+    /// node.peer_secret_file is set.
     #[arg(long, value_name = "FILE")]
     password_file: Option<String>,
-    /// Set any other key of the configuration, as `node.durability=interval`; may be repeated.
+    /// Set any other key of the configuration, such as `node.durability=interval`. May be repeated.
     #[arg(long, value_name = "TABLE.KEY=VALUE")]
     set: Vec<String>,
-    /// Print the whole configuration, commented, and end.
+    /// Print the complete configuration with comments, and exit.
     #[arg(long)]
     print_config: bool,
     /// Let HTTP cut this node off from its peers.

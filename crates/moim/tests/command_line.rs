@@ -262,7 +262,7 @@ fn mistakes_are_explained() {
         (&["node", "weight", "a1", "0"], 2, "<WEIGHT>"),
         (&["namespace", "set", "0", "n"], 2, "the form key=value"),
         (&["server", "--weight", "heavy"], 2, "--weight"),
-        (&["server", "--join", "h"], 2, "'h' is no peer address"),
+        (&["server", "--join", "h"], 2, "'h' is not a peer address"),
         (&["dev", "--nodes", "0"], 2, "--nodes"),
         (&["dev", "kill"], 2, "<N>"),
         (&["dev", "--data", "/nonexistent", "status"], 1, "no cluster"),

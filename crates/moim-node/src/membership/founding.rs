@@ -1,9 +1,11 @@
-//! How the first ring is made: every founding member waits until it has met all the others, computes the record from
-//! what they are, and adopts it once all say that they computed the same. No member is special, and no order matters.
+//! Founds a cluster. Each founder waits until it has met all the others, and computes the first
+//! record from their descriptions. It adopts the record once all founders have announced the same
+//! one. No founder has a special role, and the order of events does not matter.
 //!
-//! Whoever was met stays met while its connection is down: what it said may have been enough for somebody to adopt a
-//! ring with it, and those that left it out would found another one. Only a member whose process has ended for good is
-//! forgotten: another one listens at its address, as when a node is begun anew with an empty directory.
+//! A founder still counts while its connection is down. Its announcement may already have let
+//! another founder adopt a ring that includes it, and founders that left it out would create a
+//! different ring. A founder is forgotten only when another node listens at its address, which
+//! happens when a server restarts with an empty directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

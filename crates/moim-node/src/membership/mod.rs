@@ -273,7 +273,11 @@ impl std::fmt::Display for HelloRefused {
                  which needs {:#06x}: upgrade that node",
                 level.protocol()
             ),
-            Self::Cluster(theirs) => write!(f, "it belongs to another cluster ({theirs:016x}): check its peers' addresses"),
+            Self::Cluster(theirs) => write!(
+                f,
+                "it belongs to another cluster ({theirs:016x}): check the addresses in node.found and node.join; a server \
+                 needs an empty data directory to join another cluster"
+            ),
             Self::Settings(differences) if differences.is_empty() => f.write_str(
                 "its [cluster] settings or namespaces differ from this node's, and it runs an older version of Moim that \
                  cannot send them: configure the same on every node, or upgrade it",
@@ -291,7 +295,7 @@ impl std::fmt::Display for HelloRefused {
             Self::Duplicate => f.write_str(
                 "it has this node's own id: a data directory was copied; give the copy a fresh directory",
             ),
-            Self::Stranger => f.write_str("it is no member of this cluster"),
+            Self::Stranger => f.write_str("it is not a member of this cluster"),
             Self::Fenced => f.write_str(
                 "`moim cluster recover` has fenced it: it can join again only with an empty data directory",
             ),

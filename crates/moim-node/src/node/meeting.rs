@@ -1,4 +1,5 @@
-//! Meeting peers: who is let in, how the founding record comes about, and keeping the record.
+//! Handles peers that connect and disconnect: checks their hellos, drives the founding of a
+//! cluster, and stores the node's first cluster record.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -126,7 +127,7 @@ impl Node {
         let Turn { placement, peers, now, .. } = &mut self.turn;
         let hands_over = |node| placement.record().is_some_and(|it| it.awaits_return_of(node));
         for node in peers.part_for_good(now.mono_ms, hands_over) {
-            let reason = "it is no member of this cluster any more".to_owned();
+            let reason = "it is no longer a member of this cluster".to_owned();
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.give_up_on(node);
         }

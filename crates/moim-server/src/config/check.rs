@@ -1,4 +1,5 @@
-//! What one setting demands of another, and what no setting may be.
+//! Validates a complete configuration: the range of each setting, and the constraints between
+//! settings.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -39,7 +40,10 @@ pub(super) fn check_cluster(config: &Config) -> Result<(), ConfigError> {
         return fail("cluster.name", format!("a name of 1 to {TEXT_BYTES_MAX} bytes is expected"));
     }
     if cluster.max_clock_skew_ms == 0 {
-        return fail("cluster.max_clock_skew_ms", "must be at least 1: clocks differ");
+        return fail(
+            "cluster.max_clock_skew_ms",
+            "must be at least 1, because clocks always differ",
+        );
     }
     check_namespaces(config)
 }
@@ -101,7 +105,7 @@ fn check_node(node: &NodeConfig) -> Result<(), ConfigError> {
     if !node.join.is_empty() && !node.found.is_empty() {
         return fail(
             "node.join",
-            "node.found is set as well, and a node either founds a cluster or joins one: leave one of them out",
+            "node.found is set too, but a node either founds a cluster or joins one: leave one of them out",
         );
     }
     if !(1..=100).contains(&node.disk_used_percent_max) {
@@ -113,7 +117,7 @@ fn check_node(node: &NodeConfig) -> Result<(), ConfigError> {
         ("node.http_connections_max", u64::from(node.http_connections_max)),
     ];
     match limits.iter().find(|(_, limit)| *limit == 0) {
-        Some((key, _)) => fail(key, "must be at least 1, or nothing is served"),
+        Some((key, _)) => fail(key, "must be at least 1, or the node could serve nothing"),
         None => Ok(()),
     }
 }
@@ -129,13 +133,13 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
     if node.read_retry_ms >= node.request_timeout_ms {
         return fail(
             "node.read_retry_ms",
-            "must be below request_timeout_ms, or no read is ever tried again",
+            "must be below request_timeout_ms, or no read would ever be retried",
         );
     }
     if node.stand_in_after_ms >= node.request_timeout_ms {
         return fail(
             "node.stand_in_after_ms",
-            "must be below request_timeout_ms, or requests end before anybody stands in",
+            "must be below request_timeout_ms, or requests would time out before a fallback is used",
         );
     }
     if node.ping_interval_ms == 0 || node.ping_interval_ms > PING_INTERVAL_MS_MAX {
@@ -144,7 +148,7 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
     if node.silence_ms / 2 < node.ping_interval_ms {
         return fail(
             "node.silence_ms",
-            "must be at least twice ping_interval_ms, or every peer looks silent",
+            "must be at least twice ping_interval_ms, or every peer would seem unresponsive",
         );
     }
     Ok(())
@@ -153,7 +157,10 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
 /// An announced address that nobody can reach is the commonest complaint about clustered stores.
 fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
     if node.far_delay_ms > 0 && !node.experiments {
-        return fail("node.far_delay_ms", "is for experiments: set node.experiments as well");
+        return fail(
+            "node.far_delay_ms",
+            "is only for experiments: set node.experiments = true too",
+        );
     }
     let advertised = [
         ("node.advertise_client", &node.advertise_client),
@@ -163,7 +170,8 @@ fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
         return fail(
             key,
             format!(
-                "'{host}' is no host name or address: leave out the port, each is announced as it is listened on"
+                "'{host}' is not a host name or IP address: leave out the port, which is taken from the listen_… \
+                 settings"
             ),
         );
     }
@@ -172,13 +180,15 @@ fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
     if node.advertise_client.is_empty() && clients.iter().any(everywhere) {
         return fail(
             "node.advertise_client",
-            "listening on every address does not say at which one clients reach this node: set it (--advertise)",
+            "listening on every address requires this setting (--advertise): set it to the address at which clients \
+             reach this node",
         );
     }
     if node.advertise_peer.is_empty() && everywhere(&node.listen_peer) {
         return fail(
             "node.advertise_peer",
-            "listening on every address does not say at which one other nodes reach this node: set it (--advertise)",
+            "listening on every address requires this setting (--advertise): set it to the address at which other \
+             nodes reach this node",
         );
     }
     Ok(())
@@ -194,7 +204,7 @@ fn check_security(node: &NodeConfig) -> Result<(), ConfigError> {
     if !node.peer_secret_also.is_empty() && node.peer_secrets().is_empty() {
         return fail(
             "node.peer_secret_also_file",
-            "there is no secret beside which it could be accepted: set node.peer_secret_file, or leave this setting out",
+            "a second secret requires a first one: set node.peer_secret_file, or leave this setting out",
         );
     }
     let listeners = [
@@ -212,7 +222,7 @@ fn check_security(node: &NodeConfig) -> Result<(), ConfigError> {
             key,
             format!(
                 "{address} can be reached from other machines, and there is no password: set node.password_file \
-                 (MOIM_NODE_PASSWORD_FILE), listen on 127.0.0.1, or say node.allow_insecure = true"
+                 (MOIM_NODE_PASSWORD_FILE), listen on 127.0.0.1, or set node.allow_insecure = true"
             ),
         ),
         _ => Ok(()),

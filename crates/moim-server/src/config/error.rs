@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, and what to do.
+//! Configuration errors, and suggestions for mistyped names.
 
 /// Where a configuration is wrong, and how.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,5 @@
-//! Every key, once: its place, its comment, how it is read and shown.
+//! The list of all configuration keys, each with its description and the functions that parse and
+//! print it.
 
 use toml::Value;
 
@@ -87,157 +88,172 @@ macro_rules! key {
 
 /// The keys of `[cluster]` and `[node]`, in the order in which they are printed.
 pub(super) const KEYS: &[Key<Config>] = &[
-    key!(cluster.name, "What people call this cluster."),
+    key!(cluster.name, "The name of the cluster, as the log shows it. Nodes do not compare it."),
     key!(
         cluster.partitions,
-        "Pieces that the hash slots are cut into: a power of two from 256 to 16384. Fixed when the cluster is founded."
+        "The number of partitions into which the hash slots are divided: a power of two from 256 to 16384. It is fixed when the cluster is founded."
     ),
     key!(
         cluster.n,
-        "Copies of every value, on distinct machines; there are never more than machines. 1 to 16 in all; or so many in each data centre, as { seoul = 3, oregon = 2 }."
+        "The number of replicas of each value, from 1 to 16. Replicas are on different machines, so there are never more than machines. It can also be given for each data centre, as { seoul = 3, oregon = 2 }."
     ),
     key!(
         cluster.r,
-        "Copies that a read hears from: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM or a number. With r + w > n a read sees every acknowledged write."
+        "The number of replicas that must answer a read: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM or a number. With r + w > n, a read sees every acknowledged write."
     ),
-    key!(cluster.w, "Copies that hold a write before it is acknowledged: as r."),
+    key!(
+        cluster.w,
+        "The number of replicas that must store a write before it is acknowledged. It takes the same values as r."
+    ),
     key!(
         cluster.max_clock_skew_ms,
-        "A write stamped further ahead of a node's clock than this is refused."
+        "The largest tolerated difference between clocks. A node rejects a write whose timestamp is further ahead of its own clock."
     ),
     key!(
         cluster.max_pair_bytes,
-        "Key and value together, where a namespace does not say otherwise. At most 16777216; 0: 1048576. The one setting here that may differ for a while: to change it, restart one node after the other with the new value."
+        "The size limit for a key and its value together, unless a namespace sets its own. At most 16777216; 0 means 1048576. This setting may differ between nodes, so it can be changed by restarting one node at a time."
     ),
     key!(
         node.data_dir,
-        "Everything that this server keeps: identity, lock and data. One directory a server, never copied to another."
+        "The directory for this server's identity, lock file and data. Each server needs its own. Never start a second server on a copy of it."
     ),
     key!(
         node.shards,
-        "Nodes in this server, each with a loop, an engine and a share of the data of its own; at most one a core. They share the machine (copies never meet on it), memory, weight and the ports for Redis and HTTP; listen_cluster and listen_peer are the first of as many ports. Fixed when data_dir is made."
+        "The number of nodes in this server, at most one for each core. Each node has its own thread, storage engine and share of the data. The nodes share the server's memory, weight, Redis port and HTTP port, and never hold two replicas of one key. They use consecutive ports starting at listen_cluster and listen_peer. The number is fixed when data_dir is created."
     ),
     key!(
         node.engine,
-        "Where data is kept: 'lsm' on disk, in a commit log and sorted tables; 'memory' nowhere (for trying things out). 'auto' and 'rocksdb', of earlier versions, mean 'lsm'."
+        "The storage engine. 'lsm' stores data on disk, in a commit log and sorted tables. 'memory' loses all data when the server stops, and is meant for experiments. 'auto' and 'rocksdb' are older names for 'lsm'."
     ),
     key!(
         node.durability,
-        "When a write counts as kept: 'sync', after the fsync of its group; 'interval', once the operating system has it, which is made to sync at intervals; 'os', once the operating system has it. Only 'sync' survives the loss of power on all nodes at once."
+        "When a replica acknowledges a write. 'sync': after fsync. 'interval': once the operating system has it, with an fsync at intervals. 'os': once the operating system has it. Only 'sync' survives a power loss on all nodes at once."
     ),
     key!(
         node.durability_interval_ms,
-        "How often 'interval' syncs at least, 1 to 60000: what nodes that lose power together may lose. It also does once 1 MiB is not synced."
+        "The longest time between two fsyncs with durability = 'interval', from 1 to 60000. Nodes that lose power together may lose the writes of this period. A node also syncs when 1 MiB is waiting."
     ),
     key!(
         node.log_rest_ms,
-        "After so long without much being written ('lsm'), what memory tables hold is written out, compressed, and the commit log gives its segments back to the disk. A store that goes on then pays for new ones: longer than it pauses. At least 2000."
+        "After this long with few writes, the 'lsm' engine flushes its memory tables to compressed files and frees the segments of its commit log. Later writes must allocate new segments, so choose a time longer than the usual pauses of your workload. At least 2000."
     ),
     key!(
         node.listen_redis,
-        "Where Redis clients connect. The node behaves as one big Redis there."
+        "The address for Redis clients. On this port the cluster behaves like a single Redis server."
     ),
-    key!(node.listen_cluster, "Where Redis Cluster clients connect."),
-    key!(node.listen_http, "Where HTTP clients connect: JSON, metrics, dashboard."),
+    key!(node.listen_cluster, "The address for Redis Cluster clients."),
+    key!(
+        node.listen_http,
+        "The address for HTTP clients: the JSON API, metrics and the status page."
+    ),
     key!(
         node.listen_peer,
-        "Where other nodes connect. Beyond this machine they have to prove that they know the secret of peer_secret_file. What they say is not encrypted: keep it inside a private network."
+        "The address for other nodes. If a password or peer_secret_file is set, every peer must prove that it knows the secret. The traffic is not encrypted, so keep this port inside a private network."
     ),
     key!(
         node.advertise_client,
-        "Host name or address that clients are told to reach this node at; empty: that of the listen_… settings."
+        "The host name or IP address at which clients reach this node. If empty, the addresses of the listen_… settings are used."
     ),
     key!(
         node.advertise_peer,
-        "Host name or address that other nodes reach this node at; empty: that of listen_peer."
+        "The host name or IP address at which other nodes reach this node. If empty, the address of listen_peer is used."
     ),
     key!(
         node.found,
-        "Peer addresses (host:port) of all servers that found the cluster, this one included: the same list on each. Each is taken to have as many shards as this one; if they differ, say all of its ports (host:8379-8382). Empty: a cluster of one. Leave it in place afterwards: a node that lost its data finds the others by it, and would found a cluster of its own without it. If all nodes move to other addresses at once, put the new ones here: they find each other by them."
+        "The peer addresses (host:port) of all servers that found the cluster, including this one. Use the same list on each. Every server is assumed to have as many shards as this one; otherwise give its port range (host:8379-8382). If empty, this server founds a cluster alone. Keep the setting afterwards: a node that has lost its data needs it to find the others, and would otherwise found a new cluster. If all nodes move to new addresses at once, put the new addresses here."
     ),
     key!(
         node.join,
-        "Peer addresses (host:port) of members of a running cluster, some or all: a server whose data_dir is empty joins it and takes its share. Leave it in place afterwards: a node that lost its data finds the others by it. Not together with found."
+        "The peer addresses (host:port) of one or more members of a running cluster. A server with an empty data_dir joins that cluster, adopts its [cluster] settings and takes over its share of the data. Keep the setting afterwards: a node that has lost its data needs it to find the others. It cannot be combined with found."
     ),
-    key!(node.zone, "Rack or availability zone; copies spread over zones while there are enough."),
-    key!(node.dc, "Data centre."),
+    key!(
+        node.zone,
+        "The rack or availability zone. Replicas are placed in different zones if there are enough. It is fixed when the server founds or joins a cluster."
+    ),
+    key!(node.dc, "The data centre. It is fixed when the server founds or joins a cluster."),
     key!(
         node.weight,
-        "Capacity relative to other servers: the share of data is in proportion to it. At least 1 for each shard."
+        "The capacity of this server relative to the others. Its share of the data is proportional to it. At least 1 for each shard. Use `moim node weight` to change the weight of a member."
     ),
     key!(
         node.machine_id,
-        "The machine, as 16 hexadecimal digits, where copies must not meet; empty: drawn once and kept in data_dir. For trying out placement on one machine."
+        "The id of the machine, as 16 hexadecimal digits. Servers with the same id never hold two replicas of one key. If empty, a random id is generated once and stored in data_dir. Set it to experiment with placement on one machine."
     ),
     key!(
         node.password,
-        "Asked of every client (AUTH, HTTP Bearer or Basic); empty: none. Listening beyond this machine needs one."
+        "The password that clients must send (AUTH, or HTTP Bearer or Basic). If empty, there is none. A password is required for listening on an address other than loopback."
     ),
-    key!(node.password_file, "A file with the password; overrides password."),
+    key!(
+        node.password_file,
+        "A file that contains the password. It overrides password. If neither is set, the server uses MOIM_PASSWORD_FILE or MOIM_PASSWORD."
+    ),
     key!(
         node.peer_secret_file,
-        "A file with the cluster's secret, by which nodes know each other: the same on all of them, best 32 random characters or more. Empty: the password is the secret."
+        "A file that contains the secret with which nodes authenticate each other. It must be the same on all nodes; use at least 32 random characters. If empty, the password is the secret."
     ),
     key!(
         node.peer_secret_also_file,
-        "A file with a second secret that is accepted as well, while the first is changed node by node: give the new one to all nodes here, then exchange the two on all, then leave this out."
+        "A file with a second secret that this node accepts, for changing the secret one node at a time. First set the new secret here on all nodes, then swap the two secrets on all nodes, then remove this setting."
     ),
-    key!(node.allow_insecure, "Lets this node listen beyond this machine without a password."),
+    key!(
+        node.allow_insecure,
+        "Allows listening on an address other than loopback without a password."
+    ),
     key!(
         node.memory_bytes,
-        "What this server keeps in memory, all together: the next five keys share it with clients' buffers (a sixteenth) and everything else (an eighth). Its shards have equal parts of each. At least 67108864 for each shard. 0: 1073741824, or half of what this machine or its container has if that is less."
+        "The memory budget of this server. It covers the next five settings, the clients' buffers (1/16) and everything else (1/8). Shards get equal parts. At least 67108864 for each shard. 0 means 1073741824, or half of the memory of the machine or container if that is less."
     ),
     key!(
         node.cache_bytes,
-        "Memory for the objects used last; a hit needs no storage engine. 0: a share of memory_bytes, 5/16."
+        "Memory for the cache of recently used objects. A cache hit does not reach the storage engine. 0 means 5/16 of memory_bytes."
     ),
     key!(
         node.block_cache_bytes,
-        "Memory of the storage engine: blocks read, filters, and memory tables. 0: a share of memory_bytes, 3/8."
+        "Memory for the storage engine's block cache, filters and memory tables. 0 means 3/8 of memory_bytes."
     ),
     key!(
         node.memtable_bytes,
-        "One memory table of the storage engine; up to two are in use, within block_cache_bytes. 0: a third of that."
+        "The size of one memory table of the storage engine. Up to two are in use, and they count towards block_cache_bytes. 0 means a third of block_cache_bytes."
     ),
     key!(
         node.unsynced_bytes_max,
-        "Writes that wait for their sync; beyond it writes are refused as overload. 0: a share of memory_bytes, 1/16."
+        "Memory limit for writes that are waiting for fsync. Above it, writes are rejected as overload. 0 means 1/16 of memory_bytes."
     ),
     key!(
         node.tasks_bytes_max,
-        "Copies owed to nodes that do not answer; beyond it the oldest are left to read repair. 0: a share of memory_bytes, 1/16."
+        "Memory limit for write retries to unreachable nodes. Above it, the oldest retries are dropped and left to read repair. 0 means 1/16 of memory_bytes."
     ),
     key!(
         node.disk_used_percent_max,
-        "How much of the disk may be in use, by anything, before this node takes no new values; reads and deletions go on. Compactions need the rest. 100: until it is full."
+        "The disk usage, including other programs' files, above which this node rejects new values. Reads and deletions continue. Compactions need the remaining space. With 100, the node accepts values until the disk is full."
     ),
     key!(
         node.hints_bytes_max,
-        "What this node keeps for other nodes that are away; beyond it new hints are refused as overload, none is dropped."
+        "The size limit for hints, which are writes that this node stores for unreachable nodes. Above it, new hints are rejected as overload. Stored hints are never dropped."
     ),
     key!(
         node.background_bytes_per_second_min,
-        "What hints, repair, refill and sweeps may send together whatever clients feel of it, so that they get on. Above that they yield: the p99 of clients' requests is watched."
+        "The rate that hints, repair, refill and sweeps may always use together, so that they make progress. Above it, they slow down when the p99 latency of client requests rises."
     ),
     key!(
         node.background_bytes_per_second_max,
-        "What hints, repair, refill and sweeps send together at the most."
+        "The highest rate that hints, repair, refill and sweeps may use together."
     ),
     key!(
         node.refill_bytes_per_second_min,
-        "As background_bytes_per_second_min, for filling a node that lost its disk: one copy of everything is missing meanwhile."
+        "Like background_bytes_per_second_min, but for refilling a node that has lost its disk. Its keys lack one replica until the refill ends."
     ),
     key!(
         node.operations_max,
-        "Requests that this node coordinates at once; beyond it they are refused as overload."
+        "The number of requests that this node coordinates at once. Further requests are rejected as overload."
     ),
     key!(
         node.redis_connections_max,
-        "Connections of Redis and Redis Cluster clients together; beyond it they are closed with an error. Fewer where this process may not open as many files (ulimit -n)."
+        "The limit on Redis and Redis Cluster connections together. Further connections are closed with an error. It is lowered if the limit on open files (ulimit -n) is too small."
     ),
     key!(
         node.http_connections_max,
-        "Connections of HTTP clients; beyond it they are answered 503. Fewer where redis_connections_max is."
+        "The limit on HTTP connections. Further connections receive status 503. It is lowered if the limit on open files (ulimit -n) is too small."
     ),
     key!(
         node.pipeline_order,
@@ -247,32 +263,32 @@ pub(super) const KEYS: &[Key<Config>] = &[
         node.script_steps_max,
         "Lua instructions that a script may execute before it is stopped and its writes are undone. The node does nothing else while a script runs. A script is also stopped after 800 ms of processor time; above 100,000,000 steps, that time grows in proportion."
     ),
-    key!(node.request_timeout_ms, "How long a request may take when the client does not say."),
+    key!(node.request_timeout_ms, "The timeout for a request, unless the client sets one."),
     key!(
         node.stand_in_after_ms,
-        "How long a request to a sloppy namespace waits for owners that do not answer before others stand in. Below request_timeout_ms."
+        "How long a request to a sloppy namespace waits for unresponsive owners before it uses fallback nodes. It must be below request_timeout_ms."
     ),
     key!(
         node.read_retry_ms,
-        "How long a read waits for a copy before it asks the next one as well. Below request_timeout_ms."
+        "How long a read waits for a replica before it also asks the next one. It must be below request_timeout_ms."
     ),
-    key!(node.ping_interval_ms, "How often a silent peer is asked whether it lives. At most 1000."),
+    key!(node.ping_interval_ms, "The interval between pings to a silent peer. At most 1000."),
     key!(
         node.silence_ms,
-        "How long a ping may go unanswered before a peer is skipped. At least twice ping_interval_ms."
+        "How long a ping may go unanswered before requests skip that peer. At least twice ping_interval_ms."
     ),
     key!(
         node.stop_linger_ms,
-        "How long a node that stops waits for Redis clients that say nothing; the others see their connection end behind a reply. Meanwhile /readyz says no: behind a load balancer, more than the time between two of its checks."
+        "How long a stopping node waits before it disconnects idle Redis clients. Active clients are disconnected after a reply. /readyz fails during this time, so behind a load balancer choose more than the interval between its health checks."
     ),
-    key!(node.stop_timeout_ms, "How long requests in progress may take when this node stops."),
+    key!(node.stop_timeout_ms, "How long a stopping node waits for requests in progress."),
     key!(
         node.far_delay_ms,
-        "How much later what nodes of other data centres say arrives, to try several out on one machine. Never where data matters."
+        "An artificial delay for messages from other data centres, to simulate several on one machine. Do not use it in production."
     ),
     key!(
         node.experiments,
-        "Lets HTTP cut this node off from its peers, to see what happens. Never where data matters."
+        "Allows HTTP requests that cut this node off from its peers, to simulate network failures. Do not use it in production."
     ),
 ];
 
@@ -280,27 +296,36 @@ pub(super) const KEYS: &[Key<Config>] = &[
 pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     key!(
         conflict,
-        "What becomes of concurrent writes: 'lww', the last one wins, or 'siblings', all are kept and handed to the client."
+        "How concurrent writes are resolved. 'lww': the last write wins. 'siblings': all are kept and returned to the client."
     ),
     key!(
         slots,
         "How keys are placed: 'by-key', spread over the cluster, or 'one', all in one slot, so that a script or transaction may use any of them. Only an empty namespace can be given one slot, and it keeps it."
     ),
-    key!(n, "Copies of every value; as [cluster]."),
-    key!(r, "Copies that a read hears from; as [cluster]."),
-    key!(w, "Copies that hold a write before it is acknowledged; as [cluster]."),
-    key!(ttl_ms, "Life of a value written without an expiry; 0: for ever."),
+    key!(n, "The number of replicas of each value. The default is n of [cluster]."),
+    key!(r, "The number of replicas that must answer a read. The default is r of [cluster]."),
+    key!(
+        w,
+        "The number of replicas that must store a write before it is acknowledged. The default is w of [cluster]."
+    ),
+    key!(
+        ttl_ms,
+        "The time to live of a value that is written without an expiry. 0 means that it never expires."
+    ),
     key!(
         max_ttl_ms,
-        "The longest life that a value may be given, longer ones are cut to it; 0: any."
+        "The longest allowed time to live. Longer ones are shortened to it. 0 means no limit."
     ),
-    key!(max_pair_bytes, "Key and value together; as [cluster]. 0: what is said there."),
+    key!(
+        max_pair_bytes,
+        "The size limit for a key and its value together. 0 means max_pair_bytes of [cluster]."
+    ),
     key!(
         sloppy,
-        "Whether the next healthy nodes stand in for owners that are away, and count in r and w. Unless told otherwise true for 0 to 15, false for others."
+        "Whether healthy fallback nodes replace unreachable owners and count towards r and w. The default is true for namespaces 0 to 15 and false for all others."
     ),
     key!(
         mode,
-        "What a part of the cluster without a majority does: 'available', it goes on. ('consistent', it refuses, is not served yet.)"
+        "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent', which would reject requests, is not supported yet."
     ),
 ];

@@ -1,7 +1,8 @@
-//! What a node may keep in memory, as one budget that its parts share.
+//! Divides a node's memory budget among its parts.
 //!
-//! `memory_bytes` is the whole. A part that is 0 gets its share of what the others leave; a part that is set is what it
-//! says, and must leave something. So the parts always add up to the whole, whatever is set.
+//! `memory_bytes` is the total. A part that is configured gets that amount, and the configured
+//! parts must leave some of the total free. The parts that are 0 share the rest. The parts
+//! therefore always add up to the total.
 
 use super::{Allowance, ConfigError, NodeConfig};
 
@@ -110,7 +111,7 @@ pub(super) fn check(server: &NodeConfig) -> Result<(), ConfigError> {
             "node.memory_bytes",
             format!(
                 "{} is too little for cache_bytes, block_cache_bytes, unsynced_bytes_max and tasks_bytes_max, which \
-                 are {sum} together and have to leave an eighth; set it to {} or leave some of them at 0",
+                 add up to {sum} and must leave an eighth of it free; set it to {} or leave some of them at 0",
                 node.memory_bytes,
                 sum.saturating_mul(8) / 7 + 8
             ),
@@ -122,7 +123,7 @@ pub(super) fn check(server: &NodeConfig) -> Result<(), ConfigError> {
         return Err(ConfigError::new(
             "node.block_cache_bytes",
             format!(
-                "must be at least three times memtable_bytes, and that at least {MEMTABLE_BYTES_MIN}; they are {} and {}",
+                "must be at least three times memtable_bytes, which must be at least {MEMTABLE_BYTES_MIN}; they are {} and {}",
                 memory.engine_bytes, memory.memtable_bytes
             ),
         ));

@@ -1,8 +1,11 @@
-//! What a server is told: `moim.toml`, overridden by `MOIM_…` variables, overridden by flags.
+//! A server's configuration: `moim.toml`, overridden by `MOIM_…` variables, overridden by flags.
 //!
-//! Two tables: `[cluster]` must be the same on every node and is compared when nodes meet, `[node]` may differ. One
-//! list (`keys`) names every key once, with its comment; reading, overriding, printing and suggesting a name for a
-//! mistyped one all go through it. What is not served yet is refused, never accepted and ignored.
+//! `[cluster]` must be the same on all members, and nodes compare it when they connect. `[node]`
+//! may differ. `keys` lists every key once with its description. Parsing, overriding, printing and
+//! suggestions for mistyped names all use that list.
+//!
+//! A setting is never ignored silently. An unsupported value is an error, and a value without
+//! effect causes a warning (`environment`, `ineffective`).
 
 mod check;
 mod cluster_file;
@@ -385,7 +388,7 @@ impl Config {
 /// What is wrong with a name that is no table's: most often it is a setting's, with no table above it.
 fn misplaced(name: &str) -> String {
     match KEYS.iter().find(|key| key.name == name) {
-        Some(key) => format!("'{name}' stands in no table: write it below [{}]", key.table),
+        Some(key) => format!("'{name}' is not inside a table: put it below [{}]", key.table),
         None if name == "namespaces" => {
             "namespaces are defined as [cluster.namespaces.NAME]".to_owned()
         }

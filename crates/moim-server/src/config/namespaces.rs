@@ -1,4 +1,4 @@
-//! Namespaces as they are configured, before the cluster's defaults are filled in.
+//! The configured namespaces, and their conversion to policies with the defaults of `[cluster]`.
 
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
@@ -46,7 +46,7 @@ impl Setting for Mode {
     fn read(value: &Value) -> Result<Self, String> {
         match String::read(value)?.as_str() {
             "available" => Ok(Self::Available),
-            "consistent" => Err("'consistent' is not served yet; use 'available'".to_owned()),
+            "consistent" => Err("'consistent' is not supported yet; use 'available'".to_owned()),
             _ => Err("'available' is expected".to_owned()),
         }
     }
@@ -144,7 +144,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let known = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(known) {
         return Err(format!(
-            "'{name}' is no name for a namespace: use 1 to {NAME_BYTES_MAX} letters, digits, '_', '-' and '.'"
+            "'{name}' is not a valid namespace name: use 1 to {NAME_BYTES_MAX} letters, digits, '_', '-' and '.'"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The configuration as a file, whole and commented.
+//! Prints a configuration as a complete TOML file with comments.
 
 use std::fmt::Write;
 
@@ -11,16 +11,16 @@ use super::keys::{KEYS, NAMESPACE_KEYS, TABLES};
 const COMMENT_WIDTH: usize = 100;
 
 /// Why writing to a string cannot fail.
-const WRITABLE: &str = "a string takes everything";
+const WRITABLE: &str = "writing to a string cannot fail";
 
 const HEAD: &str = "\
-# Configuration of a Moim server. Every key is here, with the value that is in force; delete what you do not change.
+# Configuration of a Moim server. All keys are listed with their current values; delete those that you do not change.
 # A variable overrides a key: MOIM_NODE_ZONE for zone in [node]. A flag of `moim server` overrides both.
 ";
 
 const NAMESPACES: &str = "\
-# Namespaces beside the numbered ones (0 to 15, which may be defined here as well). The same on every node; what is
-# not said here is as in [cluster]. On the command line: --namespace carts:conflict=siblings
+# Named namespaces. The numbered ones, 0 to 15, can be defined here too. Like [cluster], they must be the same on all
+# founders. On the command line: --namespace carts:conflict=siblings
 #
 # [cluster.namespaces.carts]
 ";
@@ -31,7 +31,8 @@ impl Config {
         let mut text = HEAD.to_owned();
         for table in TABLES {
             text.push_str(match table {
-                "cluster" => "\n# The same on every node; compared when nodes meet.\n[cluster]\n",
+                "cluster" => "\n# Must be the same on all founders. A server that joins adopts these settings from \
+                 the cluster.\n[cluster]\n",
                 _ => "\n# May differ from node to node.\n[node]\n",
             });
             for key in KEYS.iter().filter(|key| key.table == table) {

@@ -1,4 +1,4 @@
-//! Values of settings: from TOML, from text, and back.
+//! Converts the values of settings to and from TOML.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ impl Setting for String {
     }
 
     fn read(value: &Value) -> Result<Self, String> {
-        value.as_str().map(str::to_owned).ok_or_else(|| "a text is expected".to_owned())
+        value.as_str().map(str::to_owned).ok_or_else(|| "a string is expected".to_owned())
     }
 }
 
@@ -73,7 +73,7 @@ impl Setting for Vec<String> {
 
     fn read(value: &Value) -> Result<Self, String> {
         let texts = value.as_array().map(|items| items.iter().map(String::read).collect());
-        texts.unwrap_or_else(|| Err("a list of texts is expected".to_owned()))
+        texts.unwrap_or_else(|| Err("a list of strings is expected".to_owned()))
     }
 }
 
@@ -110,7 +110,8 @@ impl Setting for SocketAddr {
     }
 
     fn read(value: &Value) -> Result<Self, String> {
-        let expected = "an IP address and a port are expected, as 127.0.0.1:6379 or 0.0.0.0:6379";
+        let expected =
+            "an IP address and a port are expected, such as 127.0.0.1:6379 or 0.0.0.0:6379";
         String::read(value)?.parse().map_err(|_unparsed| expected.to_owned())
     }
 }

@@ -1,4 +1,5 @@
-//! A server of several nodes: what each of them is told, and how others name them all.
+//! Derives the configuration of each node of a server with several shards, and expands the peer
+//! addresses of such servers.
 
 use std::net::SocketAddr;
 
@@ -72,15 +73,18 @@ fn nodes_at(servers: &[String], shards: u32) -> Result<Vec<String>, String> {
     let mut nodes = Vec::new();
     for address in servers {
         let (host, ports) = ports(address, shards).ok_or_else(|| {
-            format!("'{address}' is no peer address: host:port is expected, or host:first-last for its shards")
+            format!("'{address}' is not a peer address: use host:port, or host:first-last for a server with shards")
         })?;
         nodes.extend(ports.map(|port| format!("{host}:{port}")));
     }
     if nodes.len() > MEMBERS_MAX {
-        return Err(format!("{} nodes are named; at most {MEMBERS_MAX} are possible", nodes.len()));
+        return Err(format!(
+            "{} nodes are listed, but a cluster can have at most {MEMBERS_MAX}",
+            nodes.len()
+        ));
     }
     match nodes.iter().enumerate().find(|(at, node)| nodes[..*at].contains(node)) {
-        Some((_, node)) => Err(format!("'{node}' is there twice")),
+        Some((_, node)) => Err(format!("'{node}' is listed twice")),
         None => Ok(nodes),
     }
 }
@@ -121,7 +125,10 @@ pub(super) fn check(node: &NodeConfig) -> Result<(), ConfigError> {
         if u32::from(first.port()) + node.shards - 1 > u32::from(u16::MAX) {
             return fail(
                 key,
-                format!("{first} is the first of {} ports, and there are not so many", node.shards),
+                format!(
+                    "the shards need {} consecutive ports from {first}, which goes past port 65535",
+                    node.shards
+                ),
             );
         }
         let taken = |other: SocketAddr| {
@@ -135,7 +142,7 @@ pub(super) fn check(node: &NodeConfig) -> Result<(), ConfigError> {
             return fail(
                 key,
                 format!(
-                    "{first} is the first of {} ports, of which {other} is another's",
+                    "the shards need {} consecutive ports from {first}, but another listener uses {other}",
                     node.shards
                 ),
             );
@@ -189,9 +196,9 @@ mod tests {
         assert_eq!(of(2).founding_members(), 2);
         assert!(!of(2).has_others());
         for wrong in ["a", "a:", ":8", "a:9-8", "a:65535", "a:8-70000"] {
-            assert!(found(2, &[wrong]).unwrap_err().contains("is no peer address"), "{wrong}");
+            assert!(found(2, &[wrong]).unwrap_err().contains("is not a peer address"), "{wrong}");
         }
-        assert!(found(2, &["a:8", "a:9"]).unwrap_err().contains("'a:9' is there twice"));
+        assert!(found(2, &["a:8", "a:9"]).unwrap_err().contains("'a:9' is listed twice"));
         assert!(found(1, &["a:1-2000"]).unwrap_err().contains("at most 1000"));
     }
 
@@ -202,8 +209,10 @@ mod tests {
         assert!(refused(of(0)).contains("1 to 100"));
         assert!(refused(NodeConfig { weight: 3, ..of(4) }).contains("at least 4"));
         let near = SocketAddr::from(([127, 0, 0, 1], 6481));
-        assert!(refused(NodeConfig { listen_http: near, ..of(4) }).contains("is another's"));
+        assert!(
+            refused(NodeConfig { listen_http: near, ..of(4) }).contains("another listener uses")
+        );
         let last = SocketAddr::from(([127, 0, 0, 1], u16::MAX));
-        assert!(refused(NodeConfig { listen_peer: last, ..of(2) }).contains("not so many"));
+        assert!(refused(NodeConfig { listen_peer: last, ..of(2) }).contains("past port 65535"));
     }
 }

@@ -36,21 +36,21 @@ fn the_print_begins_like_this() {
     let head: Vec<_> = text.lines().take(16).collect();
     assert_eq!(
         head.join("\n"),
-        r#"# Configuration of a Moim server. Every key is here, with the value that is in force; delete what you do not change.
+        r#"# Configuration of a Moim server. All keys are listed with their current values; delete those that you do not change.
 # A variable overrides a key: MOIM_NODE_ZONE for zone in [node]. A flag of `moim server` overrides both.
 
-# The same on every node; compared when nodes meet.
+# Must be the same on all founders. A server that joins adopts these settings from the cluster.
 [cluster]
-# What people call this cluster.
+# The name of the cluster, as the log shows it. Nodes do not compare it.
 name = "moim"
-# Pieces that the hash slots are cut into: a power of two from 256 to 16384. Fixed when the cluster is
-# founded.
+# The number of partitions into which the hash slots are divided: a power of two from 256 to 16384. It
+# is fixed when the cluster is founded.
 partitions = 4096
-# Copies of every value, on distinct machines; there are never more than machines. 1 to 16 in all; or
-# so many in each data centre, as { seoul = 3, oregon = 2 }.
+# The number of replicas of each value, from 1 to 16. Replicas are on different machines, so there are
+# never more than machines. It can also be given for each data centre, as { seoul = 3, oregon = 2 }.
 n = 3
-# Copies that a read hears from: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM or
-# a number. With r + w > n a read sees every acknowledged write.
+# The number of replicas that must answer a read: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE,
+# LOCAL_QUORUM, EACH_QUORUM or a number. With r + w > n, a read sees every acknowledged write.
 r = "QUORUM""#
     );
 }
@@ -114,7 +114,7 @@ fn unknown_names_get_the_nearest_known_one() {
         refused("[nodes]\nzone = 'a'"),
         "there is no setting 'nodes'; the nearest is 'node'"
     );
-    assert_eq!(refused("zone = 'a'"), "'zone' stands in no table: write it below [node]");
+    assert_eq!(refused("zone = 'a'"), "'zone' is not inside a table: put it below [node]");
     assert_eq!(
         refused("[namespaces.carts]\nconflict = 'lww'"),
         "namespaces are defined as [cluster.namespaces.NAME]"
@@ -138,12 +138,12 @@ fn unknown_names_get_the_nearest_known_one() {
 #[test]
 fn wrong_values_say_what_is_expected() {
     for (text, error) in [
-        ("[node]\nzone = 1", "zone = 1: a text is expected"),
+        ("[node]\nzone = 1", "zone = 1: a string is expected"),
         ("[node]\nweight = -1", "weight = -1: a whole number from 0 to 4294967295 is expected"),
         ("[node]\nallow_insecure = 'yes'", "allow_insecure = \"yes\": true or false is expected"),
         (
             "[node]\nlisten_http = ':80'",
-            "listen_http = \":80\": an IP address and a port are expected, as 127.0.0.1:6379 or 0.0.0.0:6379",
+            "listen_http = \":80\": an IP address and a port are expected, such as 127.0.0.1:6379 or 0.0.0.0:6379",
         ),
         ("[node]\nengine = 'disk'", "engine = \"disk\": one of 'lsm' 'memory' is expected"),
         (
@@ -154,11 +154,11 @@ fn wrong_values_say_what_is_expected() {
         ("[cluster]\nn = 17", "n = 17: 1 to 16 copies are possible, not 17"),
         (
             "[node]\nread_retry_ms = 1000",
-            "node.read_retry_ms: must be below request_timeout_ms, or no read is ever tried again",
+            "node.read_retry_ms: must be below request_timeout_ms, or no read would ever be retried",
         ),
         (
             "[node]\nstand_in_after_ms = 1000",
-            "node.stand_in_after_ms: must be below request_timeout_ms, or requests end before anybody stands in",
+            "node.stand_in_after_ms: must be below request_timeout_ms, or requests would time out before a fallback is used",
         ),
         (
             "[node]\ndurability = 'none'",
@@ -168,9 +168,9 @@ fn wrong_values_say_what_is_expected() {
         ("[node]\nlog_rest_ms = 1999", "node.log_rest_ms: must be at least 2000"),
         (
             "[node]\nfound = ['a']",
-            "node.found: 'a' is no peer address: host:port is expected, or host:first-last for its shards",
+            "node.found: 'a' is not a peer address: use host:port, or host:first-last for a server with shards",
         ),
-        ("[node]\nfound = ['a:1', 'a:1']", "node.found: 'a:1' is there twice"),
+        ("[node]\nfound = ['a:1', 'a:1']", "node.found: 'a:1' is listed twice"),
     ] {
         assert_eq!(refused(text), error);
     }
@@ -180,7 +180,7 @@ fn wrong_values_say_what_is_expected() {
 fn what_is_not_served_yet_is_refused() {
     assert_eq!(
         refused("[cluster.namespaces.a]\nmode = 'consistent'"),
-        "namespace 'a': mode = \"consistent\": 'consistent' is not served yet; use 'available'"
+        "namespace 'a': mode = \"consistent\": 'consistent' is not supported yet; use 'available'"
     );
 }
 
@@ -194,7 +194,7 @@ fn a_server_founds_or_joins() {
     assert_eq!((config.node.founding_members(), config.node.has_others()), (0, true));
     assert_eq!(
         refused("[node]\njoin = ['a']"),
-        "node.join: 'a' is no peer address: host:port is expected, or host:first-last for its shards"
+        "node.join: 'a' is not a peer address: use host:port, or host:first-last for a server with shards"
     );
     assert!(refused("[node]\njoin = ['a:1']\nfound = ['b:1']").contains("leave one of them out"));
 }
@@ -227,7 +227,7 @@ fn namespaces_of_flags_are_those_of_files() {
     assert!(!strict.cluster.namespaces().unwrap().by_name("carts").unwrap().sloppy);
     for (text, error) in [
         ("carts:conflict", "namespace 'carts': 'conflict' is not of the form key=value"),
-        (":n=1", "'' is no name for a namespace: use 1 to 64 letters, digits, '_', '-' and '.'"),
+        (":n=1", "'' is not a valid namespace name: use 1 to 64 letters, digits, '_', '-' and '.'"),
         (
             "a:n=x",
             "namespace 'a': n = 'x': expected a number such as 3, or copies per data centre such as seoul:3,oregon:2",
@@ -244,7 +244,7 @@ fn nobody_listens_to_the_world_by_accident() {
     assert_eq!(
         refused(open),
         "node.listen_redis: 10.0.0.1:6379 can be reached from other machines, and there is no password: set \
-         node.password_file (MOIM_NODE_PASSWORD_FILE), listen on 127.0.0.1, or say node.allow_insecure = true"
+         node.password_file (MOIM_NODE_PASSWORD_FILE), listen on 127.0.0.1, or set node.allow_insecure = true"
     );
     assert!(from_toml(&format!("{open}allow_insecure = true")).is_ok());
     let directory = tempfile::tempdir().unwrap();
@@ -329,7 +329,8 @@ fn what_is_advertised_has_no_port() {
     for host in ["10.0.0.1:8379", "db1:8379", "[fd00::1]:8379", "http://db1"] {
         for key in ["advertise_client", "advertise_peer"] {
             let refused = refused(&format!("[node]\n{key} = '{host}'"));
-            let expected = format!("node.{key}: '{host}' is no host name or address: leave out");
+            let expected =
+                format!("node.{key}: '{host}' is not a host name or IP address: leave out");
             assert!(refused.starts_with(&expected), "{refused}");
         }
     }

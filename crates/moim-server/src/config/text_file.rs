@@ -1,5 +1,8 @@
-//! Files that people write, as their editors save them: UTF-8, with or without a byte-order mark, or UTF-16 with one.
-//! Nothing is guessed: a mark says what a file is, and in a password a wrong guess would look like a wrong password.
+//! Reads text files as editors save them: UTF-8 with or without a byte-order mark, or UTF-16 with
+//! one.
+//!
+//! The encoding is never guessed, because a wrong guess about a password file would look like a
+//! wrong password.
 
 use std::path::Path;
 
@@ -8,8 +11,7 @@ const UTF16_LE_MARK: &[u8] = b"\xff\xfe";
 const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
 
 /// What is expected, in the words of errors.
-const EXPECTED: &str =
-    "save it as UTF-8 (UTF-16 is read as well, if it begins with its byte-order mark)";
+const EXPECTED: &str = "save it as UTF-8 (UTF-16 is accepted only with a byte-order mark)";
 
 /// The text of a file, without its byte-order mark. Errors do not name the file.
 pub fn read_text(path: &Path) -> Result<String, String> {
@@ -47,7 +49,9 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         let (units, rest) = bytes.as_chunks();
         let units: Vec<u16> = units.iter().copied().map(unit).collect();
         let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.ok_or_else(|| format!("begins as UTF-16 and is not: {EXPECTED}"))
+        text.ok_or_else(|| {
+            format!("has a UTF-16 byte-order mark but is not valid UTF-16: {EXPECTED}")
+        })
     };
     let text = if let Some(rest) = bytes.strip_prefix(UTF16_LE_MARK) {
         utf16(rest, u16::from_le_bytes)?
@@ -57,7 +61,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         let text = bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes);
         let text = str::from_utf8(text).map_err(|error| {
             let line = text[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            format!("has letters in line {line} that are not UTF-8: {EXPECTED}")
+            format!("has bytes in line {line} that are not valid UTF-8: {EXPECTED}")
         })?;
         text.to_owned()
     };
@@ -80,7 +84,8 @@ fn password(text: &str) -> Result<&str, String> {
     // Whoever names a file wants a password: a secret that was not filled in must not open the door.
     if password.is_empty() {
         return Err(
-            "is empty: write the password into it, or leave this setting out for none".to_owned()
+            "is empty: write the password into it, or remove this setting to run without one"
+                .to_owned(),
         );
     }
     match password.split_once(BREAKS) {
@@ -118,15 +123,15 @@ mod tests {
     fn other_encodings_are_named_not_guessed() {
         let refused = |bytes: &[u8]| decode(bytes).unwrap_err();
         assert!(
-            refused(b"a\nb\ncaf\xe9\n").starts_with("has letters in line 3 that are not UTF-8")
+            refused(b"a\nb\ncaf\xe9\n").starts_with("has bytes in line 3 that are not valid UTF-8")
         );
         for bare in [utf16("abc", b"", u16::to_le_bytes), utf16("abc", b"", u16::to_be_bytes)] {
             assert!(refused(&bare).contains("zero bytes"));
         }
         // UTF-32 begins as UTF-16 does.
         assert!(refused(b"\xff\xfe\0\0a\0\0\0").contains("save it as UTF-8"));
-        assert!(refused(b"\xff\xfea").contains("begins as UTF-16"));
-        assert!(refused(b"\xff\xfe\0\xd8").contains("begins as UTF-16"));
+        assert!(refused(b"\xff\xfea").contains("not valid UTF-16"));
+        assert!(refused(b"\xff\xfe\0\xd8").contains("not valid UTF-16"));
     }
 
     #[test]

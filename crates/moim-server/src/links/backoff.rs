@@ -1,4 +1,4 @@
-//! How long to wait before dialing again.
+//! The delay between attempts to dial a peer.
 
 use std::time::Duration;
 

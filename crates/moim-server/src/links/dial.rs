@@ -1,4 +1,4 @@
-//! Dialing peers: one task an address, which never gives up.
+//! Dials peers. Each address has one task, which retries forever.
 
 use std::future::Future;
 use std::io;
@@ -44,7 +44,9 @@ pub(super) enum Attempt {
 async fn connect(place: SocketAddr) -> Result<TcpStream, String> {
     match tokio::time::timeout(CONNECT_WAIT, TcpStream::connect(place)).await {
         Ok(connected) => connected.map_err(|error| error.to_string()),
-        Err(_elapsed) => Err(format!("no connection in {} s", CONNECT_WAIT.as_secs())),
+        Err(_elapsed) => {
+            Err(format!("the connection timed out after {} s", CONNECT_WAIT.as_secs()))
+        }
     }
 }
 
@@ -90,10 +92,15 @@ impl Links {
             match attempt {
                 Attempt::Reported => {}
                 Attempt::Own if expected.is_none() => tokio::time::sleep(OWN_WAIT).await,
-                Attempt::Own => self.log_failure(&address, "this server itself answers"),
+                Attempt::Own => {
+                    self.log_failure(&address, "the address leads to this server itself")
+                }
                 Attempt::Failed(why) => self.log_failure(&address, &why),
                 Attempt::Met(node) if expected.is_some_and(|expected| expected != node) => {
-                    self.log_failure(&address, &format!("node {node} answers"));
+                    self.log_failure(
+                        &address,
+                        &format!("a different node, {node}, listens there now"),
+                    );
                 }
                 Attempt::Met(node) => {
                     peer = Some(node);
@@ -143,7 +150,7 @@ impl Links {
         if let Ok(found) = tokio::time::timeout(CONNECT_WAIT, &mut lookup).await {
             return found;
         }
-        self.log_failure(address, "its name is not resolved yet");
+        self.log_failure(address, "the lookup of its host name is slow");
         lookup.await
     }
 
@@ -172,7 +179,8 @@ impl Links {
                 other => outcome = Some(other),
             }
         }
-        outcome.unwrap_or_else(|| Attempt::Failed("its name stands for no address".to_owned()))
+        outcome
+            .unwrap_or_else(|| Attempt::Failed("its host name resolves to no address".to_owned()))
     }
 
     async fn attempt_at(self: &Rc<Self>, address: &str, place: SocketAddr) -> Attempt {

@@ -1,5 +1,5 @@
-//! Peers in other data centres, to try several of them out on one machine: what they say arrives later, and they can be cut off
-//! alone.
+//! Simulates several data centres on one machine, by delaying the messages between them or cutting
+//! them off from each other.
 
 use std::rc::Rc;
 use std::time::Duration;

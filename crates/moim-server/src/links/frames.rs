@@ -1,4 +1,4 @@
-//! Cuts what arrives into frames.
+//! Splits the bytes received from a peer into frames, and decodes them.
 
 use std::fmt;
 use std::ops::Range;

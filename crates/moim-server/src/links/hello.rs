@@ -1,4 +1,5 @@
-//! The first words on a connection, before anybody is known: bounded in size and in time.
+//! Reads and writes the frames of the handshake. The peer is still unknown, so their size and time
+//! are limited.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const HELLO_WAIT: Duration = Duration::from_secs(3);
 
 /// How to have one secret.
 const SAME_SECRET: &str =
-    "node.peer_secret_file, or without it the password, must be the same on every node";
+    "every node needs the same node.peer_secret_file, or the same password if that is not set";
 
 /// Why there was no hello, or it was worth nothing.
 #[derive(Debug)]
@@ -44,11 +45,13 @@ impl fmt::Display for HelloError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("it closed the connection without a hello"),
-            Self::Silent => write!(f, "it did not say hello in {} s", HELLO_WAIT.as_secs()),
+            Self::Silent => {
+                write!(f, "it did not complete the handshake within {} s", HELLO_WAIT.as_secs())
+            }
             Self::TooLong(bytes) => {
                 write!(
                     f,
-                    "its hello has {bytes} bytes, the limit is {HELLO_BYTES_MAX}: is it a Moim node?"
+                    "its hello has {bytes} bytes and the limit is {HELLO_BYTES_MAX}, so it is probably not a Moim node"
                 )
             }
             Self::Malformed(error) => write!(f, "its hello is malformed: {error}"),
@@ -58,18 +61,20 @@ impl fmt::Display for HelloError {
                 write!(f, "it asks for the cluster's secret, and this node has none: {SAME_SECRET}")
             }
             Self::NoSecretThere => {
-                write!(f, "it does not have the cluster's secret, but none: {SAME_SECRET}")
+                write!(f, "it does not have the cluster's secret, nor any other: {SAME_SECRET}")
             }
-            Self::OtherSecret => write!(f, "it has another secret than this node: {SAME_SECRET}"),
+            Self::OtherSecret => {
+                write!(f, "it has a different secret from this node: {SAME_SECRET}")
+            }
             Self::OldStranger(node) => write!(
                 f,
-                "its version cannot prove that it knows the cluster's secret, and {node} is no member that this node knows: \
-                 upgrade it first"
+                "it runs an older version that cannot prove the cluster's secret, and {node} is not a known member: \
+                 upgrade all members first"
             ),
             Self::OldAgain(node) => write!(
                 f,
-                "it calls itself {node}, which has proven that it knows the cluster's secret, and is of a version that \
-                 cannot: upgrade it again, or find out who else uses its name"
+                "it runs an older version that cannot prove the cluster's secret, but node {node} has proven it \
+                 before: upgrade that node again, or find the process that uses its id"
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! Frames of messages, the parts of a write's built once for all peers.
+//! Encodes messages as frames. The header of a write is encoded once and reused for all peers.
 
 use moim_node::message::{Message, OpId};
 use moim_node::wire;

@@ -1,5 +1,5 @@
-//! One connection to a peer after the hellos: its out buffer, and the tasks that read it and write what one attempt
-//! could not.
+//! One connection to a peer after the hellos: its output buffer, the task that reads from it, and
+//! the task that writes any bytes that the socket did not accept at once.
 
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
@@ -216,10 +216,10 @@ impl Link {
         self.stuck.set(Some(since));
         let waiting = self.waiting_bytes();
         if waiting > OUT_BYTES_LIMIT {
-            return Err(format!("it reads too slowly: {waiting} bytes wait for it"));
+            return Err(format!("it reads too slowly: {waiting} bytes are queued for it"));
         }
         if since.elapsed() >= STUCK_MAX {
-            return Err(format!("it does not read: {waiting} bytes wait for it"));
+            return Err(format!("it has stopped reading: {waiting} bytes are queued for it"));
         }
         Ok(())
     }

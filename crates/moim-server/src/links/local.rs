@@ -1,5 +1,5 @@
-//! What is said to the other nodes of this server: it waits for the end of the pass as what goes over connections does,
-//! and leaves as it is (see [`crate::shards`]).
+//! Messages to the other nodes of this server. Like messages over TCP they wait for the end of the
+//! pass, but they are not encoded (see [`crate::shards`]).
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

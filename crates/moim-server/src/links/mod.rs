@@ -1,32 +1,34 @@
-//! Connections to peers: one duplex TCP connection a pair of nodes.
+//! Connections to peers: one duplex TCP connection, called a *link*, for each pair of nodes.
 //!
-//! **How a pair comes to have exactly one.** Both nodes of a pair may dial; the side that *accepts* speaks first.
+//! **Establishing a link.** Both nodes of a pair may dial. The accepting side sends its hello
+//! first.
 //!
-//! 1. The dialing side reads the other's hello and answers with its own only if it has no link to that node, not even
-//!    one that is coming about. So a node that is reached by two addresses, or by its own, is found out before the
-//!    other side knows of it, and whoever dials again has lost the link it had.
-//! 2. The accepting side makes a link of the answer and says so with a pong. If it already has a link to that node, the
-//!    new one replaces it, unless the old one was dialed from here to the same run of that node and this node's id is
-//!    the smaller one: then the new connection is closed.
-//! 3. The dialing side's link *stands* when the first frame after the hello has arrived. Until then it is coming about:
-//!    nothing is sent over it, and the node does not know of it.
+//! 1. The dialing side answers with its own hello only if it has no link to that node, not even a
+//!    pending one. It thus detects a second address of a peer, or its own address, before the other
+//!    side notices. A node that dials again has lost its previous link.
+//! 2. The accepting side creates a link and confirms it with a pong. The new link replaces an
+//!    existing one, with one exception: this node dialed the existing link, it leads to the same
+//!    process, and this node has the smaller id. Then the new connection is closed.
+//! 3. The dialing side's link *stands* when the first frame after the handshake arrives. Until then
+//!    it is pending: nothing is sent over it, and the node does not know of it.
 //!
-//! Why this converges: by rule 1, two links of one pair come about only when both nodes dialed at the same time, and
-//! then rule 2 makes both keep the one that the smaller id dialed. The exception of rule 2 can be wrong only while this
-//! node believes in a link that the other has lost, and a link without a word is closed after [`SILENCE_MAX`].
+//! This converges to one link. By rule 1, a pair has two links only if both nodes dialed at the
+//! same time, and rule 2 then makes both keep the one that the smaller id dialed. The exception in
+//! rule 2 is wrong only while this node keeps a link that the peer has lost, and a silent link is
+//! closed after [`SILENCE_MAX`].
 //!
-//! Why nothing is lost when both dial: by rule 3, nobody uses a connection that its accepting side has not taken. When
-//! the smaller id hears the other's answer, it waits for a word on its own connection and so does not take that one; what
-//! the other then drops has carried nothing but hellos. A link that stands is replaced only when the other side lost it
-//! and dialed again, or began anew (or when a hello was on its way for as long as a link may be silent): what was on its
-//! way over it is lost then, and the node hears that the peer went before it hears that it came.
+//! No message is lost when both nodes dial. By rule 3, a connection carries no message before its
+//! accepting side has confirmed it, so the discarded connection has carried only its handshake. A
+//! standing link is replaced only if the peer lost it and dialed again, if the peer restarted, or
+//! if a hello was delayed for as long as a link may be silent. Messages in flight are then lost,
+//! and the node receives `PeerDown` before the new `PeerUp`.
 //!
-//! **Admission.** After the hellos, both sides prove that they know the cluster's secret, if there is
-//! one (`trust`, `secret`). A process with the id of a live peer is rejected (`duplicates`). The node
-//! never learns of a connection that fails these checks.
+//! **Admission.** After the hellos, both sides prove that they know the cluster's secret, if there
+//! is one (`trust`, `secret`). A process with the id of a live peer is rejected (`duplicates`). The
+//! node never learns of a connection that fails these checks.
 //!
-//! Frames wait in the link's out buffer until the pass of the loop ends and leave in one write. Left out: encryption, lanes
-//! of different urgency.
+//! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
+//! write. Links have no encryption and no priorities.
 
 mod backoff;
 mod dial;
@@ -365,10 +367,7 @@ impl Links {
             let silent = |link: &&Rc<Link>| link.heard().elapsed() > SILENCE_MAX;
             let silent: Vec<_> = self.peers.borrow().values().filter(silent).cloned().collect();
             for link in silent {
-                self.close(
-                    &link,
-                    &format!("nothing was heard of it for {} s", SILENCE_MAX.as_secs()),
-                );
+                self.close(&link, &format!("it sent nothing for {} s", SILENCE_MAX.as_secs()));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What goes on beside a node's turns, from its start to its end.
+//! Background tasks that run beside a node for as long as it serves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) async fn reclaim(engine: Arc<dyn Engine>) {
             if let Err(error) = engine.reclaim(RECLAIM_ENTRIES.into())
                 && log.admits("reclaim", "failed")
             {
-                error!("expired values are not given back: {error}");
+                error!("failed to reclaim expired values: {error}");
             }
             tokio::task::yield_now().await;
         }
@@ -64,7 +64,7 @@ pub(super) async fn note_others(handle: NodeHandle, shards: usize, notes: Notes)
     }
     let noted = tokio::task::spawn_blocking(move || notes.has_others()).await;
     if let Ok(Err(error)) = noted {
-        warn!("it cannot be noted that other servers hold copies: {error}");
+        warn!("failed to record that other servers hold replicas: {error}");
     }
 }
 

@@ -1,8 +1,9 @@
-//! The listeners for clients: two Redis ports, which share a limit of connections, and HTTP.
+//! The listeners for clients: two Redis ports with a shared connection limit, and HTTP.
 //!
-//! Of a server's nodes the first has the port of Redis clients, and deals their connections out, one each in turn. So
-//! that all have the same number, which a socket for each (`SO_REUSEPORT`) leaves to a hash of addresses; and only one
-//! process can have the port. It has the HTTP port as well, and asks the others for what they alone know.
+//! The first node of a server owns the Redis port and distributes its connections round-robin. This
+//! gives every node the same number of connections, which `SO_REUSEPORT` would leave to a hash of
+//! addresses, and it keeps other processes from binding the port. The first node also owns the HTTP
+//! port, and asks the other nodes for their local state.
 
 use std::cell::Cell;
 use std::convert::Infallible;

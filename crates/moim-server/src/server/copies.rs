@@ -1,8 +1,10 @@
-//! How many copies each namespace was first served with, kept beside the data.
+//! Stores the number of replicas that each namespace had when it was first served, and refuses a
+//! configuration that changes it.
 //!
-//! Another number makes other nodes owners of what is there, and nothing moves it: new owners would say that keys are missing,
-//! former ones keep what is deleted meanwhile and bring it back when they are owners again. So it is refused. Members agree on
-//! another number while they serve (`moim namespace set`); from then on the configuration does not count.
+//! A different number would change the owners of existing keys without moving any data. New owners
+//! would report keys as missing. Former owners would miss deletions, and bring the deleted values
+//! back if they became owners again. `moim namespace set` changes the number safely, and the
+//! configured one no longer applies after that.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! How many files and connections this process may have open at once, and how many of them are clients'.
+//! Divides the limit on open files between clients and the server's own needs.
 //!
-//! A connection that finds no descriptor can wait. A file of the commit log cannot: without it the disk counts as failed,
-//! and the node ends. So clients never get the last ones.
+//! A connection can wait for a free descriptor, but the commit log cannot: if it fails to open a
+//! file, the node treats its disk as failed and stops. Clients therefore never get the last
+//! descriptors.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,15 +28,15 @@ pub(super) fn provide(node: &mut NodeConfig) {
     if limit != all
         && let Err(error) = setrlimit(Resource::Nofile, all)
     {
-        warn!("the limit of open files stays at {}: {error}", most());
+        warn!("failed to raise the limit on open files above {}: {error}", most());
     }
     let most = most();
     let wanted = (node.redis_connections_max, node.http_connections_max);
     if bound(node, most) {
         CONNECTIONS_REDUCED.store(true, Ordering::Relaxed);
         warn!(
-            "this process may open {most} files, which are too few for {} connections of Redis clients and {} of HTTP \
-             clients: it takes {} and {}. Raise the limit (ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of \
+            "this process may open {most} files, which is too few for {} Redis and {} HTTP connections; it accepts \
+             only {} and {}. Raise the limit (ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of \
              Docker), or lower node.redis_connections_max and node.http_connections_max",
             wanted.0, wanted.1, node.redis_connections_max, node.http_connections_max
         );

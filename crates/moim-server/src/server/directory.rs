@@ -1,9 +1,13 @@
-//! The data directory of a node: a lock, so that two processes never share it; an identity, drawn once and never used
-//! again; the version of what is kept; the engine's own directory; and the directories of engines that were damaged, which nobody but the operator
-//! removes.
+//! The data directory of a node. It contains:
 //!
-//! Invariant: an identity is on disk, synced, before anybody hears of it. If it were lost after that, its dots could be
-//! issued again by another node (INV-3).
+//! - a lock, so that two processes never share it;
+//! - the node's identity, which is generated once and never reused;
+//! - the version of the disk format;
+//! - the storage engine's directory;
+//! - damaged engine directories that were set aside, which only the operator deletes.
+//!
+//! Invariant: an identity is synced to disk before any peer learns of it. If it were lost later,
+//! another node could issue its dots again (INV-3).
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
@@ -107,8 +111,8 @@ impl Directory {
             Err(_missing) if has_data => {
                 return Err(bad(
                     &path.join(IDENTITY_FILE),
-                    "is missing though there is data beside it: bring the file back, or move the data away and \
-                     let a new node begin",
+                    "is missing, but the directory has data: restore the file, or move the data away to start as a \
+                     new node",
                 ));
             }
             Err(_missing) => {
@@ -194,7 +198,8 @@ impl Identity {
     fn text(&self) -> String {
         let Self { node, machine } = self;
         format!(
-            "# Who this node is, drawn at random once. It belongs to the data beside it: never copy it to another node,\n\
+            "# The identity of this node, generated once. It belongs to the data in this directory: never copy it to \
+             another node,\n\
              # never edit it.\n\
              format = {IDENTITY_FORMAT}\n\
              node = \"{node}\"\n\
@@ -207,14 +212,15 @@ impl Identity {
         let format = table.get("format").and_then(toml::Value::as_integer);
         if format != Some(IDENTITY_FORMAT) {
             return Err(format!(
-                "has format {format:?}; this program knows {IDENTITY_FORMAT}: is it older than the data?"
+                "has format {format:?}, but this version of Moim reads format {IDENTITY_FORMAT}: start the version \
+                 that wrote it"
             ));
         }
         let id = |name: &str| {
             let text = table.get(name).and_then(toml::Value::as_str);
             let id = text.and_then(|text| u64::from_str_radix(text, 16).ok());
             id.ok_or_else(|| {
-                format!("has no {name} of 16 hexadecimal digits: bring the file back from a copy")
+                format!("has no {name} of 16 hexadecimal digits: restore the file from a backup")
             })
         };
         Ok(Self { node: NodeId(id("node")?), machine: MachineId(id("machine")?) })
@@ -223,7 +229,8 @@ impl Identity {
 
 /// 64 random bits for an identity.
 pub(super) fn draw(directory: &Path) -> Result<u64, ServerError> {
-    getrandom::u64().map_err(|error| bad(directory, format!("no random identity: {error}")))
+    getrandom::u64()
+        .map_err(|error| bad(directory, format!("failed to generate a random node id: {error}")))
 }
 
 /// What is in the engine's directory.
@@ -252,7 +259,7 @@ impl Format {
         let table: Table =
             text.parse().map_err(|error: toml::de::Error| bad(&path, error.to_string()))?;
         let Some(format) = table.get("disk_format").and_then(toml::Value::as_integer) else {
-            return Err(bad(&path, "has no disk_format: bring the file back from a copy"));
+            return Err(bad(&path, "has no disk_format: restore the file from a backup"));
         };
         let known = u32::try_from(format).ok();
         let known = known.filter(|format| (FIRST_DISK_FORMAT..=DISK_FORMAT).contains(format));
@@ -260,7 +267,7 @@ impl Format {
             bad(
                 &path,
                 format!(
-                    "the data is of disk format {format}, and this program reads {FIRST_DISK_FORMAT} to {DISK_FORMAT} \
+                    "the data has disk format {format}, and this version of Moim reads {FIRST_DISK_FORMAT} to {DISK_FORMAT} \
                      (`moim version`): start the version that wrote it"
                 ),
             )
@@ -281,7 +288,7 @@ impl Format {
     fn write(self, directory: &Path) -> Result<(), ServerError> {
         let Self { disk_format, has_others } = self;
         let mut text = format!(
-            "# What is in the directory data. Written by the program; never edit it.\n\
+            "# The format of the directory `data`. Moim writes this file; never edit it.\n\
              disk_format = {disk_format}\n"
         );
         if has_others {
@@ -374,8 +381,11 @@ mod tests {
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.ends_with("disk_format = 2\n"), "{text}");
         for (text, error) in [
-            ("disk_format = 4", "the data is of disk format 4, and this program reads 1 to 3"),
-            ("disk_format = 0", "the data is of disk format 0"),
+            (
+                "disk_format = 4",
+                "the data has disk format 4, and this version of Moim reads 1 to 3",
+            ),
+            ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),
             ("disk", "format.toml"),
         ] {
@@ -433,7 +443,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path();
         std::fs::create_dir(path.join(ENGINE_DIRECTORY)).unwrap();
-        assert!(refused(path).contains("is missing though there is data beside it"));
+        assert!(refused(path).contains("is missing, but the directory has data"));
         for (text, error) in [
             ("", "has format None"),
             ("format = 2", "has format Some(2)"),

@@ -1,7 +1,7 @@
-//! Opens the storage engine that the configuration names, and puts an empty one in the place of one that is damaged.
+//! Opens the configured storage engine, and replaces a damaged one with an empty one.
 //!
-//! Damaged data is set aside, never repaired or removed: other nodes hold copies, and this one is filled from them
-//! again. A node that has no others keeps its data where it is and stops with words.
+//! Damaged data is set aside and never repaired or deleted. The node then refills from the other
+//! replicas. A node without other servers leaves its data in place and stops with an error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,12 +61,12 @@ pub(super) fn open(
     }
     match config.node.engine {
         EngineKind::Memory => {
-            warn!("engine = \"memory\": nothing is kept when this server stops");
+            warn!("engine = \"memory\": all data is lost when this server stops");
             Ok(Arc::new(MemoryEngine::new(Some(rule(passed)))))
         }
         EngineKind::Lsm => {
             if directory.is_emptied {
-                warn!("this node has lived before, and its data is gone: it begins empty");
+                warn!("found a node identity but no data; starting empty");
             }
             match open_on_disk(config, directory, passed) {
                 Err(ServerError::Storage(StorageError::Corruption(what))) => {
@@ -96,8 +96,8 @@ pub(super) fn renew(
     }
     let aside = directory.set_engine_aside(now_s)?;
     error!(
-        "{error}; it was set aside as {}, for you to look at and to remove. This node begins empty and is filled by the \
-         others",
+        "{error}; the damaged data was set aside as {}, where you can inspect and delete it. This node starts empty \
+         and refills from the other replicas",
         aside.display()
     );
     open_on_disk(config, directory, passed)
@@ -226,7 +226,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         begin(&config(&["a:1", "b:1"]), parent.path()).unwrap();
         let refused = begin(&config(&[]), parent.path()).unwrap_err().to_string();
-        assert!(refused.contains("name them again in node.found (--found)"), "{refused}");
+        assert!(refused.contains("list them in node.found (--found)"), "{refused}");
         begin(&config(&["a:1", "b:1"]), parent.path()).unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Why a server does not start, or ended.
+//! The reasons why a server fails to start or stops.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -38,8 +38,9 @@ pub enum ServerError {
     Storage(#[from] StorageError),
     /// What is on disk is damaged, and there is no other node to be filled from. It was left where it is.
     #[error(
-        "{error}; node.found names no others to be filled from. If this node has some, name them there (--found), or \
-         one in node.join (--join), and start again. If not, bring back a backup, or move {data} away and start again: the node begins empty"
+        "{error}; node.found names no other server to refill from. If the cluster has others, list them in \
+         node.found (--found) or one of them in node.join (--join), and start again. Otherwise restore a backup, or \
+         move {data} away to start empty"
     )]
     Damaged {
         /// What the engine says.
@@ -49,8 +50,9 @@ pub enum ServerError {
     },
     /// The data is gone, others had copies of it, and the configuration names none of them.
     #[error(
-        "{data} is gone, and other nodes have copies of what it held: name them again in node.found (--found), or one \
-         of them in node.join (--join), and they fill this one. For a cluster of its own, begin with an empty directory (--data)"
+        "{data} is gone, and other nodes have replicas of its data. To refill from them, list them in node.found \
+         (--found) or one of them in node.join (--join). To found a new cluster, start with an empty directory \
+         (--data)"
     )]
     Forgetful {
         /// Where the data was.
@@ -88,7 +90,7 @@ pub enum ServerError {
     /// What is on disk was damaged again and again.
     #[error(
         "{error}; data was set aside {times} times within an hour, so the disk or the memory of this machine is \
-         at fault: check them (smartctl, memtest, the kernel's log) before starting again"
+         probably faulty: check them (smartctl, memtest, the kernel's log) before starting again"
     )]
     DamagedAgain {
         /// What the engine says.
@@ -98,8 +100,8 @@ pub enum ServerError {
     },
     /// Data of an earlier version is to be written anew, and there is no room for that.
     #[error(
-        "{data} was written by an earlier version and has to be written anew, once: that takes {} MiB of disk beside it, \
-         and {} MiB are free. Make room and start again; until then the earlier version runs on the data as it is",
+        "{data} was written by an earlier version and must be converted once. That needs {} MiB of free disk space, \
+         and {} MiB are free. Free some space and start again; the earlier version can still use the data",
         .needed_bytes.div_ceil(1 << 20),
         .free_bytes >> 20
     )]
@@ -113,8 +115,8 @@ pub enum ServerError {
     },
     /// A namespace had another number of copies when its data was written.
     #[error(
-        "namespace '{namespace}' has data in {had} copies, and is configured to have {now}: other nodes would own \
-         keys without having them. Configure n as it was, start all nodes, and change it while they serve: \
+        "namespace '{namespace}' has data in {had} copies but is configured to have {now}, so nodes would own keys \
+         that they do not have. Restore the previous n, start all nodes, and change it while they run: \
          `moim namespace set {namespace} n={now}`"
     )]
     Copies {
@@ -147,6 +149,6 @@ pub enum ServerError {
         error: std::io::Error,
     },
     /// The node's loop ended by a fault of this program.
-    #[error("the node stopped by a fault of this program, please report it: {0}")]
+    #[error("the node stopped because of a bug in Moim; please report it: {0}")]
     Crashed(String),
 }

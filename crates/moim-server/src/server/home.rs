@@ -1,15 +1,16 @@
-//! Where a server keeps what is its nodes': one data directory of its own for one node, as many below it for several.
+//! The layout of a server's data directory. A server with one node uses the directory itself, and a
+//! server with several has a subdirectory for each.
 //!
 //! ```text
 //! one shard        several
 //! lock             lock
-//! identity.toml    server.toml    how many shards there are, and the machine's id
-//! format.toml      shard-0/       a node's directory, each with lock, identity, format and data of its own
+//! identity.toml    server.toml    the number of shards, and the machine's id
+//! format.toml      shard-0/       a node's directory, with its own lock, identity, format and data
 //! data/            shard-1/ …
 //! ```
 //!
-//! Invariants: all nodes of a server are on one machine, so that no two of them hold copies of one key; how many there
-//! are never changes, because a node that is left out would take its data with it.
+//! Invariants: all nodes of a server have the same machine id, so no two of them hold replicas of
+//! one key. The number of nodes never changes, because the data of an omitted node would be lost.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -68,8 +69,8 @@ impl Home {
 fn other_shards(made: u32, wanted: u32) -> String {
     let shards = if made == 1 { "1 shard".to_owned() } else { format!("{made} shards") };
     format!(
-        "was made with {shards}, not with {wanted}, and that cannot change: set node.shards = {made} (--shards {made}), \
-         or begin with an empty directory (--data)"
+        "was created with {shards}, not with {wanted}, and the number cannot change: set node.shards = {made} \
+         (--shards {made}), or start with an empty directory (--data)"
     )
 }
 
@@ -81,7 +82,7 @@ fn shards_of(path: &Path) -> Result<Option<(u32, Option<MachineId>)>, ServerErro
         Ok(text) => parse(&text).map(Some).map_err(|what| bad(&file, what)),
         Err(error) if error.kind() != ErrorKind::NotFound => Err(fault(&file, &error)),
         Err(_missing) if path.join("shard-0").exists() => {
-            Err(bad(&file, "is missing though there are shards beside it: bring the file back"))
+            Err(bad(&file, "is missing, but the directory has shards: restore the file"))
         }
         Err(_missing) => {
             let alone =
@@ -96,7 +97,7 @@ fn parse(text: &str) -> Result<(u32, Option<MachineId>), String> {
     let number = |name: &str| table.get(name).and_then(toml::Value::as_integer);
     if number("format") != Some(SERVER_FORMAT) {
         return Err(format!(
-            "has format {:?}; this program knows {SERVER_FORMAT}: is it older than the data?",
+            "has format {:?}, but this version of Moim reads format {SERVER_FORMAT}: start the version that wrote it",
             number("format")
         ));
     }
@@ -105,7 +106,10 @@ fn parse(text: &str) -> Result<(u32, Option<MachineId>), String> {
     let machine = machine.and_then(|text| u64::from_str_radix(text, 16).ok()).map(MachineId);
     match (shards, machine) {
         (Some(shards), Some(machine)) => Ok((shards, Some(machine))),
-        _ => Err("has no shards, or no machine of 16 hexadecimal digits: bring the file back from a copy".to_owned()),
+        _ => Err(
+            "has no shards, or no machine of 16 hexadecimal digits: restore the file from a backup"
+                .to_owned(),
+        ),
     }
 }
 
@@ -172,12 +176,12 @@ mod tests {
         let (_parent, path) = empty();
         drop(open(&path, 1).unwrap());
         let words = refused(&path, 2);
-        assert!(words.contains("was made with 1 shard, not with 2"), "{words}");
+        assert!(words.contains("was created with 1 shard, not with 2"), "{words}");
         assert!(words.contains("set node.shards = 1 (--shards 1)"), "{words}");
         assert!(!path.join(SERVER_FILE).exists());
         let (_parent, path) = empty();
         drop(open(&path, 2).unwrap());
-        assert!(refused(&path, 1).contains("was made with 2 shards, not with 1"));
+        assert!(refused(&path, 1).contains("was created with 2 shards, not with 1"));
         assert!(refused(&path, 4).contains("--shards 2"));
         drop(open(&path, 2).unwrap());
     }
@@ -196,6 +200,6 @@ mod tests {
             assert!(refused(&path, 2).contains(error), "{}", refused(&path, 2));
         }
         std::fs::remove_file(&file).unwrap();
-        assert!(refused(&path, 2).contains("is missing though there are shards beside it"));
+        assert!(refused(&path, 2).contains("is missing, but the directory has shards"));
     }
 }

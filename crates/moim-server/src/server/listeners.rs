@@ -1,4 +1,5 @@
-//! The ports of a server, two for all its nodes and two for each, open before anything else begins: whoever finds one of them taken changes nothing.
+//! The ports of a server: two that its nodes share, and two for each node. They are opened first,
+//! so a server that finds one in use exits without changing anything.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 

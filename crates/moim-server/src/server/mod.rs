@@ -1,8 +1,12 @@
-//! A server from start to stop: configuration in, its nodes running on a thread each, everything closed in order at the
-//! end.
+//! A server from start to stop. It takes a configuration, runs each of its nodes on a thread, and
+//! shuts them down in order.
 //!
-//! Order of starting: data of earlier versions is brought to the present format, then ports, data directory, identity, engine, node, peers, clients. Order of stopping: readiness is
-//! denied, no new clients, those who are there are parted from, no new requests, those in progress end, links are written out, the committer ends, the engine closes.
+//! At startup it converts data of earlier versions, and then opens the ports, the data directory,
+//! the identity, the storage engine, the node, the peer links and the client listeners.
+//!
+//! At shutdown it fails the readiness check, stops accepting clients, disconnects the existing
+//! ones, rejects new requests and finishes those in progress. It then flushes the links, stops the
+//! committer and closes the engine.
 
 mod chores;
 mod clients;
@@ -86,7 +90,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     server.serve(async {
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
-            warn!("signals cannot be caught: this server stops without waiting for requests in progress");
+            warn!("failed to install signal handlers: this server will stop without waiting for requests in progress");
             return std::future::pending().await;
         };
         tokio::select! {
@@ -104,8 +108,8 @@ fn compare_memory(budget_bytes: u64) {
     info!(budget_mib, allowed_mib, %source, "memory");
     if budget_bytes > bytes / 4 * 3 || budget_bytes + BESIDE_BUDGET_BYTES > bytes {
         warn!(
-            "this process keeps {budget_mib} MiB in memory and more beside it, and may have {allowed_mib} MiB ({source}): \
-             beyond that the system kills it. Give it twice what node.memory_bytes says, or lower that"
+            "the memory budget is {budget_mib} MiB and the process needs more than its budget, but the system kills \
+             it above {allowed_mib} MiB ({source}). Allow it twice node.memory_bytes, or lower that setting"
         );
     }
 }
@@ -113,7 +117,8 @@ fn compare_memory(budget_bytes: u64) {
 /// Holds for the whole process, from the next page on.
 fn do_without_large_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        warn!(%error, "large pages stay: this process may take a few dozen MB more than its budget");
+        warn!(%error, "failed to disable transparent huge pages: this process may exceed its memory budget by a few \
+         dozen MB");
     }
 }
 
@@ -182,7 +187,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if let Err(error) = self.end(Stop::Gently) {
-            warn!("a server ended badly: {error}");
+            warn!("a server stopped with an error: {error}");
         }
     }
 }
@@ -275,7 +280,7 @@ impl Server {
 fn outcome(ended: Vec<Result<(), ServerError>>) -> Result<(), ServerError> {
     let mut errors = ended.into_iter().filter_map(Result::err);
     let first = errors.next();
-    errors.for_each(|other| error!("another node of this server ended badly: {other}"));
+    errors.for_each(|other| error!("another node of this server stopped with an error: {other}"));
     first.map_or(Ok(()), Err)
 }
 

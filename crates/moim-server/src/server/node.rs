@@ -1,4 +1,4 @@
-//! One node of a server: its configuration, ports and data, and its thread from start to stop.
+//! One node of a server: its configuration, ports and data, and the thread that runs it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -87,13 +87,15 @@ impl ShardServer {
                 break ended;
             };
             if !engine::close(self.engine) {
-                return Err(ServerError::Crashed("a damaged engine stays in use".to_owned()));
+                return Err(ServerError::Crashed(
+                    "the damaged storage engine could not be closed".to_owned(),
+                ));
             }
             self.engine = engine::renew(&self.config, &mut self.directory, (&self.passed, what))?;
         };
         runtime.shutdown_timeout(SYSTEM_CALLS);
         if !engine::close(self.engine) {
-            warn!("the storage engine is still in use and is closed by the end of the process");
+            warn!("the storage engine is still in use and will be closed when the process exits");
         }
         drop(self.directory);
         ended
@@ -119,7 +121,7 @@ impl ShardServer {
 /// A number that nobody can foresee.
 pub(super) fn random() -> Result<u64, ServerError> {
     getrandom::u64().map_err(|error| ServerError::System {
-        what: "draw random numbers",
+        what: "generate random numbers",
         error: std::io::Error::other(error.to_string()),
     })
 }
@@ -162,7 +164,7 @@ fn trees(engine: &dyn Engine) -> Result<StoredTrees, ServerError> {
     loop {
         let page = engine.scan(Family::Trees, &from..&keyspace::TREES_END, limit)?;
         trees.add(&page.entries).map_err(|error| {
-            StorageError::Corruption(format!("the sums of what is stored cannot be read: {error}"))
+            StorageError::Corruption(format!("the stored Merkle trees cannot be read: {error}"))
         })?;
         let Some((last, _)) = page.entries.last().filter(|_| page.more) else { return Ok(trees) };
         from = [&last[..], &[0]].concat().into();

@@ -1,4 +1,5 @@
-//! Which nodes have proven that they know the cluster's secret: a file beside the identity, because they have to ever after.
+//! The file that lists the nodes that have proven the cluster's secret. These nodes must prove it
+//! on every later connection.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -51,7 +52,7 @@ impl Proven {
         }
         let nodes: Vec<_> = self.nodes.iter().map(|node| format!("    \"{node}\",\n")).collect();
         let text = format!(
-            "# Nodes that have proven that they know the cluster's secret, and have to from then on. Written by the program;\n\
+            "# Nodes that have proven that they know the cluster's secret, and must always do so. Moim writes this file;\n\
              # never edit it.\n\
              format = {PROVEN_FORMAT}\n\
              nodes = [\n{}]\n",
@@ -73,12 +74,14 @@ fn parse(text: &str) -> Result<BTreeSet<NodeId>, String> {
     let table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
     let format = table.get("format").and_then(Value::as_integer);
     if format != Some(PROVEN_FORMAT) {
-        return Err(format!("has format {format:?}; this program knows {PROVEN_FORMAT}"));
+        return Err(format!(
+            "has format {format:?}, but this version of Moim reads format {PROVEN_FORMAT}"
+        ));
     }
     let node = |node: &Value| u64::from_str_radix(node.as_str()?, 16).ok().map(NodeId);
     let nodes = table.get("nodes").and_then(Value::as_array);
     let nodes = nodes.and_then(|nodes| nodes.iter().map(node).collect());
-    nodes.ok_or_else(|| "has no nodes of 16 hexadecimal digits".to_owned())
+    nodes.ok_or_else(|| "has no valid list of node ids".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The time during which a node serves: everything that runs on its thread.
+//! One run of a node, from its start to its shutdown: all the tasks on its thread.
 
 use std::future::Future;
 use std::net::TcpListener;
@@ -174,7 +174,7 @@ fn describe(ended: Result<(), JoinError>) -> String {
     let Ok(panic) = error.try_into_panic() else { return "its loop was cancelled".to_owned() };
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without words".to_owned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 impl NodeSession {
@@ -245,8 +245,8 @@ impl NodeSession {
         let address = self.config.node.listen_peer;
         if !address.ip().is_loopback() && self.config.node.peer_secrets().is_empty() {
             warn!(
-                "anybody who reaches the peer port {address} is taken for a node: set node.peer_secret_file, or keep it inside a \
-                 private network"
+                "any process that reaches the peer port {address} is accepted as a node: set node.peer_secret_file, \
+                 or keep the port inside a private network"
             );
         }
         let (listener, links) = (super::listeners::adopt(listener)?, Rc::clone(&self.links));
@@ -273,19 +273,19 @@ impl NodeSession {
             // Who takes it for a node to ask, as in other stores, gets a cluster on each machine.
             if let [one] = &found[..] {
                 warn!(
-                    "node.found names only {one}, and this node is {own}: unless both are the same, it founds a cluster \
-                     alone; to enter one that runs, use node.join (--join)"
+                    "node.found names only {one}, and this node is {own}, so it founds a cluster alone. To join a \
+                     running cluster, use node.join (--join)"
                 );
             } else {
                 warn!(
-                    "node.found does not name this node as {own}; it must be in there under some name"
+                    "node.found does not contain this node's address, {own}; one of its entries must lead to this node"
                 );
             }
         }
         if !hosts.is_empty() {
             info!(at = hosts.join(","), "joining the cluster");
         } else if self.config.node.has_others() {
-            info!(nodes = found.len(), "waiting for all nodes that found the cluster");
+            info!(nodes = found.len(), "waiting for all founding nodes");
         }
     }
 
@@ -414,7 +414,7 @@ impl NodeSession {
         if hints > 0 {
             warn!(
                 hints,
-                "stopped before owners had what this node keeps for them, which is in no other place: start it again"
+                "stopped with undelivered hints, which may be the only copies of their writes: start this node again"
             );
         }
     }
@@ -436,7 +436,9 @@ impl NodeSession {
             if is_final {
                 return error;
             }
-            warn!("{error}; this node begins anew, empty, as soon as all others are connected");
+            warn!(
+                "{error}; this node will restart empty and refill as soon as all other members are connected"
+            );
             tokio::select! {
                 () = self.all_connected() => return error,
                 damage = self.faults.next_damage() => return damage.error,
@@ -466,7 +468,10 @@ impl NodeSession {
         while !self.is_idle() || !(self.is_drained() || begun.elapsed() > DRAIN_WAIT) {
             if begun.elapsed() > patience {
                 let requests = self.handle.shared().waiting.borrow().len();
-                warn!(requests, "stopping although requests are in progress: their time is over");
+                warn!(
+                    requests,
+                    "stopping with requests in progress, because node.stop_timeout_ms has passed"
+                );
                 break;
             }
             sleep(LOOK).await;

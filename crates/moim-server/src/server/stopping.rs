@@ -1,4 +1,5 @@
-//! The nodes of a server stop together: when it is told to, and when one of them ends.
+//! Stops all nodes of a server together, when the server is told to stop or when one of its nodes
+//! ends.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Data of earlier versions, brought to the disk format of this one.
+//! Converts the data of earlier versions to the current disk format.
 //!
-//! Format 1 has tables that are `RocksDB`'s. They are written anew beside the old ones, which stay in force until all is there,
-//! durably: until then the earlier version runs on the data, and whoever was interrupted goes on.
+//! Format 1 stores its tables in the format of `RocksDB`. The new tables are written beside the old
+//! ones, which remain valid until all new ones are durable. Until then the earlier version can
+//! still use the data, and an interrupted conversion resumes.
 
 use std::time::{Duration, Instant};
 
@@ -44,8 +45,8 @@ fn of_conversion(error: ServerError) -> ServerError {
     match error {
         ServerError::Storage(StorageError::Corruption(what)) => {
             ServerError::Storage(StorageError::Corruption(format!(
-                "{what} (found while data of an earlier version were written anew; that version still runs on them, and \
-                 reads what is not damaged)"
+                "{what} (found while converting the data of an earlier version; that version can still read the \
+                 undamaged part)"
             )))
         }
         other => other,
@@ -66,8 +67,8 @@ fn convert(
         return Err(ServerError::NoRoomToUpgrade { data, needed_bytes, free_bytes });
     }
     info!(
-        "{} was written by an earlier version: its {} MiB are written anew, once. Nobody is served meanwhile; it may be \
-         interrupted, and goes on at the next start",
+        "{} was written by an earlier version: converting its {} MiB once. The node does not serve meanwhile. If interrupted, \
+         the conversion resumes at the next start",
         data.display(),
         bytes.div_ceil(1 << 20)
     );
@@ -76,9 +77,9 @@ fn convert(
     conversion.run(tables, |done_bytes| {
         if said.elapsed() >= SAY_EVERY {
             said = Instant::now();
-            info!("{} % of the data is written anew", done_bytes * 100 / bytes.max(1));
+            info!("converted {} % of the data", done_bytes * 100 / bytes.max(1));
         }
     })?;
-    info!("all of the data is written anew, in {} s", begun.elapsed().as_secs());
+    info!("converted all data in {} s", begun.elapsed().as_secs());
     Ok(())
 }

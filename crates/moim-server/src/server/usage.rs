@@ -1,4 +1,5 @@
-//! Tells the node what it uses, which only its server sees: data on disk, room, and how busy its thread is.
+//! Reports to the node the resource usage that only the server can measure: the size of its data,
+//! the free disk space, and the load of its thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

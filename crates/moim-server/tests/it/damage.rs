@@ -137,7 +137,7 @@ fn a_node_without_others_keeps_its_damaged_data_where_it_is() {
     damage_manifest(&cluster, 0);
     let error = Server::open(cluster.config(0).clone()).unwrap_err();
     assert!(matches!(error, ServerError::Damaged { .. }), "{error}");
-    assert!(error.to_string().contains("no others to be filled from"), "{error}");
+    assert!(error.to_string().contains("no other server to refill from"), "{error}");
     assert!(set_aside(&cluster, 0).is_empty());
 }
 

@@ -117,7 +117,7 @@ fn damaged_data_of_the_first_version_stay_as_they_are() {
     fs::write(&table, &content).unwrap();
     let error = Server::open(config(home.path())).unwrap_err();
     assert!(matches!(error, ServerError::Damaged { .. }), "{error}");
-    assert!(error.to_string().contains("that version still runs on them"), "{error}");
+    assert!(error.to_string().contains("that version can still read"), "{error}");
     let format = fs::read_to_string(home.path().join("format.toml")).unwrap();
     assert!(format.contains("disk_format = 1\n") && data.join("CURRENT").exists(), "{format}");
 }

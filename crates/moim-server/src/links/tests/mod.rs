@@ -488,7 +488,7 @@ fn who_is_a_stranger_to_a_cluster_is_told_how_to_get_in() {
             let a = End::saying(own, Trust::in_anybody(), "127.0.0.1:0").await;
             a.dial(&[&b]);
             until("they are linked", || a.linked(2) && b.linked(1)).await;
-            b.links.disconnect(NodeId(1), "it is no member of this cluster");
+            b.links.disconnect(NodeId(1), "it is not a member of this cluster");
             until("both know", || a.count(2).1 == 1).await;
             let told = a.links.distrust().is_some_and(|why| why.contains("identity.toml"));
             assert_eq!(told, is_told);

@@ -97,7 +97,7 @@ fn a_secret_can_be_changed_node_by_node() {
 fn who_has_another_secret_or_none_is_not_and_both_sides_say_why() {
     run(async {
         for (theirs, here, there) in [
-            ("t", "another secret than this node", "another secret than this node"),
+            ("t", "different secret from this node", "different secret from this node"),
             ("", "does not have the cluster's secret", "and this node has none"),
         ] {
             let (a, b) = (exposed(1, "s").await, exposed(2, theirs).await);
@@ -135,7 +135,7 @@ fn reflected_and_replayed_proofs_are_rejected() {
         // The codes go back to `b` as if they were those of the accepting side.
         near.write_all(&[&codes[..], &frame(&Message::Pong)].concat()).await.unwrap();
         assert_eq!(near.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a reply");
-        assert!(b.links.log.borrow().has_said("another secret"));
+        assert!(b.links.log.borrow().has_said("different secret"));
         let replayed = answer_to(&a, |_| [&of_b.frame[..], &shares, &codes].concat()).await;
         assert!(replayed.ends_with(&proof_frame(&Proof::OtherSecret)));
         assert_nobody_came(&a).await;
