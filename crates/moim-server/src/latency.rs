@@ -1,14 +1,14 @@
-//! How long reads took that memory answered, and how long those that waited for a disk: on one average nobody sees
-//! either.
+//! The latency of reads, in two histograms: reads served from memory, and reads that waited for a
+//! disk. A single average would hide both.
 //!
-//! A read is one of the second kind if any replica that its answer needed said that it had to wait, or one was so late that
-//! another answered in its place. Time counts from the
-//! moment a request is handed to the node, queueing included, until its outcome is known.
+//! A read counts as a disk read if a replica in its quorum reported that it had to wait, or if a
+//! replica was so late that another one answered instead. The time runs from the submission of the
+//! request to its outcome, so it includes queueing.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::metrics::{Metric, MetricKind, Sample, count};
+use crate::metrics::{Metric, MetricKind, Sample};
 
 /// Buckets to a doubling: quantiles are at most a fifth too high.
 const PER_DOUBLING: u32 = 4;
@@ -58,19 +58,13 @@ impl Latencies {
         self.filled().take_while(|&(bound, _)| bound <= us).map(|(_, count)| count).sum()
     }
 
-    fn samples(&self, from: &'static str) -> Vec<Sample> {
-        let sample = |suffix, value| Sample { suffix, ..Sample::new(value).label("from", from) };
-        let mut samples: Vec<_> = SHOWN
-            .map(|half| {
-                let us = 1_u64 << (2 * half);
-                let seconds = Duration::from_micros(us).as_secs_f64();
-                sample("_bucket", count(self.within(us))).label("le", seconds.to_string())
-            })
-            .collect();
-        samples.push(sample("_bucket", count(self.count())).label("le", "+Inf"));
-        samples.push(sample("_sum", count(self.sum_us.get()) / 1e6));
-        samples.push(sample("_count", count(self.count())));
-        samples
+    fn sample(&self, from: &'static str) -> Sample {
+        let bounds = SHOWN.map(|half| 1_u64 << (2 * half));
+        let buckets = bounds.scan(0, |previous, us| {
+            let within = self.within(us);
+            Some((us, within - std::mem::replace(previous, within)))
+        });
+        Sample::buckets(buckets, self.count(), self.sum_us.get()).label("from", from)
     }
 }
 
@@ -89,10 +83,10 @@ impl Reads {
     }
 
     pub(crate) fn metric(&self) -> Metric {
-        let samples = [self.memory.samples("memory"), self.disk.samples("disk")].concat();
+        let samples = vec![self.memory.sample("memory"), self.disk.sample("disk")];
         Metric {
             name: "moim_read_seconds",
-            help: "Time of reads of one key that this node coordinated, by whether a replica waited for its disk.",
+            help: "Latency of single-key reads that this node coordinated, by whether a replica had to read its disk.",
             kind: MetricKind::Histogram,
             samples,
         }
@@ -149,6 +143,15 @@ mod tests {
         assert_eq!((reads.memory.count(), reads.disk.count()), (1, 2));
         assert_eq!(reads.disk.within(4_096), 1);
         assert_eq!(reads.disk.filled().count(), 2);
-        assert_eq!(reads.metric().samples.len(), 2 * (SHOWN.count() + 3));
+        let text = crate::metrics::print(vec![reads.metric()]);
+        for line in [
+            r#"{from="memory",le="0.000064"} 1"#,
+            r#"{from="disk",le="0.001024"} 0"#,
+            r#"{from="disk",le="0.016384"} 1"#,
+            r#"{from="disk",le="16.777216"} 2"#,
+        ] {
+            assert!(text.contains(line), "{line} is not in {text}");
+        }
+        assert_eq!(text.lines().count(), 2 + 2 * (SHOWN.count() + 3));
     }
 }

@@ -1,4 +1,4 @@
-//! What the parts of a node keep in memory, beside what the budget gives them.
+//! The memory that each part of a node uses, for comparison with its budget.
 
 use std::fmt;
 use std::rc::Rc;
@@ -112,12 +112,12 @@ impl Ledger {
         vec![
             by_part(
                 "moim_memory_bytes",
-                "Memory that a part of this node holds.",
+                "Memory that each part of this node uses.",
                 &self.used(clients).parts(),
             ),
             by_part(
                 "moim_memory_limit_bytes",
-                "Memory that a part of this node may hold, together node.memory_bytes.",
+                "Memory budget of each part of this node. The budgets add up to node.memory_bytes.",
                 &self.budget.parts(),
             ),
         ]

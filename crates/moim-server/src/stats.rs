@@ -1,4 +1,4 @@
-//! Stats of the loop, the disk and the links, for `/metrics`. Kept where they arise, gathered here.
+//! Counters of the node's loop, the disk and the links to peers, and their metrics.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,12 +64,12 @@ impl LoopStats {
             Metric::counter("moim_turns_total", "Turns of the node's loop.", self.turns.get()),
             Metric::counter(
                 "moim_turn_inputs_total",
-                "Requests, messages and completions that turns took.",
+                "Requests, messages and disk completions that the node's loop processed.",
                 self.inputs.get(),
             ),
             Metric::counter(
                 "moim_turn_connections_total",
-                "Connections of clients that turns had something of, each counted every time.",
+                "Client connections that supplied input to a turn, summed over all turns.",
                 self.heard.get(),
             ),
             self.reads.metric(),
@@ -107,32 +107,28 @@ impl DiskStats {
         vec![
             Metric::counter(
                 "moim_commit_groups_total",
-                "Groups of batches made durable, as durability says.",
+                "Group commits completed, with the durability that node.durability sets.",
                 read(&self.groups),
             ),
             Metric::counter(
                 "moim_commit_batches_total",
-                "Batches made durable, in groups.",
+                "Batches written by group commits.",
                 read(&self.batches),
             ),
-            seconds(
-                "moim_commit_seconds_total",
-                "Time that groups took to become durable.",
-                &self.micros,
-            ),
+            seconds("moim_commit_seconds_total", "Time spent in group commits.", &self.micros),
             Metric::counter(
                 "moim_interval_syncs_total",
-                "Syncs beside those of groups: with durability = \"interval\".",
+                "Periodic syncs, made when node.durability is interval.",
                 read(&self.syncs),
             ),
             seconds(
                 "moim_interval_sync_seconds_total",
-                "Time that syncs beside those of groups took.",
+                "Time spent in periodic syncs.",
                 &self.sync_micros,
             ),
             Metric::counter(
                 "moim_commit_retries_total",
-                "Times that a group which had not fit on the disk was offered again.",
+                "Group commits retried after the disk was full.",
                 read(&self.retries),
             ),
         ]
@@ -147,10 +143,10 @@ impl LinkStats {
     #[expect(clippy::cast_precision_loss, reason = "levels, exact up to 2^53")]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
         vec![
-            Metric::gauge("moim_peer_links", "Connections to peers.", self.links as f64),
+            Metric::gauge("moim_peer_links", "Open connections to peers.", self.links as f64),
             Metric::counter(
                 "moim_peer_connects_total",
-                "Connections to peers made so far.",
+                "Connections to peers that were established.",
                 self.connects,
             ),
             Metric::counter("moim_peer_sent_bytes_total", "Bytes sent to peers.", self.sent_bytes),
@@ -161,12 +157,12 @@ impl LinkStats {
             ),
             Metric::counter(
                 "moim_peer_local_messages_total",
-                "Messages to other nodes of this server, which take no connection.",
+                "Messages sent to other nodes of this server, without a connection.",
                 self.local_messages,
             ),
             Metric::gauge(
                 "moim_peer_waiting_bytes",
-                "Bytes that wait for peers to read them.",
+                "Bytes queued for sending to peers.",
                 self.waiting_bytes as f64,
             ),
         ]

@@ -32,11 +32,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
     }
     all.extend(traffic(site));
     all.extend(metrics::of_process());
-    Ok(reply::body(
-        StatusCode::OK,
-        "text/plain; version=0.0.4; charset=utf-8",
-        metrics::print(&all),
-    ))
+    Ok(reply::body(StatusCode::OK, metrics::CONTENT_TYPE, metrics::print(all)))
 }
 
 /// The id and the metrics of this thread's node.

@@ -1,11 +1,11 @@
-//! Names of what background work was granted.
+//! The metrics of background work: transfers, and the rate limiter that makes them yield to clients.
 
 use moim_node::rate_limiter::{REASONS, RateLimiterView, ShareView};
 use moim_node::status::{TransferReason, TransferView};
 
 use super::{Metric, MetricKind, Sample, count};
 
-/// What is being brought to somebody, by reason.
+/// The transfers in progress, by reason.
 pub(crate) fn of_transfers(transfers: &[TransferView], mono_ms: u64) -> Vec<Metric> {
     let reasons = [TransferReason::Refill, TransferReason::Repair(0), TransferReason::Hints];
     let gauge = |name, help, value: &dyn Fn(&TransferView) -> u64| Metric {
@@ -19,15 +19,15 @@ pub(crate) fn of_transfers(transfers: &[TransferView], mono_ms: u64) -> Vec<Metr
         ..Metric::gauge(name, help, 0.0)
     };
     vec![
-        gauge("moim_transfers", "Refills, repairs and deliveries of hints under way.", &|_| 1),
+        gauge("moim_transfers", "Refills, repairs and hint deliveries in progress.", &|_| 1),
         gauge(
             "moim_transfers_stalled",
-            "Refills, repairs and deliveries of hints that have not got on for a minute: an alarm.",
+            "Refills, repairs and hint deliveries without progress for a minute. Alert when this is above 0.",
             &|transfer| u64::from(transfer.is_stalled(mono_ms)),
         ),
         gauge(
             "moim_transfers_left",
-            "Partitions that refills and repairs have before them; of hints, objects.",
+            "Remaining work: partitions for refills and repairs, and objects for hint deliveries.",
             &|transfer| transfer.left,
         ),
     ]
@@ -49,29 +49,33 @@ pub(crate) fn of_rate_limiter(limiter: &RateLimiterView) -> Vec<Metric> {
     vec![
         Metric::gauge(
             "moim_background_rate_bytes",
-            "Bytes a second that background work may send now.",
+            "Current rate limit of background work, in bytes per second.",
             count(limiter.rate_bytes_per_second),
         ),
         Metric::gauge(
             "moim_foreground_p99_seconds",
-            "The p99 of clients' requests in the last window, which background work watches.",
+            "The p99 latency of client requests in the last window. Background work slows down when it rises.",
             seconds(limiter.p99_ms),
         ),
         Metric::gauge(
             "moim_foreground_quiet_p99_seconds",
-            "The p99 of clients' requests while nothing ran in the background.",
+            "The p99 latency of client requests while no background work ran.",
             seconds(limiter.quiet_p99_ms),
         ),
-        shares("moim_background_bytes_total", "Bytes that background work was granted.", |share| {
-            share.bytes
-        }),
+        shares(
+            "moim_background_bytes_total",
+            "Bytes that the rate limiter granted to background work.",
+            |share| share.bytes,
+        ),
         shares(
             "moim_background_grants_total",
-            "Messages that background work was granted.",
+            "Messages that the rate limiter granted to background work.",
             |share| share.grants,
         ),
-        shares("moim_background_waits_total", "How often background work had to wait.", |share| {
-            share.waits
-        }),
+        shares(
+            "moim_background_waits_total",
+            "Times that background work waited for the rate limiter.",
+            |share| share.waits,
+        ),
     ]
 }

@@ -1,96 +1,80 @@
-//! Durations, counted in buckets.
+//! Histograms of durations.
+//!
+//! HTTP requests use the histogram of `prometheus-client`. Redis commands and reads keep plain
+//! counters and export them as [`Buckets`], because the library's histogram takes a lock for each
+//! observation and cannot be read back for `INFO` and `LATENCY HISTOGRAM`.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use super::{Metric, MetricKind, Sample, count};
+use prometheus_client::metrics::histogram::Histogram as LibraryHistogram;
 
-/// Upper bounds of the buckets in microseconds and as Prometheus' label, in steps of 1, 2.5, 5: fine enough around the
-/// 10 ms that a request may take.
-const BOUNDS: [(u64, &str); 15] = [
-    (100, "0.0001"),
-    (250, "0.00025"),
-    (500, "0.0005"),
-    (1_000, "0.001"),
-    (2_500, "0.0025"),
-    (5_000, "0.005"),
-    (10_000, "0.01"),
-    (25_000, "0.025"),
-    (50_000, "0.05"),
-    (100_000, "0.1"),
-    (250_000, "0.25"),
-    (500_000, "0.5"),
-    (1_000_000, "1"),
-    (2_500_000, "2.5"),
-    (10_000_000, "10"),
+use super::{Metric, MetricKind, Sample, Value, count};
+
+/// The upper bounds of the buckets of a [`Histogram`], in seconds.
+const BOUNDS: [f64; 15] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    10.0,
 ];
 
-/// Durations of one kind of work, on one thread.
-#[derive(Debug, Default)]
-pub struct Histogram {
-    buckets: [Cell<u64>; BOUNDS.len()],
-    longer: Cell<u64>,
-    sum_us: Cell<u64>,
+/// The durations of one kind of work.
+#[derive(Clone, Debug)]
+pub struct Histogram(pub(super) LibraryHistogram);
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Self(LibraryHistogram::new(BOUNDS))
+    }
 }
 
 impl Histogram {
-    /// Counts one duration.
+    /// Records one duration.
     pub fn observe(&self, duration: Duration) {
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS.iter().position(|&(bound_us, _)| us <= bound_us);
-        let counter = bucket.map_or(&self.longer, |at| &self.buckets[at]);
-        counter.set(counter.get() + 1);
-        self.sum_us.set(self.sum_us.get().saturating_add(us));
+        self.0.observe(duration.as_secs_f64());
     }
 
-    /// Its values under these labels.
-    pub fn samples(&self, labels: &[(&'static str, &str)]) -> Vec<Sample> {
-        let sample = |suffix, value| {
-            let labels = labels.iter().map(|&(name, value)| (name, value.to_owned())).collect();
-            Sample { suffix, labels, value }
-        };
-        let mut below = 0;
-        let mut samples = Vec::with_capacity(BOUNDS.len() + 3);
-        for (counter, (_, bound)) in self.buckets.iter().zip(BOUNDS) {
-            below += counter.get();
-            samples.push(sample("_bucket", count(below)).label("le", bound));
-        }
-        let all = below + self.longer.get();
-        samples.push(sample("_bucket", count(all)).label("le", "+Inf"));
-        samples.push(sample("_sum", count(self.sum_us.get()) / 1e6));
-        samples.push(sample("_count", count(all)));
-        samples
-    }
-
-    /// A metric of this histogram alone.
+    /// The histogram as a metric without labels.
     pub fn metric(&self, name: &'static str, help: &'static str) -> Metric {
-        Metric { name, help, kind: MetricKind::Histogram, samples: self.samples(&[]) }
+        let sample = Sample { labels: Vec::new(), value: Value::Histogram(self.clone()) };
+        Metric { name, help, kind: MetricKind::Histogram, samples: vec![sample] }
+    }
+}
+
+/// A snapshot of a histogram whose counters are kept elsewhere.
+#[derive(Clone, Debug)]
+pub struct Buckets {
+    /// Upper bounds in seconds, each with the number of durations since the previous bound.
+    pub(super) counts: Vec<(f64, u64)>,
+    /// The number of all durations, including those above the last bound.
+    pub(super) total: u64,
+    pub(super) sum_seconds: f64,
+}
+
+impl Sample {
+    /// A histogram's sample. Each bucket is an upper bound in microseconds and the number of
+    /// durations since the previous bound. `total` includes the durations above the last bound.
+    pub fn buckets(buckets: impl IntoIterator<Item = (u64, u64)>, total: u64, sum_us: u64) -> Self {
+        let seconds = |us| count(us) / 1e6;
+        let counts = buckets.into_iter().map(|(us, within)| (seconds(us), within)).collect();
+        let buckets = Buckets { counts, total, sum_seconds: seconds(sum_us) };
+        Self { labels: Vec::new(), value: Value::Buckets(buckets) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::print;
 
     #[test]
-    fn buckets_count_up() {
+    fn buckets_are_cumulative_and_include_their_bound() {
         let histogram = Histogram::default();
         for us in [100, 101, 9_999, 60_000_000] {
             histogram.observe(Duration::from_micros(us));
         }
-        let samples = histogram.samples(&[("op", "get")]);
-        let at = |le: &str| {
-            samples
-                .iter()
-                .find(|sample| sample.labels.contains(&("le", le.to_owned())))
-                .unwrap()
-                .value
-        };
-        assert_eq!(at("0.0001").to_bits(), 1_f64.to_bits());
-        assert_eq!(at("0.00025").to_bits(), 2_f64.to_bits());
-        assert_eq!(at("0.01").to_bits(), 3_f64.to_bits());
-        assert_eq!(at("10").to_bits(), 3_f64.to_bits());
-        assert_eq!(at("+Inf").to_bits(), 4_f64.to_bits());
-        assert!(samples.iter().all(|sample| sample.labels[0] == ("op", "get".to_owned())));
+        let text = print(vec![histogram.metric("moim_x_seconds", "X.")]);
+        for (bound, below) in [("0.0001", 1), ("0.00025", 2), ("0.01", 3), ("10", 3), ("+Inf", 4)] {
+            let line = format!("moim_x_seconds_bucket{{le=\"{bound}\"}} {below}\n");
+            assert!(text.contains(&line), "{line} is not in {text}");
+        }
     }
 }

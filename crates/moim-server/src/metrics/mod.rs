@@ -1,29 +1,38 @@
-//! `/metrics`: stats in Prometheus' text format.
+//! Metrics for Prometheus.
 //!
-//! Names begin with `moim_` and end in their base unit; counters end in `_total`. Other parts of the server hand in
-//! theirs as [`Metric`]s.
+//! Each part of the server keeps its own counters, and returns a snapshot of them as [`Metric`]s when
+//! `/metrics` is scraped. A name starts with `moim_` and ends in its base unit, followed by `_total`
+//! for a counter.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `node`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
+//! | `histogram` | histograms of durations |
+//! | `rates` | requests per second, for `/v1/status` |
+//! | `text` | the text format |
 
 mod background;
-mod catalog;
 mod histogram;
+mod node;
 mod process;
 mod rates;
 mod staleness;
+mod storage;
+mod text;
 
 pub(crate) use background::{of_rate_limiter, of_transfers};
-pub(crate) use catalog::{of_engine, of_node};
-pub use histogram::Histogram;
-pub(crate) use process::program_bytes;
-pub(crate) use process::{memory_bytes, of_process, open_files};
+pub use histogram::{Buckets, Histogram};
+pub(crate) use node::of_node;
+pub(crate) use process::{memory_bytes, of_process, open_files, program_bytes};
 pub(crate) use rates::{RecentTotals, Totals};
 pub(crate) use staleness::of_staleness;
+pub(crate) use storage::of_engine;
+pub use text::{CONTENT_TYPE, print};
 
-use std::fmt::Write as _;
-
-/// What kind of figure a metric is.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only grows, from 0 at the start of the process.
+    /// Starts at 0 with the process and only increases.
     Counter,
     /// Goes up and down.
     Gauge,
@@ -31,28 +40,37 @@ pub enum MetricKind {
     Histogram,
 }
 
-/// A figure with a name, and its values.
-#[derive(Clone, Debug, PartialEq)]
+/// A snapshot of one metric.
+#[derive(Clone, Debug)]
 pub struct Metric {
     /// `moim_…`, with the base unit.
     pub name: &'static str,
     /// One line that says what it counts.
     pub help: &'static str,
-    /// What kind of figure it is.
+    /// Its type.
     pub kind: MetricKind,
     /// Its values, one for each set of labels.
     pub samples: Vec<Sample>,
 }
 
 /// One value of a metric.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Sample {
-    /// Added to the name: `_bucket`, `_sum` or `_count` in a histogram, otherwise nothing.
-    pub suffix: &'static str,
     /// Names and values of its labels.
     pub labels: Vec<(&'static str, String)>,
     /// The value.
-    pub value: f64,
+    pub value: Value,
+}
+
+/// The value of a sample.
+#[derive(Clone, Debug)]
+pub enum Value {
+    /// The value of a counter or gauge.
+    Number(f64),
+    /// A histogram that records durations itself.
+    Histogram(Histogram),
+    /// A histogram whose counters are kept elsewhere.
+    Buckets(Buckets),
 }
 
 impl Metric {
@@ -61,7 +79,7 @@ impl Metric {
         Self { name, help, kind: MetricKind::Counter, samples: vec![Sample::new(count(value))] }
     }
 
-    /// A level with one value.
+    /// A gauge with one value.
     pub fn gauge(name: &'static str, help: &'static str, value: f64) -> Self {
         Self { name, help, kind: MetricKind::Gauge, samples: vec![Sample::new(value)] }
     }
@@ -70,7 +88,7 @@ impl Metric {
 impl Sample {
     /// A value without labels.
     pub fn new(value: f64) -> Self {
-        Self { suffix: "", labels: Vec::new(), value }
+        Self { labels: Vec::new(), value: Value::Number(value) }
     }
 
     /// The same value with one more label.
@@ -87,7 +105,7 @@ pub fn count(value: u64) -> f64 {
     value as f64
 }
 
-/// Adds stats, each with these labels, to those that are there: what has one name stays together.
+/// Adds `labels` to each sample of `metrics`, and merges the metrics into `all` by name.
 pub(crate) fn merge(
     all: &mut Vec<Metric>,
     metrics: Vec<Metric>,
@@ -99,69 +117,5 @@ pub(crate) fn merge(
             Some(known) => known.samples.append(&mut metric.samples),
             None => all.push(metric),
         }
-    }
-}
-
-/// The text that Prometheus reads.
-pub(crate) fn print(metrics: &[Metric]) -> String {
-    let mut text = String::new();
-    for metric in metrics {
-        print_metric(&mut text, metric).expect("writing to a string does not fail");
-    }
-    text
-}
-
-fn print_metric(text: &mut String, metric: &Metric) -> std::fmt::Result {
-    let kind = match metric.kind {
-        MetricKind::Counter => "counter",
-        MetricKind::Gauge => "gauge",
-        MetricKind::Histogram => "histogram",
-    };
-    writeln!(text, "# HELP {} {}", metric.name, metric.help)?;
-    writeln!(text, "# TYPE {} {kind}", metric.name)?;
-    for sample in &metric.samples {
-        write!(text, "{}{}", metric.name, sample.suffix)?;
-        for (at, (name, value)) in sample.labels.iter().enumerate() {
-            write!(text, "{}{name}=\"{}\"", if at == 0 { '{' } else { ',' }, escape(value))?;
-        }
-        let close = if sample.labels.is_empty() { "" } else { "}" };
-        writeln!(text, "{close} {}", sample.value)?;
-    }
-    Ok(())
-}
-
-fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn figures_of_several_nodes_are_told_apart_under_one_name() {
-        let mut all = vec![Metric::counter("moim_x_total", "X.", 1)];
-        merge(&mut all, vec![Metric::counter("moim_reads_total", "Reads.", 3)], &[]);
-        for (shard, reads) in [("0", 4), ("1", 5)] {
-            let labels = [("shard", shard.to_owned())];
-            merge(&mut all, vec![Metric::counter("moim_reads_total", "Reads.", reads)], &labels);
-        }
-        let text = print(&all);
-        assert_eq!(text.matches("# TYPE moim_reads_total").count(), 1, "{text}");
-        let samples = "moim_reads_total 3\nmoim_reads_total{shard=\"0\"} 4\nmoim_reads_total{shard=\"1\"} 5\n";
-        assert!(text.ends_with(samples), "{text}");
-    }
-
-    #[test]
-    fn the_text_is_prometheus_own() {
-        let labelled = Metric {
-            samples: vec![Sample::new(1.5).label("node", "a\"b").label("zone", "z")],
-            ..Metric::gauge("moim_load", "Load.", 0.0)
-        };
-        assert_eq!(
-            print(&[Metric::counter("moim_reads_total", "Reads.", 3), labelled]),
-            "# HELP moim_reads_total Reads.\n# TYPE moim_reads_total counter\nmoim_reads_total 3\n\
-             # HELP moim_load Load.\n# TYPE moim_load gauge\nmoim_load{node=\"a\\\"b\",zone=\"z\"} 1.5\n"
-        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the operating system says of this process.
+//! The metrics of this process, read from `/proc`.
 
 use super::{Metric, count};
 

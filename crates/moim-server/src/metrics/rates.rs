@@ -1,4 +1,4 @@
-//! What happened lately, a second: counters sampled once a second.
+//! Requests per second over the last ten seconds, from counters that are sampled once a second.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Names of how stale reads are.
+//! The metrics of stale reads, which the node measures by checking a sample of reads again.
 
 use moim_node::status::{LAG_BOUNDS_MS, StalenessView};
 
@@ -8,50 +8,39 @@ use super::{Metric, MetricKind, Sample, count};
 pub(crate) fn of_staleness(staleness: &StalenessView) -> Vec<Metric> {
     let StalenessView { samples, stale, unknown, lag_ms, lags } = *staleness;
     let counter = Metric::counter;
+    let buckets = LAG_BOUNDS_MS.iter().map(|ms| ms * 1_000).zip(lags);
     vec![
         counter(
             "moim_read_staleness_samples_total",
-            "Reads looked at again with all owners' copies.",
+            "Sampled reads that were checked against all replicas.",
             samples,
         ),
         counter(
             "moim_read_staleness_stale_total",
-            "Reads looked at again that had missed a version written before they began.",
+            "Sampled reads that missed a version written before they began.",
             stale,
         ),
         counter(
             "moim_read_staleness_unknown_total",
-            "Reads looked at again of which it could not be said.",
+            "Sampled reads whose staleness could not be determined.",
             unknown,
         ),
         Metric::gauge(
             "moim_read_staleness_ratio",
-            "Share of stale reads since the start.",
+            "Fraction of sampled reads that were stale, since the process started.",
             if samples == 0 { 0.0 } else { count(stale) / count(samples) },
         ),
         Metric {
             name: "moim_read_staleness_seconds",
-            help: "By how much stale reads lagged.",
+            help: "How far stale reads lagged behind the latest version.",
             kind: MetricKind::Histogram,
-            samples: lag_samples(lag_ms, lags),
+            samples: vec![Sample::buckets(
+                buckets,
+                lags.iter().sum(),
+                lag_ms.saturating_mul(1_000),
+            )],
         },
     ]
-}
-
-fn lag_samples(lag_ms: u64, lags: [u64; LAG_BOUNDS_MS.len() + 1]) -> Vec<Sample> {
-    let mut below = 0;
-    let mut bucket = |lagged: u64, bound: String| {
-        below += lagged;
-        Sample { suffix: "_bucket", ..Sample::new(count(below)) }.label("le", bound)
-    };
-    let bounds = LAG_BOUNDS_MS.iter().map(|&ms| (count(ms) / 1e3).to_string());
-    let bounds = bounds.chain(std::iter::once("+Inf".to_owned()));
-    let mut samples: Vec<_> =
-        lags.into_iter().zip(bounds).map(|(lagged, bound)| bucket(lagged, bound)).collect();
-    let all = count(lags.iter().sum());
-    samples.push(Sample { suffix: "_sum", ..Sample::new(count(lag_ms) / 1e3) });
-    samples.push(Sample { suffix: "_count", ..Sample::new(all) });
-    samples
 }
 
 #[cfg(test)]
@@ -62,11 +51,11 @@ mod tests {
     fn buckets_count_up_and_the_share_is_of_what_is_known() {
         let mut staleness = StalenessView { samples: 8, stale: 2, ..StalenessView::default() };
         (staleness.lags[0], staleness.lags[10], staleness.lag_ms) = (1, 1, 400_001);
-        let metrics = of_staleness(&staleness);
-        let ratio = metrics.iter().find(|metric| metric.name.ends_with("_ratio")).unwrap();
-        assert_eq!(ratio.samples[0].value.to_bits(), 0.25_f64.to_bits());
-        let values: Vec<_> = metrics[4].samples.iter().map(|sample| sample.value).collect();
-        assert_eq!(values[..2], [1.0, 1.0]);
-        assert_eq!(values[10..], [2.0, 400.001, 2.0]);
+        let text = crate::metrics::print(of_staleness(&staleness));
+        assert!(text.contains("\nmoim_read_staleness_ratio 0.25\n"), "{text}");
+        let histogram = text.lines().filter(|line| line.starts_with("moim_read_staleness_seconds"));
+        let values: Vec<_> = histogram.map(|line| line.rsplit_once(' ').unwrap().1).collect();
+        assert_eq!(values[..2], ["1", "1"]);
+        assert_eq!(values[10..], ["2", "400.001", "2"]);
     }
 }

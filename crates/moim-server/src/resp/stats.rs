@@ -92,7 +92,11 @@ impl RespStats {
                 "Connections accepted.",
                 self.connections_accepted,
             ),
-            counter("moim_redis_refused_total", "Connections refused.", self.connections_refused),
+            counter(
+                "moim_redis_refused_total",
+                "Redis connections rejected: above the limit, or from another machine while no password is set.",
+                self.connections_refused,
+            ),
             counter(
                 "moim_redis_overfull_total",
                 "Connections closed because the buffers of all clients were full.",
@@ -147,13 +151,13 @@ impl RespStats {
             name: "moim_redis_command_seconds",
             help: "Time from a command's arrival until its reply could be sent.",
             kind: MetricKind::Histogram,
-            samples: self.commands.iter().flat_map(CommandStats::samples).collect(),
+            samples: self.commands.iter().map(CommandStats::latency).collect(),
         });
         metrics.push(Metric {
             name: "moim_redis_command_errors_total",
             help: "Commands that returned an error.",
             kind: MetricKind::Counter,
-            samples: self.commands.iter().map(|of| of.sample("", count(of.failed))).collect(),
+            samples: self.commands.iter().map(CommandStats::errors).collect(),
         });
         metrics
     }
@@ -204,22 +208,13 @@ impl CommandStats {
         LATENCY_BOUNDS_MICROS[bucket.min(LATENCY_BOUNDS_MICROS.len() - 1)]
     }
 
-    fn sample(&self, suffix: &'static str, value: f64) -> Sample {
-        Sample { suffix, ..Sample::new(value) }.label("command", self.name)
+    fn latency(&self) -> Sample {
+        let buckets = LATENCY_BOUNDS_MICROS.into_iter().zip(self.buckets);
+        Sample::buckets(buckets, self.calls, self.micros).label("command", self.name)
     }
 
-    fn samples(&self) -> Vec<Sample> {
-        let mut below = 0;
-        let mut samples = Vec::with_capacity(LATENCY_BOUNDS_MICROS.len() + 3);
-        for (bound, in_bucket) in LATENCY_BOUNDS_MICROS.iter().zip(self.buckets) {
-            below += in_bucket;
-            let bound = (count(*bound) / 1e6).to_string();
-            samples.push(self.sample("_bucket", count(below)).label("le", bound));
-        }
-        samples.push(self.sample("_bucket", count(self.calls)).label("le", "+Inf"));
-        samples.push(self.sample("_sum", count(self.micros) / 1e6));
-        samples.push(self.sample("_count", count(self.calls)));
-        samples
+    fn errors(&self) -> Sample {
+        Sample::new(count(self.failed)).label("command", self.name)
     }
 }
 
@@ -254,12 +249,14 @@ mod tests {
         assert_eq!(filled, [0, 1, LATENCY_BOUNDS_MICROS.len() - 1, LATENCY_BOUNDS_MICROS.len()]);
         assert_eq!(get.buckets[0], 2);
         let stats = RespStats { commands: vec![get], ..RespStats::default() };
-        let metrics = stats.metrics();
-        let latency =
-            metrics.iter().find(|metric| metric.name == "moim_redis_command_seconds").unwrap();
-        let values: Vec<_> = latency.samples.iter().map(|sample| sample.value).collect();
-        assert_eq!(values.first_chunk(), Some(&[2.0, 3.0]));
-        assert_eq!(values.last(), Some(&5.0));
-        assert_eq!(latency.samples[0].labels[1], ("le", "0.00005".to_owned()));
+        let text = crate::metrics::print(stats.metrics());
+        for line in [
+            r#"moim_redis_command_seconds_bucket{command="get",le="0.00005"} 2"#,
+            r#"moim_redis_command_seconds_bucket{command="get",le="0.0001"} 3"#,
+            r#"moim_redis_command_seconds_bucket{command="get",le="5"} 4"#,
+            r#"moim_redis_command_seconds_count{command="get"} 5"#,
+        ] {
+            assert!(text.contains(line), "{line} is not in {text}");
+        }
     }
 }

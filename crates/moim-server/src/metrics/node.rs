@@ -1,0 +1,107 @@
+//! The names and descriptions of the node's metrics, as one table.
+
+use moim_node::status::NodeStats;
+
+use super::{Metric, count};
+
+/// Defines `of_node` from rows of the form `field => kind(name, help)`. The function destructures
+/// [`NodeStats`] in full, so a new field does not compile until it has a row.
+macro_rules! node_metrics {
+    ($($field:ident => $($kind:ident($name:literal, $help:literal)),+;)*) => {
+        /// The metrics of a node's own counters.
+        pub(crate) fn of_node(stats: &NodeStats) -> Vec<Metric> {
+            let NodeStats { $($field),* } = *stats;
+            vec![$($($kind($name, $help, $field)),+),*]
+        }
+    };
+}
+
+fn counter(name: &'static str, help: &'static str, value: u64) -> Metric {
+    Metric::counter(name, help, value)
+}
+
+fn gauge(name: &'static str, help: &'static str, value: u64) -> Metric {
+    Metric::gauge(name, help, count(value))
+}
+
+/// A gauge in the base unit, from a field in milliseconds or per mille.
+fn thousandths(name: &'static str, help: &'static str, value: u64) -> Metric {
+    Metric::gauge(name, help, count(value) / 1_000.0)
+}
+
+node_metrics! {
+    // Requests.
+    reads => counter("moim_reads_total", "Reads that this node coordinated.");
+    writes => counter("moim_writes_total", "Writes that this node coordinated, including deletes and updates.");
+    replica_requests => counter("moim_replica_requests_total", "Reads and writes that this node served as a replica, for any coordinator.");
+    operations => gauge("moim_operations", "Requests in progress.");
+    unavailable => counter("moim_unavailable_total", "Requests that failed because too few replicas answered.");
+    timeouts => counter("moim_timeouts_total", "Requests that timed out.");
+    overloaded => counter("moim_overloaded_total", "Requests rejected because of overload.");
+    shed_per_mille =>
+        thousandths("moim_shed_ratio", "Fraction of requests that this node currently rejects to shed load."),
+        gauge("moim_shed_per_mille", "The same as moim_shed_ratio, in thousandths.");
+    expired => counter("moim_expired_total", "Requests from clients and peers that were dropped because their deadline had passed.");
+
+    // Writes and reads.
+    lww_discarded => counter("moim_lww_discarded_total", "Acknowledged last-write-wins writes that a concurrent write superseded.");
+    restamped => counter("moim_restamped_total", "Writes that got a new timestamp because a replica held a later version.");
+    clock_skew_refused => counter("moim_clock_skew_refused_total", "Messages rejected because their timestamp was too far ahead of this node's clock.");
+    read_mismatches => counter("moim_read_mismatches_total", "Reads whose replicas disagreed.");
+    read_repairs => counter("moim_read_repairs_total", "Replicas that read repair brought up to date.");
+    reads_shared => counter("moim_reads_shared_total", "Reads that shared the quorum read of another request.");
+    read_retries => counter("moim_read_retries_total", "Reads that asked one more replica because another was late.");
+    read_hedges_won => counter("moim_read_hedges_won_total", "Reads in which the additional replica answered before the late one.");
+
+    // Cache and disk.
+    cache_hits => counter("moim_cache_hits_total", "Lookups that found the object in the cache.");
+    cache_misses => counter("moim_cache_misses_total", "Lookups that had to read the object from disk.");
+    cache_bytes => gauge("moim_cache_bytes", "Bytes in the object cache.");
+    cache_objects => gauge("moim_cache_objects", "Objects in the object cache.");
+    commits => counter("moim_commits_total", "Batches submitted to the disk.");
+    unsynced_bytes => gauge("moim_unsynced_bytes", "Bytes of writes that are not synced yet.");
+    undecodable => counter("moim_undecodable_total", "Stored objects that could not be decoded.");
+    disk_reads_failed => counter("moim_disk_reads_failed_total", "Reads that failed on this node's disk and were left to other replicas.");
+    disk_full_refused => counter("moim_disk_full_refused_total", "Writes rejected because the disk is full.");
+
+    // Write retries and hints.
+    tasks => gauge("moim_tasks", "Pending write retries to replicas that missed a write.");
+    tasks_bytes => gauge("moim_tasks_bytes", "Bytes of pending write retries.");
+    tasks_dropped => counter("moim_tasks_dropped_total", "Write retries dropped at the memory limit and left to read repair.");
+    tasks_done => counter("moim_tasks_done_total", "Write retries that were delivered, or that their replica no longer needs.");
+    tasks_outranked => counter("moim_tasks_outranked_total", "Write retries dropped because a newer version exists.");
+    hints => gauge("moim_hints", "Hints that this node holds for unreachable owners.");
+    hints_bytes => gauge("moim_hints_bytes", "Bytes in the hint store. The limit is node.hints_bytes_max.");
+    hints_oldest_ms => thousandths("moim_hints_oldest_seconds", "Age of the oldest hint.");
+    hints_stored => counter("moim_hints_stored_total", "Hints that this node stored.");
+    hints_delivered => counter("moim_hints_delivered_total", "Hints that were delivered to all their owners.");
+    hints_refused => counter("moim_hints_refused_total", "Hints rejected because the hint store was full.");
+    sloppy_writes => counter("moim_sloppy_writes_total", "Writes whose quorum included a fallback node. They lack the guarantees of a strict quorum.");
+    sloppy_reads => counter("moim_sloppy_reads_total", "Reads whose quorum included a fallback node. They lack the guarantees of a strict quorum.");
+
+    // Anti-entropy and refills.
+    exchanges => counter("moim_exchanges_total", "Completed anti-entropy exchanges that this node started.");
+    exchanges_failed => counter("moim_exchanges_failed_total", "Anti-entropy exchanges that failed and will be retried.");
+    exchanged_keys => counter("moim_exchanged_keys_total", "Keys that anti-entropy found to differ between replicas.");
+    tree_cells => gauge("moim_tree_cells", "Cells of the Merkle trees in memory.");
+    tree_bytes => gauge("moim_tree_bytes", "Estimated bytes of the Merkle trees in memory.");
+    fillings => counter("moim_fillings_total", "Refills that this node started after it had lost its data.");
+    unfilled_partitions => gauge("moim_unfilled_partitions", "Partitions that this node does not serve until they are refilled from other replicas.");
+
+    // Expiry, tombstones and vector clocks.
+    expired_values => counter("moim_expired_values_total", "Values that expired. Only the first owner of a key counts it.");
+    forgotten => counter("moim_forgotten_total", "Tombstones and expired versions that were reclaimed.");
+    settled_lag_ms =>
+        thousandths("moim_settled_lag_seconds", "Age that tombstones and expired values must reach before they are reclaimed. It grows while a member is unreachable."),
+        gauge("moim_settled_lag_milliseconds", "The same as moim_settled_lag_seconds, in milliseconds.");
+    forgotten_refused => counter("moim_forgotten_refused_total", "Versions rejected because they were superseded and reclaimed long ago.");
+    clock_pairs_pruned => counter("moim_clock_pairs_pruned_total", "Pairs pruned from vector clocks that exceeded their size limit.");
+    clocks_above_max => counter("moim_clocks_above_max_total", "Times that a vector clock stayed above its size limit because its oldest pairs were not stable yet.");
+
+    // Gossip.
+    gossip_sent => counter("moim_gossip_sent_total", "Gossip messages sent.");
+    gossip_received => counter("moim_gossip_received_total", "Gossip messages received.");
+    suspicions => counter("moim_suspicions_total", "Times that this node began to suspect a member of being down.");
+    pauses => counter("moim_pauses_total", "Times that this node was paused for so long that failure detection ignored the interval.");
+    rival_words => counter("moim_rival_words_total", "Times that gossip showed another process using this node's id.");
+}
