@@ -1,36 +1,42 @@
-//! The recommendation as a metric, for whoever scales instead: `GET /metrics` in Prometheus' text format.
+//! Serves the recommended number of servers at `GET /metrics`, for an external autoscaler.
 //!
-//! Requests are small and answers the same for all, so nothing of a request but its first line is looked at. What a stranger can
-//! take up is bounded: connections, their time, and the bytes that are read.
+//! The number of connections, their duration and the size of a request are limited.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use moim_server::metrics::{CONTENT_TYPE, Metric, count, print};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::ending::Trouble;
 
-/// What is scraped; dashboards and autoscalers rely on it.
+/// The name of the metric. Dashboards and external autoscalers rely on it.
 pub(super) const METRIC: &str = "moim_autoscale_nodes_recommended";
 
-/// Connections at once; others wait to be accepted.
+/// The limit on open connections. Further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 
-/// How long a connection may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// A connection is closed after this time.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes of a request's head at the most.
+/// The limit on a request's head. This is the smallest buffer that hyper accepts.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// How many servers are recommended; 0: nothing can be said yet.
+/// The recommended number of servers, or 0 while it is unknown.
 pub(super) type Recommended = Arc<AtomicU64>;
 
-/// Serves the recommendation until this process ends; says where.
+/// Serves the recommendation until this process ends. Returns the bound address.
 pub(super) fn serve(at: SocketAddr, recommended: &Recommended) -> Result<SocketAddr, Trouble> {
     let fault = |error: io::Error| Trouble::failed(format!("--listen {at}: {error}"));
     let runtime =
@@ -47,53 +53,47 @@ async fn accept(listener: &TcpListener, recommended: &Recommended) {
     loop {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
-            // As without open files: some come back.
+            // The process may be out of file descriptors until a connection closes.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
         let recommended = recommended.load(Ordering::Relaxed);
         tokio::spawn(async move {
-            // Whoever does not take the answer does not want it.
-            drop(tokio::time::timeout(PATIENCE, answer(stream, recommended)).await);
+            // A failed or slow connection concerns only its own client.
+            drop(tokio::time::timeout(TIMEOUT, answer(stream, recommended)).await);
             drop(place);
         });
     }
 }
 
-async fn answer(mut stream: TcpStream, recommended: u64) -> io::Result<()> {
-    let mut head = Vec::new();
-    let mut piece = [0; 1_024];
-    while !head.windows(4).any(|it| it == b"\r\n\r\n") {
-        let read = stream.read(&mut piece).await?;
-        if read == 0 || head.len() + read > REQUEST_BYTES_MAX {
-            return Ok(());
-        }
-        head.extend_from_slice(&piece[..read]);
-    }
-    stream.write_all(reply(&head, recommended).as_bytes()).await?;
-    stream.shutdown().await
+/// Answers one request and closes the connection.
+async fn answer(stream: TcpStream, recommended: u64) -> hyper::Result<()> {
+    let service = service_fn(|request| ready(Ok::<_, Infallible>(respond(&request, recommended))));
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).half_close(true).max_buf_size(REQUEST_BYTES_MAX);
+    builder.serve_connection(TokioIo::new(stream), service).await
 }
 
-fn reply(head: &[u8], recommended: u64) -> String {
-    let (status, body) = if !head.starts_with(b"GET /metrics ") {
-        ("404 Not Found", "GET /metrics is all that is here\n".to_owned())
+fn respond(request: &Request<Incoming>, recommended: u64) -> Response<String> {
+    let (status, body) = if request.method() != Method::GET || request.uri().path() != "/metrics" {
+        (StatusCode::NOT_FOUND, "this port serves only GET /metrics\n".to_owned())
     } else if recommended == 0 {
-        // An autoscaler that got a number would act on it.
-        ("503 Service Unavailable", "nothing is known of the cluster yet\n".to_owned())
+        // An external autoscaler would act on any number, so it gets none.
+        (StatusCode::SERVICE_UNAVAILABLE, "there is no recommendation yet\n".to_owned())
     } else {
-        ("200 OK", metrics(recommended))
+        (StatusCode::OK, metrics(recommended))
     };
-    format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\nContent-Length: {}\r\n\
-         Connection: close\r\n\r\n{body}",
-        body.len()
-    )
+    let response = Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
+    response.body(body).expect("the header is valid")
 }
 
-fn metrics(recommended: u64) -> String {
-    format!(
-        "# HELP {METRIC} Servers that the policy wants.\n# TYPE {METRIC} gauge\n{METRIC} {recommended}\n"
-    )
+/// The body of a response to a scrape.
+pub(crate) fn metrics(recommended: u64) -> String {
+    print(vec![Metric::gauge(
+        METRIC,
+        "Number of servers that the policy recommends.",
+        count(recommended),
+    )])
 }
 
 #[cfg(test)]
@@ -123,7 +123,12 @@ mod tests {
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
         assert!(answer.ends_with("\nmoim_autoscale_nodes_recommended 4\n"), "{answer}");
         assert!(ask(at, b"POST /metrics HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 404 "));
-        assert_eq!(ask(at, &[b'a'; REQUEST_BYTES_MAX + 1]), "", "too long");
+        assert!(ask(at, b"GET /metrics?a=b HTTP/1.0\r\n\r\n").ends_with(" 4\n"));
+        let long =
+            format!("GET /metrics HTTP/1.1\r\nA: {}\r\n\r\n", "a".repeat(8 * REQUEST_BYTES_MAX));
+        // The connection may be reset before the error arrives.
+        let answer = ask(at, long.as_bytes());
+        assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
         assert!(serve(at, &recommended).unwrap_err().words().contains("--listen"));
     }
 }
