@@ -13,6 +13,8 @@ mod doctor;
 mod ending;
 mod options;
 mod print;
+#[cfg(test)]
+mod reference;
 mod server;
 mod version;
 

@@ -55,6 +55,7 @@ mod worker;
 
 use moim_commands::{arguments, glob, number};
 
+pub use command::CommandReference;
 pub(crate) use command::script_runner;
 pub use login::PasswordDigest;
 pub use redis_server::RedisServer;

@@ -30,6 +30,15 @@ use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
 use crate::{dev, print};
 
+#[cfg(test)]
+pub(crate) use self::serve::metrics;
+
+/// The default policy as a file, for the reference manual.
+#[cfg(test)]
+pub(crate) fn default_policy() -> String {
+    Policy::default().print()
+}
+
 /// `moim autoscale`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {

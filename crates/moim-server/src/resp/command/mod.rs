@@ -24,6 +24,7 @@ mod memory;
 mod moim;
 mod moves;
 mod program;
+mod reference;
 mod refused;
 mod script;
 mod server;
@@ -54,6 +55,7 @@ pub(crate) use config::Configuration;
 pub(crate) use data::is_deletion;
 pub(crate) use many::{Together, in_windows};
 pub(crate) use program::{Plan, code_of};
+pub use reference::CommandReference;
 pub(crate) use script::{Scripts, script_runner};
 pub(crate) use table::{Command, UNKNOWN, all, at};
 

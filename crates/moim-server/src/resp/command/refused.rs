@@ -33,7 +33,7 @@ const TRACKING: &str =
     "a node does not see writes that other nodes take, so it cannot tell a client what has changed";
 
 /// Redis's commands that cannot be kept without a leader, and why.
-const NEVER: &[(&[&str], &str)] = &[
+pub(super) const NEVER: &[(&[&str], &str)] = &[
     (
         &[
             "blpop",

@@ -1,0 +1,137 @@
+//! The page of the HTTP API, from the `openapi.json` that a server returns. The server's own tests
+//! compare that document with its table of routes.
+
+use serde_json::Value;
+
+use super::{Page, code_list, sentence};
+
+const METHODS: [&str; 5] = ["get", "put", "post", "patch", "delete"];
+
+pub(super) fn page(api: &Value) -> Page {
+    let mut page = Page::new("HTTP API");
+    page.add(description(&api["info"]));
+    page.add(
+        "Every `GET` route also takes `HEAD`, which returns the same headers without a body. If the \
+         server has a password, send it as `Authorization: Bearer PASSWORD`, or use basic \
+         authentication with any user name. `GET /openapi.json` returns this page as an OpenAPI \
+         document.",
+    );
+    page.add("## Routes");
+    for (path, item) in members(&api["paths"]) {
+        assert_eq!(item["get"].is_null(), item["head"].is_null(), "GET and HEAD of {path}");
+        for method in METHODS.into_iter().filter(|method| !item[method].is_null()) {
+            page.add(format!("### `{} {path}`", method.to_ascii_uppercase()));
+            add_operation(&mut page, api, item, &item[method]);
+        }
+    }
+    page.add("## Response headers");
+    let headers = members(&api["components"]["responses"])
+        .flat_map(|(_, response)| members(&response["headers"]))
+        .map(|(name, header)| [format!("`{name}`"), description(resolve(api, header))]);
+    let headers: std::collections::BTreeSet<_> = headers.collect();
+    page.table(["Header", "Description"], headers.into_iter());
+    page.add("## Documents");
+    for (name, schema) in members(&api["components"]["schemas"]) {
+        add_schema(&mut page, name, schema);
+    }
+    page
+}
+
+fn add_operation(page: &mut Page, api: &Value, item: &Value, operation: &Value) {
+    page.add(
+        format!("{} {}", sentence(text(&operation["summary"])), description(operation)).trim(),
+    );
+    let parameters = items(&item["parameters"]).chain(items(&operation["parameters"]));
+    let parameters = parameters.map(|parameter| resolve(api, parameter)).map(|parameter| {
+        [
+            code_list([text(&parameter["name"])]),
+            text(&parameter["in"]).to_owned(),
+            type_of(&parameter["schema"]),
+            description(parameter),
+        ]
+    });
+    page.table(["Parameter", "In", "Type", "Description"], parameters);
+    if !operation["requestBody"].is_null() {
+        page.add(format!("Request body: {}.", body(resolve(api, &operation["requestBody"]))));
+    }
+    let responses = members(&operation["responses"]).map(|(status, response)| {
+        let response = resolve(api, response);
+        let headers = code_list(members(&response["headers"]).map(|(name, _)| name));
+        let headers = if headers.is_empty() { headers } else { format!(" Headers: {headers}.") };
+        [status.clone(), body(response), description(response) + &headers]
+    });
+    page.table(["Status", "Body", "Description"], responses);
+}
+
+fn add_schema(page: &mut Page, name: &str, schema: &Value) {
+    page.add(format!("### {name}"));
+    let kind = match schema["properties"] {
+        Value::Null => format!("Type: {}.", type_of(schema)),
+        _ => String::new(),
+    };
+    page.add(format!("{} {kind}", description(schema)).trim());
+    let fields = members(&schema["properties"]).map(|(name, field)| {
+        let is_required = items(&schema["required"]).any(|required| required == name);
+        let optional = if is_required { "" } else { ", optional" };
+        [format!("`{name}`"), type_of(field) + optional, description(field)]
+    });
+    page.table(["Field", "Type", "Description"], fields);
+}
+
+/// The schema of a JSON body, or the media type of any other body.
+fn body(message: &Value) -> String {
+    let bodies = members(&message["content"]).map(|(media_type, content)| {
+        if media_type.ends_with("json") {
+            type_of(&content["schema"])
+        } else {
+            code_list([media_type])
+        }
+    });
+    bodies.collect::<Vec<_>>().join(" or ")
+}
+
+fn type_of(schema: &Value) -> String {
+    if let Some((_, name)) = text(&schema["$ref"]).rsplit_once('/') {
+        return format!("[{name}](#{})", name.to_ascii_lowercase());
+    }
+    let literal = |value: &Value| format!("`{value}`");
+    let one_type = |name: &str| match name {
+        "array" if schema["items"].is_object() => format!("array of {}", type_of(&schema["items"])),
+        "object" if schema["additionalProperties"].is_object() => {
+            format!("map of {}", type_of(&schema["additionalProperties"]))
+        }
+        _ => name.to_owned(),
+    };
+    let choices: Vec<_> = if !schema["const"].is_null() {
+        vec![literal(&schema["const"])]
+    } else if schema["enum"].is_array() {
+        items(&schema["enum"]).map(literal).collect()
+    } else if let Some(name) = schema["type"].as_str() {
+        vec![one_type(name)]
+    } else {
+        let alternatives = items(&schema["oneOf"]).chain(items(&schema["anyOf"])).map(type_of);
+        items(&schema["type"]).map(text).map(one_type).chain(alternatives).collect()
+    };
+    choices.join(" or ")
+}
+
+/// Follows a `$ref`.
+fn resolve<'a>(api: &'a Value, value: &'a Value) -> &'a Value {
+    text(&value["$ref"]).strip_prefix('#').map_or(value, |pointer| api.pointer(pointer).unwrap())
+}
+
+fn description(value: &Value) -> String {
+    sentence(text(&value["description"]))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
