@@ -1,9 +1,9 @@
-//! Durations as people write them: `1500ms`, `10s`, `30m`, `12h`, `7d`.
+//! Parses and prints durations such as `1500ms`, `10s`, `30m`, `12h` and `7d`.
 
 const UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Milliseconds of a text such as `30m`. A number without a unit is refused: it would be guessed wrong by somebody.
+/// Parses a text such as `30m` into milliseconds. A number without a unit is ambiguous and rejected.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
@@ -11,11 +11,11 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
     let product =
         number.parse::<u64>().ok().zip(factor).and_then(|(n, factor)| n.checked_mul(factor));
     product.ok_or_else(|| {
-        format!("'{text}' is no duration: write a whole number and ms, s, m, h or d, as in 30m or 1500ms")
+        format!("'{text}' is not a duration; use a whole number with ms, s, m, h or d, such as 30m or 1500ms")
     })
 }
 
-/// The counterpart for people: at most two units, `1d 4h`, `12s`, `340ms`.
+/// Prints a duration with at most two units: `1d 4h`, `12s`, `340ms`.
 pub fn print_ms(ms: u64) -> String {
     let coarsest = UNITS.iter().rposition(|&(_, factor)| ms >= factor).unwrap_or(0);
     let (unit, factor) = UNITS[coarsest];
@@ -51,7 +51,7 @@ mod tests {
             "99999999999999999999s",
             "9999999999999999d",
         ] {
-            assert!(parse_ms(bad).unwrap_err().contains("no duration"), "{bad}");
+            assert!(parse_ms(bad).unwrap_err().contains("not a duration"), "{bad}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Percent-decoding of paths and queries into bytes. Strict: what is not understood is refused, never passed on.
+//! Percent-encodes and decodes paths and queries. Malformed input is rejected, never passed through.
 
 /// Whether `+` means a space: it does in a query that a form encoder wrote, and does not in a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -209,7 +209,7 @@ fn log(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
         }
     }
     let message = String::from_utf8_lossy(&message);
-    tracing::debug!(level, "a script says: {message:?}");
+    tracing::debug!(level, "script log: {message:?}");
     Ok(Value::Nil)
 }
 

@@ -43,7 +43,7 @@ impl Compiler {
         globals: &Table,
     ) -> mlua::Result<Result<Function, LuaString>> {
         if chunk.text.first() == Some(&BYTECODE) {
-            return Ok(Err(lua.create_string("only texts are loaded")?));
+            return Ok(Err(lua.create_string("precompiled Lua code is not allowed")?));
         }
         let name = lua.create_string(&chunk.name[..chunk.name.len().min(NAME_BYTES_MAX)])?;
         let mut pieces = chunk.text.chunks(PIECE_BYTES);

@@ -244,7 +244,7 @@ impl<'a> Reader<'a> {
             if matches!(name, Value::Nil)
                 || matches!(name, Value::Number(number) if number.is_nan())
             {
-                return Err(Fault::said("a map names a value with nil or no number"));
+                return Err(Fault::said("a map key is nil or NaN"));
             }
             table.raw_set(name, value)?;
         }

@@ -1,11 +1,10 @@
-//! A pool of buffers: memory of values that were overwritten, or read from a table and sent, for values to come.
+//! A pool that reuses the buffers of values that were overwritten, or read from a table and sent.
 //!
-//! A busy store gives back as many values of a size as it takes, on every replica. Between the two an allocator puts the
-//! block at the end of its page's list, writes a link into it, and reads another block's: two cache lines that were
-//! last used long ago, and the same again for what counts who shares it. What the loop frees is kept here instead, as it
-//! is, and the next value of that size is written over it.
+//! A busy replica frees as many values of each size as it allocates. Going through the allocator
+//! touches two cold cache lines each time, and two more for the value's reference count. So the loop
+//! keeps the buffers that it frees, and writes the next value of the same size into one of them.
 //!
-//! Of the loop's thread alone, as everything that makes and frees values there is; bounded by [`POOL_BYTES_MAX`].
+//! Each node's thread has its own pool, limited to [`POOL_BYTES_MAX`].
 
 use std::cell::RefCell;
 

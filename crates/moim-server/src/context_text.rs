@@ -1,7 +1,7 @@
-//! The causal context as text: what clients carry in `X-Moim-Context` and after `CONTEXT`.
+//! The causal context as text, which clients send in `X-Moim-Context` and after `CONTEXT`.
 //!
-//! Base64url without padding of [`Context::encode`], tied to its key: a context that comes back with another key or
-//! namespace is a client's mistake, and is told so instead of making siblings.
+//! The text is [`Context::encode`] in base64url without padding. It includes a hash of the namespace
+//! and key, so a context that is sent with another key gets an error instead of creating siblings.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -26,7 +26,7 @@ pub fn decode(namespace: NamespaceId, key: &[u8], text: &str) -> Result<Context,
     }
     let bytes = URL_SAFE_NO_PAD
         .decode(text)
-        .map_err(|error| format!("the context is no base64url without padding ({error})"))?;
+        .map_err(|error| format!("the context is not base64url without padding ({error})"))?;
     let tag = key_tag(namespace, key);
     if bytes.first_chunk().is_some_and(|begin| u32::from_be_bytes(*begin) != tag) {
         return Err("the context belongs to another key or namespace".to_owned());

@@ -1,4 +1,4 @@
-//! [`NodeHandle`]: how everything on the node's thread (connections, HTTP, links) reaches the node.
+//! [`NodeHandle`]: how tasks on the node's thread (Redis connections, HTTP, links) reach the node.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

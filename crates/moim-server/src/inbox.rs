@@ -1,9 +1,12 @@
-//! Where inputs wait for the next turn: those of this thread in a plain vector, those of other threads (the disk's,
-//! and of the other nodes of this server) behind a lock. The first input of a pass wakes the turn; the others find it woken.
+//! The queue of inputs for the node's next turn.
 //!
-//! Bounded without a limit of its own: a connection hands in what one read gave it and waits, the disk answers what
-//! was asked of it, and the node refuses requests beyond `operations_max`. What waits longer, waits in the kernel's
-//! buffers of connections that are not read while the loop is busy; [`Inbox::waited`] tells how long.
+//! Inputs from the node's own thread go into a plain vector. Inputs from the disk's threads and from
+//! other nodes of this server go into a locked mailbox. The first input wakes the turn task.
+//!
+//! The queue needs no limit of its own. A connection submits the commands of one read and then waits,
+//! the disk only answers requests, and the node rejects requests beyond `operations_max`. While the
+//! loop is busy, further requests wait in the kernel's socket buffers. [`Inbox::waited`] returns how
+//! long.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Gives a namespace one slot while the cluster serves, for an operator's request or for the configuration.
+//! Switches a namespace to one slot in a running cluster, as an operator or the configuration asks.
 
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ pub(crate) async fn follow_configuration(handle: NodeHandle) {
         let name = &policy.name;
         let why = match switch(&handle, &policy).await {
             Ok(()) => {
-                info!("namespace '{name}' has one slot now, as configured");
+                info!("namespace '{name}' now has one slot, as configured");
                 continue;
             }
             Err(NotSwitched::Refused(why)) => why,

@@ -1,7 +1,7 @@
-//! What waits to be written to a socket: small parts in one buffer, values where they lie in memory.
+//! The queue of bytes for a socket. Small parts are copied into one buffer, and values are referenced.
 //!
-//! A value is in the object cache anyway. It is named to the kernel rather than copied into a buffer first, for every peer
-//! that it goes to and for the client that asked for it.
+//! A value is already in the object cache. A vectored write sends it from there, which saves one copy
+//! for each peer and client that receives it.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;

@@ -1,10 +1,11 @@
-//! The loop of one node: takes what has arrived, turns the node, does what it says.
+//! The loop of one node: it collects the inputs, runs a turn of the node, and carries out the effects.
 //!
-//! Connections and links only hand inputs in. The first one wakes the turn task, which is thereby queued behind every
-//! task that is ready now: it runs last in a pass of the scheduler and sees all of their inputs at once. So batches,
-//! group commits and coalesced writes come about by themselves, without a timer: each pass ends with one write a peer.
+//! Connections and links only queue inputs. The first input wakes the turn task, which the scheduler
+//! puts behind every task that is already ready. So the turn runs last in each pass and sees all their
+//! inputs at once. This produces batches, group commits and one write per peer without any timer.
 //!
-//! Invariants: effects are done in the order in which the node gave them; callbacks run outside of any borrow.
+//! Effects are carried out in the order in which the node returned them. Callbacks run while nothing
+//! is borrowed.
 
 use std::rc::Rc;
 

@@ -255,8 +255,8 @@ fn a_pair_over_the_limit_gets_a_remedy() {
 fn mistakes_are_explained() {
     for (arguments, expected, words) in [
         (&["put", "k"][..], 2, "VALUE"),
-        (&["put", "k", "v", "--ttl", "5"], 2, "no duration"),
-        (&["put", "k", "v", "--ttl", "-5m"], 2, "no duration"),
+        (&["put", "k", "v", "--ttl", "5"], 2, "not a duration"),
+        (&["put", "k", "v", "--ttl", "-5m"], 2, "not a duration"),
         (&["status", "--addr", "127.0.0.1:1"], 5, "nothing listens at 127.0.0.1:1"),
         (&["status", "--addr", "no address"], 2, "no address"),
         (&["node", "weight", "a1", "0"], 2, "<WEIGHT>"),

@@ -1,4 +1,5 @@
-//! `POST /v1/batch`: many gets, puts and deletes in one request, each with its own outcome. No transaction, no order.
+//! `POST /v1/batch`: many gets, puts and deletes in one request. Each has its own result. A batch is
+//! not a transaction, and its operations run in any order.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -49,7 +50,7 @@ async fn take(site: &Site, body: &mut Incoming) -> Result<Bytes, Refusal> {
     let too_large = |_| {
         limit(
             format!(
-                "a batch may have {BODY_BYTES_MAX} bytes and {OPERATIONS_MAX} operations: send several"
+                "a batch is limited to {BODY_BYTES_MAX} bytes and {OPERATIONS_MAX} operations; split it"
             ),
             BODY_BYTES_MAX,
         )
@@ -73,12 +74,12 @@ fn check_type(request: &Parts) -> Result<(), Refusal> {
 fn parse(body: &Bytes) -> Result<Batch, Refusal> {
     let batch: Batch = serde_json::from_slice(body).map_err(|error| {
         Kind::BadRequest.because(format!(
-            "the batch cannot be read: {error}; as {{\"operations\": [{{\"op\": \"get\", \"key\": \"k\"}}]}} it can"
+            "invalid batch: {error}; a valid one is {{\"operations\": [{{\"op\": \"get\", \"key\": \"k\"}}]}}"
         ))
     })?;
     if batch.operations.len() > OPERATIONS_MAX {
         return Err(Kind::TooLarge.because(format!(
-            "{} operations, a batch may have {OPERATIONS_MAX} (and {BODY_BYTES_MAX} bytes): send several",
+            "the batch has {} operations, but the limit is {OPERATIONS_MAX} (and {BODY_BYTES_MAX} bytes); split it",
             batch.operations.len()
         )));
     }
@@ -181,24 +182,22 @@ fn none(operation: &Operation, foreign: &[&str]) -> Result<(), Refusal> {
         None => Ok(()),
         Some(name) => {
             let verb = format!("{:?}", operation.op).to_lowercase();
-            Err(Kind::BadRequest.because(format!("'{name}' means nothing to a {verb}")))
+            Err(Kind::BadRequest.because(format!("'{name}' is not allowed in a {verb}")))
         }
     }
 }
 
 fn either(what: &str, text: Option<&str>, base64: Option<&str>) -> Result<Option<Bytes>, Refusal> {
     match (text, base64) {
-        (Some(_), Some(_)) => {
-            Err(Kind::BadRequest
-                .because(format!("the {what} is there twice: as text and in base64")))
-        }
+        (Some(_), Some(_)) => Err(Kind::BadRequest
+            .because(format!("the {what} is given both as text and in base64; send only one"))),
         (Some(text), None) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
         (None, Some(encoded)) => match STANDARD.decode(encoded) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) => {
                 let place = if what == "value" { "value_text" } else { what };
                 Err(Kind::BadRequest.because(format!(
-                    "the {what} is not base64: {error}; text goes into '{place}'"
+                    "the {what} is not base64: {error}; send plain text in '{place}'"
                 )))
             }
         },
@@ -231,7 +230,7 @@ fn found_result(
     let Some(left) = room.get().checked_sub(bytes) else {
         return Err(limit(
             format!(
-                "the values of this batch exceed {VALUES_BYTES_MAX} bytes: get this key again by itself"
+                "the values of this batch exceed {VALUES_BYTES_MAX} bytes: read this key in another request"
             ),
             VALUES_BYTES_MAX as u64,
         ));

@@ -1,9 +1,11 @@
-//! Request bodies: read whole, within a limit and a time.
+//! Reads a request's body, within a size limit and a timeout.
 //!
-//! A body that is too large is refused by its declared length before a byte is read, and otherwise as soon as it
-//! exceeds the limit. Whatever a request is refused for, what is left of its body is read and thrown away, within limits: a client
-//! that is still sending when the connection closes would see a reset in place of the refusal. One that asks before it sends
-//! (`Expect: 100-continue`) sends nothing, as long as nobody reads: reading is what tells it to.
+//! A body whose declared length is too large is rejected before it is read. Any other body is
+//! rejected as soon as it exceeds the limit.
+//!
+//! After any rejection, the server reads and discards the rest of the body, within limits. Otherwise
+//! a client that is still sending would see a connection reset instead of the error. The exception is
+//! a client that sent `Expect: 100-continue`: it sends nothing until the server starts to read.
 
 use std::time::Duration;
 
@@ -74,7 +76,9 @@ async fn collect(body: &mut Incoming, limit_bytes: u64) -> Result<Bytes, BodyRef
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            BodyRefused::Other(Kind::BadRequest.because(format!("the body broke off: {error}")))
+            BodyRefused::Other(
+                Kind::BadRequest.because(format!("failed to read the body: {error}")),
+            )
         })?;
         let Ok(data) = frame.into_data() else { continue };
         whole.extend_from_slice(&data);

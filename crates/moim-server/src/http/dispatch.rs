@@ -1,4 +1,4 @@
-//! From a request to a reply: the guard, the route, the handler, and what every reply has in common.
+//! Answers a request: checks access, finds the route, calls its handler and adds common headers.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -98,7 +98,7 @@ async fn admitted<'a>(
     if route.methods.contains(&parts.method) {
         return Ok((pass, route, path));
     }
-    Err(Kind::MethodNotAllowed.because(format!("{} takes {}", route.template, route.allow())))
+    Err(Kind::MethodNotAllowed.because(format!("{} allows {}", route.template, route.allow())))
 }
 
 async fn guarded(site: &Site, parts: &Parts) -> Result<Pass, Refusal> {

@@ -1,9 +1,9 @@
-//! Who may ask: the password, and the wall between this server and pages of other sites in somebody's browser.
+//! Checks the password, and rejects requests that pages of other sites send through a browser.
 //!
-//! A browser sends a page's requests with its user's reach into networks, so a page of any site can try to write here
-//! (`Origin` names another site), or can let its own name resolve to this server (`Host` names another site). Both
-//! are refused; programs other than browsers send no such headers and notice nothing. Members' dashboards may read
-//! each other's pages, which is how one of them shows the whole cluster.
+//! A browser can reach its user's private network. A page of another site could therefore write to
+//! this server (`Origin` names that site), or make its own host name resolve to this server (`Host`
+//! names that site). Both are rejected. Other programs do not send a browser's headers and are not
+//! affected. The status page of one member may read from the others, so that it can show the cluster.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,8 +43,8 @@ impl Gate<'_> {
             && !host.is_some_and(|at| self.is_ours(at))
         {
             return Err(Kind::ForeignOrigin.because(
-                "a browser, or a program that sends what browsers send (Accept-Language), reached this server under a name that \
-                 is not its own: use its IP address, or announce it under this name (node.advertise_client)",
+                "a browser, or a program that sends a browser's headers (Accept-Language), used a host name that this \
+                 server does not advertise; use its IP address, or set node.advertise_client to that name",
             ));
         }
         let Some(origin) = origin else { return Ok(Pass::default()) };
@@ -54,7 +54,7 @@ impl Gate<'_> {
         }
         if !request.method.is_safe() {
             return Err(Kind::ForeignOrigin.because(format!(
-                "a page of {origin} tried to change something here: only pages of this server may"
+                "a page of {origin} tried to change data; only this server's own pages may do that"
             )));
         }
         let member = site.filter(|at| self.members.iter().any(|member| plain(member) == plain(at)));

@@ -1,8 +1,9 @@
-//! `/v1/keys/{namespace}`: keys, a page at a time.
+//! `/v1/keys/{namespace}`: lists keys, one page at a time.
 //!
-//! Keys lie in thousands of partitions, each in the order of their hashes, so a page is gathered partition by
-//! partition, several at once. There is no state between pages: the cursor is a partition and a hash. A key that
-//! exists all the while is listed once; one written or deleted meanwhile may or may not be.
+//! Keys are spread over thousands of partitions and sorted by hash within each. A page is collected
+//! from several partitions at once. The server keeps no state between pages: the cursor is a
+//! partition and a hash. A key that exists during the whole listing appears exactly once. A key that
+//! is written or deleted meanwhile may or may not appear.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -198,7 +199,8 @@ impl Position {
             hash: u32::from_be_bytes([a, b, c, d]),
         });
         position.filter(|at| at.partition < partitions.get()).ok_or_else(|| {
-            Kind::BadRequest.because("cursor: send it exactly as the page before gave it")
+            Kind::BadRequest
+                .because("invalid cursor; send it exactly as the previous page returned it")
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Connections: how many there may be, how slow they may be, and how they end.
+//! Accepts HTTP connections, limits their number and their idle time, and closes them at shutdown.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -25,9 +25,9 @@ const HEADERS_MAX: usize = 64;
 
 /// Sent whole to connections that there is no room for.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\n\
-    Content-Type: application/problem+json\r\nContent-Length: 152\r\n\r\n\
-    {\"type\":\"urn:moim:problem:overloaded\",\"title\":\"The node has too much to do\",\"status\":503,\
-    \"detail\":\"the limit of HTTP connections is reached: try again\"}";
+    Content-Type: application/problem+json\r\nContent-Length: 149\r\n\r\n\
+    {\"type\":\"urn:moim:problem:overloaded\",\"title\":\"The node is overloaded\",\"status\":503,\
+    \"detail\":\"the limit of HTTP connections is reached; retry later\"}";
 
 /// Where requests come from.
 pub(crate) struct Requests {
@@ -128,7 +128,7 @@ async fn converse(site: &Rc<Site>, stream: TcpStream, mut stopped: watch::Receiv
     };
     if let Err(error) = ended {
         // Clients that leave, stall or send nonsense are everyday life.
-        tracing::debug!(%error, "an HTTP connection broke off");
+        tracing::debug!(%error, "an HTTP connection failed");
     }
 }
 

@@ -1,20 +1,22 @@
-//! HTTP: values with their contexts, the cluster's state, metrics and the dashboard.
+//! The HTTP API: values with their causal contexts, the cluster's state, metrics and the status page.
 //!
-//! | module | concept |
+//! | module | contents |
 //! |---|---|
-//! | `listen` | connections: how many, how slow, and how they end |
-//! | `guard` | password, and the wall against other sites' pages |
-//! | `routes`, `dispatch` | which paths there are, and who answers them |
-//! | `value`, `keys`, `batch` | keys and values |
+//! | `listen` | accepts, limits and closes connections |
+//! | `guard` | the password, and protection against pages of other sites |
+//! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
+//! | `value`, `keys`, `batch`, `operation` | keys and values |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade` | the cluster's state |
-//! | `neighbours` | what only the other nodes of this server know |
-//! | `health`, `readiness`, `dashboard` | for machines and people who watch |
-//! | `problem`, `failure` | every error (RFC 9457), and the one table from a node's failures |
-//! | `query`, `body`, `reply`, `patience`, [`Settings`] | the parts that requests are made of |
+//! | `neighbours` | requests to the other nodes of this server |
+//! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the status page |
+//! | `problem`, `failure` | error responses (RFC 9457) |
+//! | `query`, `body`, `reply`, `patience`, `site`, [`Settings`] | parts that all handlers use |
 //!
-//! Everything runs on the loop's own thread beside its node. Invariants: what is not understood is refused, never
-//! ignored; every size, count and wait has a limit in [`Settings`] or beside its use; no key or value reaches a log.
-//! Left out: TLS, users, compare-and-set (until consistent namespaces are served), watching keys.
+//! The JSON types are in `moim-api`. All handlers run on the node's thread.
+//!
+//! Input that the server does not understand is rejected, never ignored. Every size, count and wait
+//! has a limit, in [`Settings`] or beside its use. Keys and values are never logged. There is no TLS,
+//! no user accounts, no compare-and-set and no way to watch a key.
 
 mod batch;
 mod body;

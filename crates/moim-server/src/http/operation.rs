@@ -1,4 +1,4 @@
-//! One get, put or delete, however it came in: by its own path or as a part of a batch.
+//! One get, put or delete, from a request of its own or from a batch.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -90,7 +90,7 @@ impl NamespacedKey {
 pub(super) fn no_such_namespace(name: &str) -> Refusal {
     let shown: String = name.chars().take(64).collect();
     Kind::NoSuchNamespace.because(format!(
-        "no namespace is called '{shown}': GET /v1/namespaces (`moim namespace list`) lists them"
+        "namespace '{shown}' does not exist; GET /v1/namespaces or `moim namespace list` lists the namespaces"
     ))
 }
 
@@ -128,8 +128,7 @@ pub(super) async fn write(
 
 /// The problem that a node answered something else than it was asked.
 pub(super) fn unexpected() -> Refusal {
-    Kind::Internal
-        .because("the node answered another question than it was asked: please report this")
+    Kind::Internal.because("the node returned the wrong kind of result; please report this bug")
 }
 
 /// When a value with this time to live expires.
@@ -144,7 +143,7 @@ pub(super) fn expiry(site: &Site, ttl: Option<&str>) -> Result<Expiry, Refusal> 
                 .because("ttl: 0 would delete the value at once; delete it instead"))
         }
         Ok(ms) => Ok(Expiry::At(site.context.handle.now().wall_ms.saturating_add(ms))),
-        Err(error) => Err(Kind::BadRequest.because(format!("ttl: {error}; or never"))),
+        Err(error) => Err(Kind::BadRequest.because(format!("ttl: {error}, or 'never'"))),
     }
 }
 

@@ -1,6 +1,6 @@
-//! A connection that gives up on a client that does not read.
+//! A connection with a write timeout.
 //!
-//! Whatever waits to be sent is memory; without a bound on the wait, a client that asks and never reads keeps it.
+//! Without it, a client that never reads its responses would hold their memory forever.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Problem documents (RFC 9457): one table of kinds, each with its name, title and status.
+//! Error responses (RFC 9457): one table of problem types, each with its name, title and status.
 
 use hyper::{StatusCode, header};
 
@@ -41,15 +41,13 @@ impl Kind {
     /// Name, title and status.
     const fn facts(self) -> (&'static str, &'static str, StatusCode) {
         match self {
-            Self::BadRequest => {
-                ("bad-request", "The request is not understood", StatusCode::BAD_REQUEST)
+            Self::BadRequest => ("bad-request", "The request is invalid", StatusCode::BAD_REQUEST),
+            Self::BadContext => ("bad-context", "The context is invalid", StatusCode::BAD_REQUEST),
+            Self::NotServed => {
+                ("not-served", "This feature is not supported", StatusCode::BAD_REQUEST)
             }
-            Self::BadContext => {
-                ("bad-context", "The context does not fit", StatusCode::BAD_REQUEST)
-            }
-            Self::NotServed => ("not-served", "This is not served yet", StatusCode::BAD_REQUEST),
             Self::Unauthorized => {
-                ("unauthorized", "A password is needed", StatusCode::UNAUTHORIZED)
+                ("unauthorized", "A password is required", StatusCode::UNAUTHORIZED)
             }
             Self::ForeignOrigin => {
                 ("foreign-origin", "The request comes from another site", StatusCode::FORBIDDEN)
@@ -62,18 +60,18 @@ impl Kind {
             Self::NoSuchNode => ("no-such-node", "There is no such node", StatusCode::NOT_FOUND),
             Self::MethodNotAllowed => (
                 "method-not-allowed",
-                "The path does not take this method",
+                "The path does not allow this method",
                 StatusCode::METHOD_NOT_ALLOWED,
             ),
             Self::SlowBody => {
                 ("slow-body", "The body did not arrive in time", StatusCode::REQUEST_TIMEOUT)
             }
-            Self::Conflict => ("conflict", "There are siblings", StatusCode::CONFLICT),
+            Self::Conflict => ("conflict", "The key has siblings", StatusCode::CONFLICT),
             Self::NamespaceRefused => {
-                ("namespace-refused", "The namespace cannot be like this", StatusCode::CONFLICT)
+                ("namespace-refused", "The namespace change was rejected", StatusCode::CONFLICT)
             }
             Self::RingRefused => {
-                ("ring-refused", "The ring cannot change like this", StatusCode::CONFLICT)
+                ("ring-refused", "The ring change was rejected", StatusCode::CONFLICT)
             }
             Self::UpgradeRefused => {
                 ("upgrade-refused", "The upgrade cannot be finished", StatusCode::CONFLICT)
@@ -83,30 +81,28 @@ impl Kind {
             }
             Self::MediaType => (
                 "media-type",
-                "The body has a type or encoding that is not served",
+                "The body's type or encoding is not supported",
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
             ),
-            Self::TooManyRequests => {
-                ("too-many-requests", "Too much is asked of one key", StatusCode::TOO_MANY_REQUESTS)
-            }
+            Self::TooManyRequests => (
+                "too-many-requests",
+                "There are too many requests for one key",
+                StatusCode::TOO_MANY_REQUESTS,
+            ),
             Self::Internal => {
-                ("internal", "The server made a mistake", StatusCode::INTERNAL_SERVER_ERROR)
+                ("internal", "Internal server error", StatusCode::INTERNAL_SERVER_ERROR)
             }
             Self::Unavailable => {
                 ("unavailable", "Too few replicas answered", StatusCode::SERVICE_UNAVAILABLE)
             }
             Self::Overloaded => {
-                ("overloaded", "The node has too much to do", StatusCode::SERVICE_UNAVAILABLE)
+                ("overloaded", "The node is overloaded", StatusCode::SERVICE_UNAVAILABLE)
             }
             Self::NotReady => {
-                ("not-ready", "The node does not serve yet", StatusCode::SERVICE_UNAVAILABLE)
+                ("not-ready", "The node is not ready", StatusCode::SERVICE_UNAVAILABLE)
             }
-            Self::DiskFull => {
-                ("disk-full", "There is no room for the value", StatusCode::INSUFFICIENT_STORAGE)
-            }
-            Self::Timeout => {
-                ("timeout", "There was no answer in time", StatusCode::GATEWAY_TIMEOUT)
-            }
+            Self::DiskFull => ("disk-full", "The disk is full", StatusCode::INSUFFICIENT_STORAGE),
+            Self::Timeout => ("timeout", "The request timed out", StatusCode::GATEWAY_TIMEOUT),
         }
     }
 

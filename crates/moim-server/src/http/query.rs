@@ -1,5 +1,5 @@
-//! Query parameters, parsed once. An unknown or repeated one is refused: a mistyped `w=` must not quietly weaken a
-//! write.
+//! Parses query parameters. An unknown or repeated one is rejected: a mistyped `w=` must not quietly
+//! weaken a write.
 
 use moim_core::quorum::Level;
 
@@ -27,7 +27,7 @@ impl Query {
             }
             if parameters.iter().any(|(other, _)| other == name) {
                 return Err(
-                    Kind::BadRequest.because(format!("query parameter '{name}' is there twice"))
+                    Kind::BadRequest.because(format!("query parameter '{name}' is given twice"))
                 );
             }
             let value =
@@ -76,7 +76,7 @@ impl Query {
     pub(super) fn whole(&self, name: &str) -> Result<Option<u32>, Refusal> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let number = text.parse().ok().filter(|number| *number > 0);
-        let wrong = || malformed(name, "it must be a whole number from 1");
+        let wrong = || malformed(name, "it must be a whole number of at least 1");
         number.map(Some).ok_or_else(wrong)
     }
 
@@ -105,7 +105,8 @@ pub(super) fn level(name: &str, text: &str) -> Result<Level, Refusal> {
 
 fn unknown(name: &str, known: &[&str]) -> Refusal {
     let served = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-    Kind::BadRequest.because(format!("query parameter '{name}' is not known here; known: {served}"))
+    Kind::BadRequest
+        .because(format!("unknown query parameter '{name}'; this route accepts: {served}"))
 }
 
 fn malformed(name: &str, error: &str) -> Refusal {

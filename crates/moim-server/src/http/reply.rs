@@ -1,4 +1,4 @@
-//! Responses: a few constructors, so that every reply carries the same protective headers.
+//! Builds responses. Every response gets the same security headers.
 
 use bytes::Bytes;
 use http_body_util::Full;

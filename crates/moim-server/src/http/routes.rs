@@ -1,5 +1,5 @@
-//! Which paths there are. The same table answers requests, names the methods of a 405, and is held against
-//! `openapi.json`.
+//! The table of routes. It dispatches requests and supplies the `Allow` header. A test compares it
+//! with `openapi.json`.
 
 use hyper::Method;
 

@@ -1,4 +1,4 @@
-//! Limits of the HTTP server, each with a name and a unit.
+//! The limits of the HTTP server.
 
 use std::time::Duration;
 

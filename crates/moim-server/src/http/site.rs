@@ -1,4 +1,4 @@
-//! What every handler sees: the context that the server gave, and what the HTTP server itself remembers.
+//! The state that all handlers share: the [`Context`] from the server, and the HTTP server's counters.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -107,19 +107,19 @@ impl Site {
 
     /// Room for a list or a batch until it is sent, if there is any.
     pub(super) fn gather(&self) -> Result<GatheringPermit, Refusal> {
-        self.room(&self.gatherings, "lists and batches are being made or sent")
+        self.room(&self.gatherings, "key listings and batches are in progress")
     }
 
     /// Room for a report while it is made, if there is any.
     pub(super) fn report(&self) -> Result<GatheringPermit, Refusal> {
-        self.room(&self.reports, "reports are being made")
+        self.room(&self.reports, "reports are in progress")
     }
 
     fn room(&self, room: &Arc<Semaphore>, taken_by: &str) -> Result<GatheringPermit, Refusal> {
         Arc::clone(room).try_acquire_owned().map_err(|_none_left| {
             let limit = self.context.settings.gatherings_max;
-            let mut problem =
-                Kind::Overloaded.because(format!("{limit} {taken_by} already: try again later"));
+            let mut problem = Kind::Overloaded
+                .because(format!("{limit} {taken_by}, which is the limit; retry later"));
             problem.retry_after_s = Some(1);
             problem
         })

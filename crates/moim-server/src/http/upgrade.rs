@@ -1,4 +1,4 @@
-//! `/v1/upgrade`: the cluster's feature level, and raising it when every member runs a version that supports more.
+//! `/v1/upgrade`: shows the cluster's feature level, and raises it once every member supports that.
 
 use hyper::http::request::Parts;
 use moim_node::Node;
@@ -33,7 +33,7 @@ fn answer(site: &Site) -> HttpResult {
     match (handle.view(describe), handle.readiness()) {
         (Some(upgrade), _) => Ok(reply::json(&upgrade)),
         (None, Err(failure)) => Err(site.refuse(&failure, Intent::Read)),
-        (None, Ok(())) => Err(Kind::NotReady.because("this node belongs to no cluster yet")),
+        (None, Ok(())) => Err(Kind::NotReady.because("this node is not in a cluster yet")),
     }
 }
 

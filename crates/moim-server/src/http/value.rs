@@ -1,4 +1,4 @@
-//! `/v1/kv/{namespace}/{key}`: one value, raw.
+//! `/v1/kv/{namespace}/{key}`: reads, writes and deletes one value as raw bytes.
 
 use bytes::Bytes;
 use hyper::body::Incoming;
@@ -49,7 +49,7 @@ pub(super) fn place(site: &Site, namespace: &str, key: &str) -> Result<Namespace
 
 /// The problem that a part of a path cannot be decoded.
 pub(super) fn bad_path(what: &str, error: &str) -> Refusal {
-    Kind::BadRequest.because(format!("the {what} in the path: {error}"))
+    Kind::BadRequest.because(format!("invalid {what} in the path: {error}"))
 }
 
 async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult {
@@ -80,7 +80,9 @@ async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult 
 fn absent(found: &Found) -> Refusal {
     Kind::NoSuchKey.because(match found.context {
         None => "the key has no value",
-        Some(_) => "the key was deleted or has expired; its context covers that",
+        Some(_) => {
+            "the key was deleted or has expired; the context of this response covers the deletion"
+        }
     })
 }
 
@@ -154,7 +156,9 @@ fn seen(
     let mut sent = request.headers.get_all(CONTEXT).iter();
     let context = sent.next();
     if sent.next().is_some() {
-        return Err(Kind::BadContext.because("X-Moim-Context is there twice: send the last one"));
+        return Err(
+            Kind::BadContext.because("X-Moim-Context is given twice; send only the latest one")
+        );
     }
     let Some(context) = context else { return Ok(None) };
     let text = context.to_str().map_err(|error| Kind::BadContext.because(error.to_string()))?;
@@ -169,7 +173,7 @@ fn unconditional(headers: &HeaderMap) -> Result<(), Refusal> {
     match condition {
         None => Ok(()),
         Some(name) => Err(Kind::NotServed.because(format!(
-            "{name}: comparing and setting in one needs a consistent namespace, and those are not served yet. \
+            "{name}: conditional writes need a consistent namespace, which is not supported. \
              In a siblings namespace, send X-Moim-Context to replace exactly what you read"
         ))),
     }
@@ -179,12 +183,12 @@ fn unconditional(headers: &HeaderMap) -> Result<(), Refusal> {
 /// for the whole.
 fn plain(headers: &HeaderMap) -> Result<(), Refusal> {
     if headers.contains_key(header::CONTENT_RANGE) {
-        let why = "Content-Range is not served: send the whole value";
+        let why = "Content-Range is not supported; send the whole value";
         return Err(Kind::BadRequest.because(why));
     }
     match headers.get(header::CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => Err(Kind::MediaType
-            .because("Content-Encoding is not served: send the value as it is to be stored")),
+            .because("Content-Encoding is not supported; send the exact bytes to store")),
         _ => Ok(()),
     }
 }

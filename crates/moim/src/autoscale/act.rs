@@ -1,6 +1,7 @@
-//! Carries decisions out, one at a time: begins a change, and follows it over later samples until it is over.
+//! Carries out one decision at a time: starts a change, and follows it through later samples.
 //!
-//! Whatever is started is a process group of its own: whoever ends this program ends neither a command halfway nor a server.
+//! Each child runs in its own process group. Stopping the autoscaler therefore does not interrupt a
+//! command or stop a server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -150,7 +151,7 @@ impl Actor {
         match begun {
             Ok(command) => {
                 self.pending = Some(Pending::Leave { address: address.to_owned(), command });
-                Ok(format!("{address} hands over what it has"))
+                Ok(format!("{address} is handing over its data"))
             }
             Err(trouble) => self.failed(&trouble.to_string()),
         }
@@ -182,12 +183,12 @@ impl Actor {
         let has_joined = is_there || sample.servers.len() > before;
         if has_joined && sample.obstacle.is_none() {
             self.children.push(command);
-            return Ok(Some(self.succeeded("the server has joined and has its share")));
+            return Ok(Some(self.succeeded("the server has joined and has its share of the data")));
         }
         if let Some(status) = command.failure() {
             let what = match &command.server {
                 Some(OwnServer { data, .. }) => {
-                    format!("the new server ended ({status}): {}", data.join("log").display())
+                    format!("the new server exited ({status}); see {}", data.join("log").display())
                 }
                 None => format!("the command that adds a server failed ({status})"),
             };
@@ -204,7 +205,7 @@ impl Actor {
             return Ok(Some(self.succeeded("the server has joined")));
         }
         command.end();
-        self.failed("no server has joined in time (add_timeout_ms)").map(Some)
+        self.failed("no server joined within add_timeout_ms").map(Some)
     }
 
     fn follow_leave(
@@ -248,11 +249,11 @@ impl Actor {
         let news = match command.process.try_wait() {
             Ok(Some(status)) if status.success() => "after_leave is done".to_owned(),
             Ok(Some(status)) => {
-                format!("after_leave failed ({status}): see to that machine yourself")
+                format!("after_leave failed ({status}): release that machine manually")
             }
             _ if began.elapsed() >= self.timeout() => {
                 command.end();
-                "after_leave took too long (add_timeout_ms), and was ended".to_owned()
+                "after_leave exceeded add_timeout_ms and was killed".to_owned()
             }
             _ => {
                 self.pending = Some(Pending::GiveBack { command, began });
@@ -275,12 +276,12 @@ impl Actor {
         self.failures += 1;
         if self.failures >= FAILURES_MAX {
             return Err(Trouble::failed(format!(
-                "{what}; that was failure {FAILURES_MAX} in a row: mend it and start this again, nothing else is lost"
+                "{what}; giving up after {FAILURES_MAX} failures in a row. Fix the cause and restart `moim autoscale`"
             )));
         }
         let wait = retry_after(self.failures);
         self.not_before = Some(Instant::now() + wait);
-        Ok(format!("{what}; trying again in {} s at the earliest", wait.as_secs()))
+        Ok(format!("{what}; retrying in {} s or later", wait.as_secs()))
     }
 
     /// Plays with a cluster of `moim dev`.
@@ -309,7 +310,7 @@ fn start(words: &[String], variables: &[(&str, String)]) -> Result<Started, Trou
         .process_group(0)
         .spawn()
         .map(|process| Started { process, server: None })
-        .map_err(|error| Trouble::failed(format!("'{program}' cannot be run: {error}")))
+        .map_err(|error| Trouble::failed(format!("failed to run '{program}': {error}")))
 }
 
 fn leave(cluster: &Observer, address: &str) -> Result<(), Trouble> {
@@ -356,7 +357,7 @@ fn words(nodes: &Nodes, namespaces: &Namespaces, data: &Path) -> Result<Vec<Stri
     let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
     if let Some(far) = nodes.nodes.iter().find(|it| !is_here(&it.addresses.peer)) {
         return Err(Trouble::failed(format!(
-            "server_dir is for clusters on this machine, and a member listens at {}: set add instead",
+            "server_dir works only for a cluster on this machine, but a member listens at {}; set add instead",
             far.addresses.peer
         )));
     }
@@ -423,7 +424,7 @@ mod tests {
         for _ in 1..FAILURES_MAX {
             failing.add(&observer(), &sample(3)).unwrap();
             let news = news(&mut failing, &sample(3));
-            assert!(news.contains("exit status: 7") && news.contains("trying again in"), "{news}");
+            assert!(news.contains("exit status: 7") && news.contains("retrying in"), "{news}");
             assert!(failing.is_busy(), "it waits");
         }
         failing.policy.add = vec!["/nonexistent".to_owned()];
@@ -438,7 +439,7 @@ mod tests {
         let mut slow = actor("sleep 60", "");
         slow.policy.add_timeout_ms = 0;
         slow.add(&observer(), &sample(3)).unwrap();
-        assert!(news(&mut slow, &sample(3)).contains("no server has joined in time"));
+        assert!(news(&mut slow, &sample(3)).contains("no server joined within"));
     }
 
     #[test]

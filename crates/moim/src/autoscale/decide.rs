@@ -1,8 +1,9 @@
-//! Whether a server comes or goes: a pure function of the policy and of samples over time.
+//! Decides whether to add or remove a server, as a pure function of the policy and recent samples.
 //!
-//! Invariants: nothing changes while the ring does, while a member is not there, or while a figure is missing; one server at
-//! a time; adding goes before taking away; and whoever is taken away is not missed, so that a constant load never makes
-//! servers come and go.
+//! - Nothing changes while the ring is changing, a member is unreachable, or a measurement is missing.
+//! - Only one server changes at a time, and adding takes priority over removing.
+//! - A server is removed only if the others stay within the policy without it. A constant load
+//!   therefore never makes the cluster grow and shrink in turn.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +96,9 @@ pub(super) fn memory_ms(policy: &Policy) -> u64 {
 /// What is to be done by these samples, the latest one last.
 pub(super) fn decide(policy: &Policy, samples: &[Sample]) -> Decision {
     let wait = |reason: String| Decision::Wait { reason };
-    let Some(latest) = samples.last() else { return wait("there are no figures yet".to_owned()) };
+    let Some(latest) = samples.last() else {
+        return wait("there are no measurements yet".to_owned());
+    };
     if let Some(Obstacle::Unrest(reason) | Obstacle::Missing(reason)) = &latest.obstacle {
         return wait(reason.clone());
     }
@@ -113,10 +116,10 @@ pub(super) fn decide(policy: &Policy, samples: &[Sample]) -> Decision {
     let (before, steady) = samples.split_at(samples.len() - steady);
     let is_recent = |it: &Sample| latest.at_ms - it.at_ms < u64::from(policy.cool_down_ms);
     if before.last().is_some_and(is_recent) {
-        return wait("the cluster has changed a moment ago (cool_down_ms)".to_owned());
+        return wait("the cluster changed less than cool_down_ms ago".to_owned());
     }
     if present > policy.servers_max {
-        return remove(latest, "there are more than servers_max".to_owned());
+        return remove(latest, "there are more servers than servers_max".to_owned());
     }
     grow(policy, steady, present).unwrap_or_else(|| shrink(policy, steady, (present, least)))
 }
@@ -132,7 +135,7 @@ fn grow(policy: &Policy, steady: &[Sample], present: u32) -> Option<Decision> {
     Some(if present < policy.servers_max {
         Decision::Add { reason }
     } else {
-        Decision::Keep { reason: format!("{reason}, and there are servers_max already") }
+        Decision::Keep { reason: format!("{reason}, but the cluster has reached servers_max") }
     })
 }
 
@@ -141,10 +144,10 @@ fn shrink(policy: &Policy, steady: &[Sample], (present, least): (u32, u32)) -> D
     let keep = |reason: &str| Decision::Keep { reason: reason.to_owned() };
     let (Some(latest), Some(averages)) = (steady.last(), averages(steady, policy.remove_after_ms))
     else {
-        return keep("no figure is too high");
+        return keep("no measurement is too high");
     };
     if present <= least {
-        return keep("no figure is too high, and there are no more servers than there must be");
+        return keep("no measurement is too high, and the cluster has its minimum size");
     }
     let grows_by = f64::from(present) / f64::from(present - 1);
     let is_low = |((&(_, min, max), average), is_shared): ((&(_, u32, u32), f64), bool)| {
@@ -153,9 +156,9 @@ fn shrink(policy: &Policy, steady: &[Sample], (present, least): (u32, u32)) -> D
     };
     let ranges = policy.ranges();
     if ranges.iter().zip(averages).zip(IS_SHARED).all(is_low) {
-        remove(latest, "all figures are below their smallest".to_owned())
+        remove(latest, "all measurements are below their minimum".to_owned())
     } else {
-        keep("the figures are in their ranges")
+        keep("the measurements are within their ranges")
     }
 }
 

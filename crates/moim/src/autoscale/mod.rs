@@ -1,7 +1,7 @@
-//! `moim autoscale`: adds and takes away servers so that load, latency and disks stay in the ranges of a policy.
+//! `moim autoscale`: adds and removes servers to keep load, latency and disk use within a policy.
 //!
-//! A loop of three steps: `observe` looks at the cluster, `decide` says what is to be done, `act` does it and follows it.
-//! Nothing is kept outside the cluster: ended at any time and run again, it goes on with what there is.
+//! The loop has three steps: `observe` samples the cluster, `decide` chooses an action, and `act`
+//! carries it out. The autoscaler stores no state, so it can be stopped and restarted at any time.
 
 mod act;
 mod decide;
@@ -42,16 +42,16 @@ pub(crate) fn default_policy() -> String {
 /// `moim autoscale`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// When servers come and go; --print-policy shows what it may say.
+    /// The policy file, which says when to add and remove servers. --print-policy shows its keys.
     #[arg(long, value_name = "FILE", required_unless_present = "print_policy")]
     policy: Option<PathBuf>,
-    /// Print the policy, with all defaults and comments, and end.
+    /// Print the policy with all defaults and comments, and exit.
     #[arg(long)]
     print_policy: bool,
-    /// Only say what would be done.
+    /// Print the decisions, but do not act on them.
     #[arg(long)]
     dry_run: bool,
-    /// Serve the number of servers that the policy wants as a metric here, at /metrics. A port alone is one on loopback.
+    /// Serve the recommended number of servers at /metrics on this address. A port alone means 127.0.0.1.
     #[arg(long, value_name = "[IP:]PORT", value_parser = listener)]
     listen: Option<SocketAddr>,
     #[command(flatten)]
@@ -61,7 +61,7 @@ pub(crate) struct Arguments {
 fn listener(text: &str) -> Result<SocketAddr, String> {
     let port = text.parse().map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     port.or_else(|_| text.parse())
-        .map_err(|_unparsed| "a port is expected, or IP:PORT, as 0.0.0.0:9600".to_owned())
+        .map_err(|_unparsed| "expected a port or IP:PORT, such as 0.0.0.0:9600".to_owned())
 }
 
 impl Arguments {
@@ -102,8 +102,9 @@ impl Arguments {
 
 /// Ends this program when it is told to. Changes that were begun go on by themselves.
 fn end_on_interrupt() -> Result<(), Trouble> {
-    let fault =
-        |error: std::io::Error| Trouble::failed(format!("signals cannot be caught: {error}"));
+    let fault = |error: std::io::Error| {
+        Trouble::failed(format!("failed to set up signal handling: {error}"))
+    };
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(fault)?;
     std::thread::spawn(move || {
@@ -116,7 +117,7 @@ fn end_on_interrupt() -> Result<(), Trouble> {
             }
         });
         if heard.is_ok() {
-            print::note("ended; what was begun goes on by itself");
+            print::note("stopped; a change that has started will still complete");
             std::process::exit(Ending::Done as i32);
         }
     });

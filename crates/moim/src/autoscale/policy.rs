@@ -1,4 +1,4 @@
-//! The policy: a TOML file, each key with a comment and a default, read as `moim.toml` is.
+//! The autoscaler's policy: a TOML file in which each key has a description and a default.
 
 use std::path::Path;
 
@@ -65,10 +65,10 @@ impl Default for Policy {
 const KEYS: [(&str, &str); 21] = [
     (
         "servers_min",
-        "The smallest number of servers; never fewer than there are copies of a value.",
+        "Minimum number of servers. The cluster also never shrinks below the number of replicas.",
     ),
-    ("servers_max", "The largest number of servers."),
-    ("processors_percent_min", "Processor time of a server, on average over all servers."),
+    ("servers_max", "Maximum number of servers."),
+    ("processors_percent_min", "CPU use, averaged over all servers."),
     ("processors_percent_max", ""),
     (
         "cores",
@@ -76,47 +76,41 @@ const KEYS: [(&str, &str); 21] = [
     ),
     (
         "operations_per_second_min",
-        "Reads and writes that a server coordinates, on average over all servers.",
+        "Reads and writes that a server coordinates, averaged over all servers.",
     ),
     ("operations_per_second_max", ""),
     (
         "p99_ms_min",
-        "The 99th percentile of latencies, at the slowest server. Of use where load makes it grow: more servers do not help against a slow disk.",
+        "The p99 latency of the slowest server. Use it only if load raises the latency: more servers do not help against a slow disk.",
     ),
     ("p99_ms_max", ""),
     (
         "disk_percent_min",
-        "How full the file system of the data is, by anything, at the fullest server. Moving data takes time: leave room for what is written meanwhile.",
+        "Use of the fullest server's data file system, including other programs' files. Moving data takes time, so leave room for the writes during that time.",
     ),
     ("disk_percent_max", ""),
-    ("sample_every_ms", "Between two looks at the cluster. At least 500."),
-    ("add_after_ms", "Over how long figures are averaged before a server is added."),
-    ("remove_after_ms", "Over how long figures are averaged before one is taken away."),
-    ("cool_down_ms", "How long the cluster is left alone after it has grown or shrunk."),
+    ("sample_every_ms", "Interval between samples of the cluster. At least 500."),
+    ("add_after_ms", "Period over which measurements are averaged before a server is added."),
+    ("remove_after_ms", "Period over which measurements are averaged before a server is removed."),
+    ("cool_down_ms", "Time without further changes after the cluster has grown or shrunk."),
     (
         "act",
-        "false: nothing is added or taken away. The recommendation (--listen) is for others that scale, as Kubernetes does.",
+        "If false, no server is added or removed. An external autoscaler, such as Kubernetes, can then use the recommendation (--listen).",
     ),
     (
         "add",
-        "The command that adds a server, word by word; no shell reads it. It may end before the server has joined. In its environment are settings for `moim server`: MOIM_NODE_JOIN, addresses of members; MOIM_NODE_DC and MOIM_NODE_ZONE, where there are fewest servers. MOIM_ADDR is the HTTP address of a member. If it fails it is repeated after 30 seconds, then after twice as long each time, seven times at the most.",
+        "The command that adds a server, as a list of arguments; it runs without a shell. It may exit before the server has joined. Its environment has settings for `moim server`: MOIM_NODE_JOIN lists addresses of members, and MOIM_NODE_DC and MOIM_NODE_ZONE name the zone with the fewest servers. MOIM_ADDR is the HTTP address of a member. A failed command is retried up to seven times. The first wait is 30 seconds, and it doubles up to 15 minutes.",
     ),
-    (
-        "add_timeout_ms",
-        "How long it may take until the server has joined; its share may come later.",
-    ),
+    ("add_timeout_ms", "Timeout for a new server to join. Its data may arrive later."),
     (
         "after_leave",
-        "The command that is run when a server has left, as to give its machine back. MOIM_SERVER is its HTTP address.",
+        "The command to run after a server has left, for example to release its machine. MOIM_SERVER is the server's HTTP address.",
     ),
     (
         "server_dir",
-        "Instead of add: servers are processes on this machine, with their data below this directory and settings from a moim.toml in it. Only for clusters that listen on loopback. Nobody starts them again when the machine does.",
+        "An alternative to add: start servers as processes on this machine, with their data below this directory and settings from its moim.toml. This works only for clusters that listen on loopback. The servers are not restarted after a reboot.",
     ),
-    (
-        "dev_dir",
-        "Instead of add: the directory of a cluster of `moim dev`, which grows and shrinks.",
-    ),
+    ("dev_dir", "An alternative to add: the directory of a `moim dev` cluster to grow and shrink."),
 ];
 
 /// Letters in a line of a comment.
@@ -125,8 +119,9 @@ const COMMENT_WIDTH: usize = 100;
 const HEAD: &str = "\
 # Policy of `moim autoscale`. Every key is here, with its default; delete what you do not change.
 #
-# A server is added while a figure is above its _max. One is taken away while all figures are below their _min, if they
-# would stay below their _max without it. A figure whose _max is 0 is not watched; a _min of 0 is half of the _max.
+# A server is added while any measurement is above its _max. A server is removed while all measurements
+# are below their _min, if they would stay below their _max without it. A _max of 0 turns a measurement
+# off, and a _min of 0 means half of the _max.
 
 ";
 
@@ -181,21 +176,21 @@ impl Policy {
         let Self { servers_min, servers_max, sample_every_ms, .. } = *self;
         if servers_min == 0 || servers_min > servers_max || servers_max > SERVERS_MAX {
             return Err(format!(
-                "servers_min = {servers_min}, servers_max = {servers_max}: 1 to {SERVERS_MAX} servers are possible, and the \
-                 smallest number comes first"
+                "servers_min = {servers_min}, servers_max = {servers_max}: both must be 1 to {SERVERS_MAX}, and \
+                 servers_min must not exceed servers_max"
             ));
         }
         let watched = self.ranges().into_iter().filter(|(_, _, max)| *max > 0);
         for (name, min, max) in watched.clone() {
             if min >= max {
                 return Err(format!(
-                    "{name}_min = {min}: must be below {name}_max = {max}, or servers would come and go for ever"
+                    "{name}_min = {min}: must be below {name}_max = {max}, or servers would be added and removed endlessly"
                 ));
             }
         }
         if watched.count() == 0 {
             return Err(
-                "no figure is watched: set at least one of them, as processors_percent_max = 60"
+                "every measurement is turned off; set at least one, such as processors_percent_max = 60"
                     .to_owned(),
             );
         }
@@ -216,10 +211,10 @@ impl Policy {
         let ways = [!self.add.is_empty(), !self.server_dir.is_empty(), !self.dev_dir.is_empty()];
         match (self.act, ways.iter().filter(|way| **way).count()) {
             (false, _) | (true, 1) => Ok(()),
-            (true, 0) => Err("nobody says how to add a server: set add, server_dir or dev_dir, or act = false for the \
-                              recommendation alone"
+            (true, 0) => Err("the policy has no way to add a server; set add, server_dir or dev_dir, or set act = false \
+                              to get only the recommendation"
                 .to_owned()),
-            _ => Err("add, server_dir and dev_dir exclude each other: leave one of them".to_owned()),
+            _ => Err("add, server_dir and dev_dir exclude each other; set only one".to_owned()),
         }
     }
 
@@ -239,8 +234,8 @@ fn expected(default: &Value) -> String {
     match default {
         Value::Boolean(_) => "true or false".to_owned(),
         Value::Integer(_) => format!("a whole number from 0 to {}", u32::MAX),
-        Value::Array(_) => "a list of texts".to_owned(),
-        _ => "a text".to_owned(),
+        Value::Array(_) => "a list of strings".to_owned(),
+        _ => "a string".to_owned(),
     }
 }
 
@@ -304,14 +299,14 @@ mod tests {
                 "servers_min = -1: a whole number from 0 to 4294967295 is expected",
             ),
             ("act = 1", "act = 1: true or false is expected"),
-            ("add = 'a b'", "add = \"a b\": a list of texts is expected"),
+            ("add = 'a b'", "add = \"a b\": a list of strings is expected"),
             ("dev_dir = 7", "dev_dir = 7: a text is expected"),
             ("processors_percent_min = 60", "processors_percent_min = 60: must be below"),
             ("add_after_ms = 9999", "add_after_ms = 9999: must be at least twice"),
             ("sample_every_ms = 1", "sample_every_ms = 1: must be at least 500"),
             ("servers_min = 10", "the smallest number comes first"),
-            ("processors_percent_max = 0\ndisk_percent_max = 0", "no figure is watched"),
-            ("", "nobody says how to add a server"),
+            ("processors_percent_max = 0\ndisk_percent_max = 0", "every measurement is turned off"),
+            ("", "no way to add a server"),
             ("add = ['a']\ndev_dir = 'd'", "exclude each other"),
             ("[servers]\nmin = 3", "there is no setting 'servers'"),
             ("servers_min", "TOML parse error"),

@@ -1,4 +1,4 @@
-//! What may not be written where.
+//! Checks of the source text: no clocks or randomness below the server, file length, and leftovers.
 
 use std::path::Path;
 

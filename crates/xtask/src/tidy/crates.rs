@@ -1,7 +1,7 @@
-//! Which crate may see which.
+//! Checks the dependencies between crates.
 //!
-//! The crates exist so that the compiler enforces their rules: what a crate cannot name, it cannot do. This guards the
-//! list itself.
+//! The compiler keeps a crate from using anything that it does not depend on. These checks keep the
+//! dependencies themselves from changing unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;

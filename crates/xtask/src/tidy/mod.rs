@@ -1,8 +1,8 @@
-//! `cargo xtask tidy`: the rules of the code that neither the compiler nor clippy checks.
+//! `cargo xtask tidy`: checks the rules that neither the compiler nor clippy enforces.
 //!
-//! A check is a function from what it looks at to findings, one sentence each: what is wrong where, and why that
-//! matters. All checks run; the task fails if anything was found. To add one: write the function and its tests beside
-//! its kin, and name it in [`run`].
+//! Each check is a function that returns findings. A finding is one sentence that names the place,
+//! the problem and a remedy or reason. The task runs all checks and fails if there is any finding.
+//! To add a check, write the function with its tests and call it in [`run`].
 
 mod code;
 mod crates;

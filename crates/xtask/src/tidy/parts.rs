@@ -1,7 +1,7 @@
-//! Which part of a node may see which.
+//! Checks that the parts of a node are independent.
 //!
-//! A node is made of parts that own their state and can be tested alone. What one wants of another goes through the node, or
-//! through the turn that all of them work with; so a reader of one part need not know the others.
+//! Each part owns its state and can be tested alone. Parts communicate only through the node or the
+//! shared turn, so a reader of one part need not know the others.
 
 use super::Findings;
 use super::tree::Tree;
