@@ -23,7 +23,7 @@ CHANGED_FILES = $(shell git diff --name-only $$(git merge-base HEAD main 2>/dev/
 CRATES ?= $(foreach crate,$(wildcard crates/*),$(if $(filter $(crate)/%,$(CHANGED_FILES)),$(notdir $(crate))))
 RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 
-.PHONY: help dev check test e2e lint sim differential soak bench measure bootstrap static-checks
+.PHONY: help dev check test e2e lint reference sim differential soak bench measure bootstrap static-checks
 .NOTPARALLEL:
 
 help:
@@ -32,6 +32,7 @@ help:
 	@echo 'make test          everything that must pass: format, lints, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
 	@echo 'make lint          checks that need extra tools: licences, unused dependencies, spelling'
+	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
 	@echo 'make soak          property tests with a new seed and many cases; CASES=20000'
@@ -70,6 +71,12 @@ e2e: bootstrap
 
 lint:
 	@scripts/lint
+
+# The schemas come first, because the page of the HTTP API includes them.
+reference: export MOIM_UPDATE_REFERENCE = 1
+reference: bootstrap
+	$(CARGO) test -p moim-api --lib reference
+	$(CARGO) test -p moim --bin moim reference
 
 sim: SEEDS = 20000
 sim: SUMS = $(BINARIES)/simulation-$(shell git rev-parse --short HEAD)
