@@ -120,6 +120,8 @@ pub struct Settings {
     pub workload: Option<Workload>,
     /// Whether nodes come and go; drawn from the seed if `None`.
     pub ring_changes: Option<bool>,
+    /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
+    pub recovery: Option<bool>,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -135,6 +137,7 @@ impl Settings {
             profile: None,
             workload: None,
             ring_changes: None,
+            recovery: None,
             mutation: None,
             trace: false,
         }

@@ -13,6 +13,7 @@ use crate::history::Key;
 use crate::nemesis::Fault;
 use crate::plan::Settings;
 use crate::profile::Profile;
+use crate::random::Random;
 use crate::workload::Client;
 use crate::world::World;
 
@@ -29,6 +30,9 @@ const ASKED_US: u64 = 11_000_000;
 pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same where a clock was far off: stamps from the future are refused until it has come. In microseconds.
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
+
+/// Runs of a thousand that end with a lost majority and a forced recovery.
+const RECOVERIES: u32 = 125;
 
 /// How a run ended.
 #[derive(Clone, Debug)]
@@ -70,10 +74,11 @@ impl Report {
             Some(false) => " --ring fixed",
             None => "",
         };
+        let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{mutation}"
         )
     }
 }
@@ -115,7 +120,10 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
 /// Makes a run. A panic of the node's is a violation like any other.
 pub fn run(settings: Settings) -> Report {
     let mut stage = Stage::new(&settings);
-    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| stage.play()));
+    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        stage.play();
+        stage.lose_majority(&settings);
+    }));
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));
@@ -166,6 +174,20 @@ impl Stage {
         self.report_unserved();
         if let Some(what) = self.world.take_wrongly_down() {
             self.fail(Property::TheHeardAreNotDown, what);
+        }
+    }
+
+    /// Ends some of the runs that have passed so far with a forced recovery.
+    fn lose_majority(&mut self, settings: &Settings) {
+        let mut random = Random::new(settings.seed).fork("recovery");
+        let is_drawn = random.chance(RECOVERIES);
+        if !settings.recovery.unwrap_or(is_drawn) || !self.findings.violations.is_empty() {
+            return;
+        }
+        let played = self.world.play_disaster(random);
+        let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
+        if let Some((property, what)) = broken.or_else(|| played.err()) {
+            self.fail(property, what);
         }
     }
 

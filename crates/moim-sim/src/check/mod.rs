@@ -96,6 +96,11 @@ pub enum Property {
     FullDisksAreRescued,
     /// After healing, nothing is held any more of namespaces that were deleted, within a bounded time.
     DeletedIsGone,
+    /// A forced recovery leaves one cluster, which consists of the survivors and their successors.
+    RecoveryMakesOneCluster,
+    /// After a forced recovery, every acknowledged write that a surviving owner held is still there, as is every write that a
+    /// returning member had to hand over. No write of the fenced members and no deleted value appears.
+    RecoveryKeepsWrites,
     /// At the moment of its acknowledgement a write is on the synced disks of W owners (INV-2, INV-5).
     AcknowledgedIsHeld,
     /// A listing of keys has every live key, and no other.
@@ -133,6 +138,8 @@ impl Property {
             Self::HintsAreHandedOver => "hints are handed over",
             Self::FullDisksAreRescued => "full disks are rescued",
             Self::RepairsEnd => "repairs end",
+            Self::RecoveryMakesOneCluster => "a recovery makes one cluster",
+            Self::RecoveryKeepsWrites => "a recovery keeps the survivors' writes",
             Self::DeletedIsGone => "deleted namespaces are gone",
             Self::AcknowledgedIsHeld => "acknowledged writes are durable",
             Self::ListingsAreRight => "listings are right",

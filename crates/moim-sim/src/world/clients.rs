@@ -7,6 +7,7 @@ use moim_commands::program::Code;
 use moim_core::NamespaceId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
+use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Inspection, Intent};
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
@@ -317,11 +318,22 @@ impl World {
 
     /// Asks without leaving a trace in the history, and waits for the answer.
     fn look(&mut self, coordinator: usize, key: &Key, action: Action) -> Option<Outcome> {
+        self.look_at(coordinator, key, action, (None, None))
+    }
+
+    /// The same with levels for reading and writing.
+    pub(super) fn look_at(
+        &mut self,
+        coordinator: usize,
+        key: &Key,
+        action: Action,
+        (r, w): (Option<Level>, Option<Level>),
+    ) -> Option<Outcome> {
         self.looks += 1;
         let look = LOOKS_FROM + self.looks;
         let namespace = namespace(&self.key_now(key));
         let key = Bytes::from(key.name.clone());
-        let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
+        let request = Request { namespace, key, action, r, w, timeout_ms: None };
         self.hand(coordinator, Input::Request(request_id(look), request));
         let answered = |world: &Self| world.looked.as_ref().is_some_and(|&(id, _)| id == look);
         self.run_until(2 * PATIENCE_US, answered);

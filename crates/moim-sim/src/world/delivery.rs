@@ -230,7 +230,8 @@ impl World {
         let banned =
             self.banned_until_us.get(&link).is_some_and(|&until_us| until_us > self.now_us);
         let listens = |of: usize| !self.servers[of].paused && self.servers[of].is_up();
-        if banned || !listens(a) || !listens(b) {
+        let is_walled = self.walled_off.contains(&a) != self.walled_off.contains(&b);
+        if banned || is_walled || !listens(a) || !listens(b) {
             return;
         }
         let Some((connection, learns_us)) = self.network.connect(self.now_us, link) else { return };

@@ -15,6 +15,7 @@
 //! | `clients` | sending requests and recording replies |
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `faults` | injecting and healing faults |
+//! | `disaster` | losing a majority and forcing a recovery |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
@@ -31,6 +32,7 @@ mod clock;
 mod clocks;
 mod commands;
 mod delivery;
+mod disaster;
 pub(crate) mod disk;
 mod fallbacks;
 mod faults;
@@ -134,6 +136,8 @@ pub(crate) struct World {
     network: Network,
     /// Pairs that were told not to dial before a time.
     banned_until_us: std::collections::BTreeMap<Link, u64>,
+    /// Machines that can connect only to each other.
+    walled_off: std::collections::BTreeSet<usize>,
     clients: Vec<Client>,
     pub(crate) history: Vec<Operation>,
     /// Requests that clients may still make.
@@ -219,6 +223,7 @@ impl World {
             watch: Watch::default(),
             network: Network::new(random.fork("network"), manners),
             banned_until_us: std::collections::BTreeMap::new(),
+            walled_off: std::collections::BTreeSet::new(),
             clients: Client::crew(&plan, &random.fork("crew")),
             history: Vec::new(),
             budget: settings.operations,

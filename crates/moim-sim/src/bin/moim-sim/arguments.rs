@@ -34,6 +34,7 @@ Options:
   --workload NAME   What clients do: usual, rivals (all change the same key at once) or steps
                     (programs on several keys) [default: chosen by the seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
+  --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
@@ -75,6 +76,7 @@ pub(crate) struct Arguments {
     pub(crate) profile: Option<Profile>,
     pub(crate) workload: Option<Workload>,
     pub(crate) ring_changes: Option<bool>,
+    pub(crate) recovery: Option<bool>,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
@@ -95,6 +97,7 @@ impl Arguments {
             profile: None,
             workload: None,
             ring_changes: None,
+            recovery: None,
             mutation: None,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -132,6 +135,7 @@ impl Arguments {
             "--nodes" => self.nodes = numbers(word, &value()?)?,
             "--profile" => self.profile = Some(value()?.parse()?),
             "--workload" => self.workload = Some(value()?.parse()?),
+            "--recovery" => self.recovery = Some(true),
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -145,8 +149,9 @@ impl Arguments {
 
     /// The run of one seed with these options.
     pub(crate) fn settings(&self, seed: u64) -> Settings {
-        let Self { operations, profile, workload, ring_changes, mutation, trace, .. } = *self;
-        Settings { seed, operations, profile, workload, ring_changes, mutation, trace }
+        let Self { operations, profile, workload, ring_changes, recovery, mutation, trace, .. } =
+            *self;
+        Settings { seed, operations, profile, workload, ring_changes, recovery, mutation, trace }
     }
 }
 
