@@ -218,7 +218,7 @@ fn ring_changes_end_although_servers_are_killed() -> Result<()> {
 fn change_on_both_sides_of_a_cut(cluster: &Cluster) -> Result<()> {
     let (id, version) = (cluster.node_id(1)?, cluster.ring_change(1)?["version"].clone());
     cluster.cut(1)?;
-    cluster.moim_at(1, &["node", "weight", &id, "50", "--detach"])?.successful()?;
+    cluster.moim_at(1, &["node", "weight", &id, "50", "--detach", "--force"])?.successful()?;
     cluster.launch(7)?;
     wait_until("the join says what it waits for", || {
         Ok(cluster.ring_change(2)?["waits_for"].as_str().is_some_and(|it| it.contains("down")))

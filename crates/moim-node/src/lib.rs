@@ -74,4 +74,4 @@ pub mod wire;
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
 pub use node::Node;
-pub use ring_change::holds_keys;
+pub use ring_change::{Assessment, Obstacle, Survey, Waiting, holds_keys};

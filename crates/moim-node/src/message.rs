@@ -291,6 +291,8 @@ pub enum Message {
     /// Asks to join the receiver's cluster. The sender has no cluster and has connected to the
     /// members.
     Join,
+    /// An operator has cancelled all changes of the ring. The receiver drops those that it has queued.
+    Withdraw,
     /// Announces that the sender has adopted a version of the cluster record.
     Adopted {
         /// The version.

@@ -65,6 +65,8 @@ pub struct Options {
     /// The disk usage above which the server reports [`crate::api::DiskRoom::Low`], in percent. The
     /// node uses it only in error messages. Must be well below 100, because compactions need room.
     pub disk_used_percent_max: u8,
+    /// Whether a joining node checks that its share fits on its disk before it asks to be added.
+    pub checks_join_room: bool,
     /// The maximum size of the writes waiting for a sync, in bytes. Further writes are rejected as
     /// overload.
     pub unsynced_bytes_max: u64,
@@ -182,6 +184,7 @@ impl Options {
         cache_bytes: 256 << 20,
         cached_value_large_bytes: 768,
         disk_used_percent_max: 90,
+        checks_join_room: false,
         unsynced_bytes_max: 64 << 20,
         operations_max: 100_000,
         turn_delay_target_ms: 100,

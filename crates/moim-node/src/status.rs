@@ -448,6 +448,12 @@ pub struct MoveProgress {
     pub left: u64,
     /// The total, or 0 if nothing moves to the node.
     pub total: u64,
+    /// The approximate number of bytes transferred so far.
+    pub bytes: u64,
+    /// Whether the node's disk is above its limit.
+    pub is_disk_full: bool,
+    /// Whether the node must finish a refill after data loss first.
+    pub is_refilling: bool,
 }
 
 /// How much data a ring change would move.

@@ -661,6 +661,7 @@ impl World {
         match words[0] {
             "members" => return self.members(node),
             "ring" => return self.ring(node),
+            "waiting" => return self.waiting(node),
             "level" => return self.level(node),
             "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),

@@ -70,6 +70,8 @@ pub enum Fault {
     Remove,
     /// A member is to own more or less.
     Weight,
+    /// An operator cancels the running change of the ring and all queued ones.
+    Cancel,
     /// A namespace is to have another number of copies.
     Copies,
     /// A namespace is deleted, made anew, given other levels, or switched to one slot.

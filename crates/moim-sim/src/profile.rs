@@ -62,6 +62,8 @@ pub enum Profile {
     OneCopy,
     /// Members and disks are lost for good, and people have the others compare what is left.
     LostMembers,
+    /// Changes of the ring are cancelled, while nodes crash, links fail and disks are lost.
+    Cancellations,
     /// Namespaces come, go and have other levels while clients write.
     Namespaces,
     /// One clock is an hour ahead or behind.
@@ -71,7 +73,7 @@ pub enum Profile {
 }
 
 /// Every profile.
-pub const PROFILES: [Profile; 26] = [
+pub const PROFILES: [Profile; 27] = [
     Profile::Calm,
     Profile::Lossy,
     Profile::Partitions,
@@ -95,6 +97,7 @@ pub const PROFILES: [Profile; 26] = [
     Profile::Centres,
     Profile::OneCopy,
     Profile::LostMembers,
+    Profile::Cancellations,
     Profile::Namespaces,
     Profile::HourOff,
     Profile::FullDisks,
@@ -238,6 +241,23 @@ const ONE_COPY: Shape = Shape { n: 1, r: 1, w: 1, faults: ONE_COPY_FAULTS, pace:
 const LOST_MEMBERS: Shape =
     Shape { faults: LOST_MEMBER_FAULTS, pace: STEADY, own_levels: 0, ..USUAL };
 
+const CANCELLATIONS: Shape = Shape {
+    faults: &[
+        (5, Fault::Cancel),
+        (2, Fault::Crash),
+        (1, Fault::Split),
+        (1, Fault::Pause),
+        (1, Fault::Noise),
+        (1, Fault::LostDisk),
+    ],
+    pace: STEADY,
+    own_levels: 0,
+    ..USUAL
+};
+
+/// The number of runs in a thousand that have the profile [`Profile::Cancellations`].
+const CANCELLATION_RUNS: u32 = 50;
+
 const NAMESPACES: Shape = Shape { faults: NAMESPACE_FAULTS, pace: STEADY, ..USUAL };
 
 const HOUR_OFF: Shape = Shape {
@@ -281,6 +301,7 @@ impl Profile {
     pub fn draw(random: &mut Random) -> Self {
         // Drawn from a stream of its own, so that all other seeds keep their profile.
         let has_full_disks = random.fork("full disks").chance(FULL_DISK_RUNS);
+        let has_cancellations = random.fork("cancellations").chance(CANCELLATION_RUNS);
         let other = random.weighted(&[
             (6, Self::Calm),
             (10, Self::Lossy),
@@ -308,7 +329,11 @@ impl Profile {
             (8, Self::Namespaces),
             (6, Self::HourOff),
         ]);
-        if has_full_disks { Self::FullDisks } else { other }
+        match () {
+            () if has_full_disks => Self::FullDisks,
+            () if has_cancellations => Self::Cancellations,
+            () => other,
+        }
     }
 
     /// Chooses which namespaces a run uses.
@@ -390,6 +415,7 @@ impl Profile {
             Self::Centres => CENTRES,
             Self::OneCopy => ONE_COPY,
             Self::LostMembers => LOST_MEMBERS,
+            Self::Cancellations => CANCELLATIONS,
             Self::Namespaces => NAMESPACES,
             Self::HourOff => HOUR_OFF,
             Self::FullDisks => FULL_DISKS,
@@ -422,6 +448,7 @@ impl Profile {
             Self::Centres => "centres",
             Self::OneCopy => "one-copy",
             Self::LostMembers => "lost-members",
+            Self::Cancellations => "cancellations",
             Self::Namespaces => "namespaces",
             Self::HourOff => "hour-off",
             Self::FullDisks => "full-disks",

@@ -192,6 +192,20 @@ const RING_CHANGES: [(Mutation, Profile, Workload, u64); 2] = [
 ];
 
 #[test]
+fn cancelled_changes_keep_every_promise() {
+    let mut unseen = vec!["running changes cancelled", "queued changes cancelled"];
+    let saw_all = (1..=20).any(|seed| {
+        let report =
+            run(Settings { profile: Some(Profile::Cancellations), ..Settings::of_seed(seed) });
+        let violations: Vec<_> = report.violations.iter().map(ToString::to_string).collect();
+        assert!(violations.is_empty(), "{}: {}", report.reproduce(), violations.join("\n"));
+        unseen.retain(|fault| !report.faults.contains_key(fault));
+        unseen.is_empty()
+    });
+    assert!(saw_all, "never saw {unseen:?}");
+}
+
+#[test]
 fn a_ring_that_changes_needs_its_rules() {
     for (mutation, profile, workload, seed) in RING_CHANGES {
         let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));

@@ -23,7 +23,9 @@ pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};
 pub use self::ring::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
-pub use self::ring_change::{MovingNode, RingChange, RingPlan, Weight};
+pub use self::ring_change::{
+    Cancellation, ChangedNamespace, Credentials, MovingNode, RingChange, RingPlan, Weight,
+};
 pub use self::upgrade::{Blocker, Upgrade};
 pub use self::value::{
     Batch, BatchResults, KeysPage, Operation, OperationResult, Sibling, Siblings, Verb,

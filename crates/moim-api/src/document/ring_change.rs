@@ -1,8 +1,8 @@
-//! Members that come and go, and how far that is.
+//! Documents for changes of the ring: their plans, progress and cancellation.
 
 use serde::{Deserialize, Serialize};
 
-/// The change of the ring that is under way, or that none is.
+/// The change of the ring that is running or queued, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RingChange {
@@ -14,19 +14,62 @@ pub struct RingChange {
     pub members_before: u64,
     /// Members by the ring that the change leads to; the same if none is under way.
     pub members_after: u64,
-    /// Partitions of which at least one owner is another.
+    /// The number of partitions with at least one new owner.
     pub partitions: u64,
-    /// Copies of partitions that are still to arrive, as far as members have said.
+    /// The partition copies that have yet to arrive, as reported by the members.
     pub copies_left: u64,
     /// All copies of partitions that move, as far as members have said.
     pub copies: u64,
     /// How far each member is that has a part in it.
     pub nodes: Vec<MovingNode>,
-    /// What was asked of the node that answers and has not begun, as `leave 00000000000000a1`.
+    /// The changes that are queued on the answering node, such as `leave 00000000000000a1`.
     pub asked: Vec<String>,
     /// What the change waits for, and what to do about it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// The alarm: the change has been blocked for a while, and needs an operator.
+    pub stalled: bool,
+    /// In the response to a request for a change: the ways in which it lowers safety or falls short
+    /// of the request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// The result of `POST /v1/ring/change/cancel`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Cancellation {
+    /// The changes that were cancelled, such as `leave 00000000000000a1`.
+    pub cancelled: Vec<String>,
+    /// Risks of the resulting state, and members that could not be reached.
+    pub warnings: Vec<String>,
+    /// The state afterwards. A removal keeps running.
+    pub change: RingChange,
+}
+
+/// The result of `PUT /v1/namespaces/{name}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedNamespace {
+    /// The namespace as it is now.
+    #[serde(flatten)]
+    pub namespace: super::Namespace,
+    /// The ways in which the change lowers safety.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// The credentials that a joining server needs. Each is the path of the file from which the
+/// answering node read it, an empty string if it did not come from a file, or absent if the cluster
+/// does not use it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Credentials {
+    /// The password for clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<String>,
+    /// The secret that peers prove to each other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_secret_file: Option<String>,
 }
 
 /// A member's part in a change of the ring.
@@ -37,7 +80,7 @@ pub struct MovingNode {
     pub node: String,
     /// What becomes of it: `joins`, `leaves` or `stays`.
     pub role: String,
-    /// Whether it has said how far it is.
+    /// Whether it has reported its progress.
     pub heard: bool,
     /// Copies of partitions that have not arrived; of a node that leaves, objects that others lack.
     pub left: u64,
@@ -45,22 +88,40 @@ pub struct MovingNode {
     pub total: u64,
 }
 
-/// What a change of the ring would move.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a change would move, and its risks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RingPlan {
-    /// The nodes that it is about: all of a server. None for one that is to come.
+    /// All nodes of the affected server. Empty for a join or a namespace.
     pub nodes: Vec<String>,
     /// Copies of partitions that come to nodes which do not have them.
     pub copies_moved: u64,
     /// All copies of all partitions.
     pub copies: u64,
-    /// Bytes that they take, about: as much for each as at the node that answers.
+    /// The estimated size of the copies that move.
     pub bytes: u64,
     /// Members now.
     pub members_before: u64,
     /// Members afterwards.
     pub members_after: u64,
+    /// The ways in which the change lowers safety or falls short of the request. With `force`, also
+    /// the reasons for which it would have been refused.
+    pub warnings: Vec<String>,
+    /// For a removal, the number of partitions that have no other live copy in at least one
+    /// namespace.
+    pub partitions_without_copy: u64,
+    /// For a removal, whether every write that the server acknowledged was verified to have a live
+    /// copy elsewhere.
+    pub data_is_elsewhere: bool,
+    /// For a new weight, the server's current fraction of all copies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share_before: Option<f64>,
+    /// For a new weight, the fraction that the server would have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share_after: Option<f64>,
+    /// For a join, the credentials that the new server needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<Credentials>,
 }
 
 /// What `POST /v1/nodes/{id}/weight` takes.

@@ -41,7 +41,7 @@ fn neighbours(owners: &[u16], at: usize, count: usize, reach: usize) -> Vec<usiz
 
 /// Returns the member with the most credit whose zone differs from those of the `near` members. If there is none, it
 /// requires only a different machine, and then only a different node.
-fn richest(members: &[Member], credit: &[i64], near: &[usize]) -> usize {
+pub(super) fn richest(members: &[Member], credit: &[i64], near: &[usize]) -> usize {
     let apart = |rule: fn(&Member, &Member) -> bool| {
         let allowed =
             |&index: &usize| near.iter().all(|&other| rule(&members[index], &members[other]));

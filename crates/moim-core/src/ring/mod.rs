@@ -1,13 +1,15 @@
 //! The consistent-hashing ring, which determines the nodes that store each key.
 //!
-//! A key hashes to one of 16384 slots, using Redis Cluster's hash function so that cluster clients find the right node.
-//! A range of consecutive slots forms a [`Partition`], and each partition is a virtual node of the member that owns it.
-//! The copies of a partition go to the first N different machines clockwise, preferring zones that have no copy yet.
-//! This is Dynamo's third strategy (section 6.2). The owner table is stored in the ring, so all nodes that have the
-//! same ring agree on it.
+//! A key hashes to one of 16384 slots, using Redis Cluster's hash function so that cluster clients
+//! find the right node. A range of consecutive slots forms a [`Partition`], and each partition is a
+//! virtual node of the member that owns it. The copies of a partition go to the first N different
+//! machines clockwise, preferring zones that have no copy yet. This is Dynamo's third strategy
+//! (section 6.2). The owner table is stored in the ring, so all nodes that have the same ring agree
+//! on it.
 //!
-//! If members are in several data centres, each data centre also has its own ring. Namespaces that set their copies per
-//! data centre ([`Copies::Within`]) use those rings, so a change in one data centre moves no data in another.
+//! If members are in several data centres, each data centre also has its own ring. Namespaces that
+//! set their copies per data centre ([`Copies::Within`]) use those rings, so a change in one data
+//! centre moves no data in another.
 //!
 //! Invariants:
 //!
@@ -20,6 +22,7 @@
 mod claim;
 mod copies;
 mod rebalance;
+mod redeal;
 mod slot;
 
 pub use claim::claim;
@@ -40,12 +43,13 @@ pub struct Member {
     pub zone: String,
     /// The data centre.
     pub dc: String,
-    /// The capacity relative to other members, at least 1. The number of virtual nodes is proportional to it.
+    /// The capacity relative to other members, at least 1. The number of virtual nodes is
+    /// proportional to it.
     pub weight: u32,
 }
 
-/// The most members that a ring can have. Indexes into the owner table must fit in 16 bits, and gossip must fit in one
-/// frame.
+/// The most members that a ring can have. Indexes into the owner table must fit in 16 bits, and
+/// gossip must fit in one frame.
 pub const MEMBERS_MAX: usize = 1_000;
 
 /// The number of copies for which a data centre's own ring is laid out.
@@ -59,8 +63,8 @@ pub struct Ring {
     members: Vec<Member>,
     /// For each partition, the index of the member that has it as a virtual node.
     owners: Vec<u16>,
-    /// For each partition, the members in the order in which they are chosen to hold a copy. The lists have equal
-    /// length and are concatenated, because every request looks one up.
+    /// For each partition, the members in the order in which they are chosen to hold a copy. The
+    /// lists have equal length and are concatenated, because every request looks one up.
     preferences: Vec<u16>,
     /// The ring of each data centre, sorted by name. Empty if there is only one data centre.
     within: Vec<Self>,
@@ -81,8 +85,8 @@ pub enum RingError {
 }
 
 impl Ring {
-    /// Creates a cluster's first ring. Members are sorted by id and get partitions by weight, so every node computes
-    /// the same ring from the same members.
+    /// Creates a cluster's first ring. Members are sorted by id and get partitions by weight, so
+    /// every node computes the same ring from the same members.
     pub fn found(
         partitions: PartitionCount,
         mut members: Vec<Member>,
@@ -94,7 +98,8 @@ impl Ring {
         Self::from_parts(1, partitions, members, owners)?.divided(None)
     }
 
-    /// Returns a later version of this ring with different members. It moves as few copies as balance allows.
+    /// Returns a later version of this ring with different members. It moves as few copies as
+    /// balance allows.
     pub fn with_members(
         &self,
         version: u64,
@@ -110,7 +115,15 @@ impl Ring {
             Some(u16::try_from(at).expect("a ring holds at most MEMBERS_MAX members"))
         };
         let before: Vec<_> = self.owners.iter().map(stays).collect();
-        let owners = rebalance::rebalance(self.partitions, &members, &before, copies);
+        let mut owners = rebalance::rebalance(self.partitions, &members, &before, copies);
+        // Only a new weight justifies the extra moves. A join must not fill the old members' disks.
+        let is_reweighted =
+            |new: &Member| self.member(new.node).is_some_and(|it| it.weight != new.weight);
+        if members.iter().any(is_reweighted) && rebalance::machines(&members) > usize::from(copies)
+        {
+            let shares = rebalance::shares(&members, owners.len(), copies);
+            owners = redeal::redeal(&members, owners, &shares, copies);
+        }
         let ring = Self::from_parts(version, self.partitions, members, owners)?;
         let ring = ring.divided(Some(self))?;
         let versions = ring.within.iter().map(Self::version);
@@ -118,7 +131,8 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Adds a ring for each data centre if there are several, starting from the corresponding rings in `before`.
+    /// Adds a ring for each data centre if there are several, starting from the corresponding rings
+    /// in `before`.
     fn divided(mut self, before: Option<&Self>) -> Result<Self, RingError> {
         let mut centres: Vec<_> = self.members.iter().map(|member| &member.dc).collect();
         centres.sort_unstable();
@@ -139,7 +153,8 @@ impl Ring {
         Ok(self)
     }
 
-    /// Completes a ring that was stored or sent without its data centres' rings, by computing them as at founding.
+    /// Completes a ring that was stored or sent without its data centres' rings, by computing them
+    /// as at founding.
     pub fn as_founded(self) -> Result<Self, RingError> {
         self.divided(None)
     }
@@ -218,7 +233,8 @@ impl Ring {
         &self.members
     }
 
-    /// Returns, for each partition, the index in [`Self::members`] of the member that has it as a virtual node.
+    /// Returns, for each partition, the index in [`Self::members`] of the member that has it as a
+    /// virtual node.
     pub fn owners(&self) -> &[u16] {
         &self.owners
     }
@@ -236,7 +252,8 @@ impl Ring {
         machines.len()
     }
 
-    /// Returns how many copies a namespace gets if it asks for `n`. There is at most one per machine.
+    /// Returns how many copies a namespace gets if it asks for `n`. There is at most one per
+    /// machine.
     pub fn copies(&self, n: u8) -> u8 {
         u8::try_from(self.machines()).map_or(n, |machines| n.min(machines)).max(1)
     }
@@ -246,7 +263,8 @@ impl Ring {
         self.partitions.of(Slot::of_key(key))
     }
 
-    /// Returns the owners of a partition for `n` copies: the first `n` members of its preference list.
+    /// Returns the owners of a partition for `n` copies: the first `n` members of its preference
+    /// list.
     pub fn owners_of(
         &self,
         partition: Partition,
@@ -257,8 +275,9 @@ impl Ring {
         order[..count].iter().map(|&member| self.members[usize::from(member)].node)
     }
 
-    /// Returns the owners of a partition in a namespace with these `copies`. A data centre without members holds none
-    /// of its copies. If none of the named data centres has members, the total number is placed anywhere.
+    /// Returns the owners of a partition in a namespace with these `copies`. A data centre without
+    /// members holds none of its copies. If none of the named data centres has members, the total
+    /// number is placed anywhere.
     pub fn holders_of(
         &self,
         partition: Partition,
@@ -268,8 +287,8 @@ impl Ring {
         rings.flat_map(move |(ring, n)| ring.owners_of(partition, n))
     }
 
-    /// Returns the rings that place these copies, each with its number of copies: either this ring, or those of the
-    /// data centres.
+    /// Returns the rings that place these copies, each with its number of copies: either this ring,
+    /// or those of the data centres.
     fn rings_for(&self, copies: &Copies) -> impl Iterator<Item = (&Self, u8)> + Clone {
         let centres = match copies {
             Copies::Anywhere(_) => None,
@@ -292,9 +311,9 @@ impl Ring {
         &self.preferences[start..start + length]
     }
 
-    /// Returns the fallbacks for unavailable owners of a partition, in the order in which to try them. They follow the
-    /// owners in the preference list, so each is on a different machine and unused zones come first (Dynamo, section
-    /// 4.6).
+    /// Returns the fallbacks for unavailable owners of a partition, in the order in which to try
+    /// them. They follow the owners in the preference list, so each is on a different machine and
+    /// unused zones come first (Dynamo, section 4.6).
     pub fn fallbacks_of(
         &self,
         partition: Partition,
@@ -355,9 +374,9 @@ impl Places {
 
 /// Builds the concatenated preference lists of all partitions.
 ///
-/// Each list goes clockwise from its partition and takes the first member of each machine, with members of unused zones
-/// ahead of the others. Members whose weight is too small to own a partition come last, so they hold copies only if no
-/// other member can.
+/// Each list goes clockwise from its partition and takes the first member of each machine, with
+/// members of unused zones ahead of the others. Members whose weight is too small to own a
+/// partition come last, so they hold copies only if no other member can.
 fn preferences(places: &Places, owners: &[u16]) -> Vec<u16> {
     // Twice the largest N is enough to choose zones from, and keeps large rings cheap to build.
     let enough = places.machines.min(2 * usize::from(COPIES_MAX));
@@ -376,8 +395,8 @@ fn preferences(places: &Places, owners: &[u16]) -> Vec<u16> {
     lists
 }
 
-/// Puts `member` at the front of `nearest`, which lists the first member of each machine clockwise. It replaces any
-/// other member of the same machine.
+/// Puts `member` at the front of `nearest`, which lists the first member of each machine clockwise.
+/// It replaces any other member of the same machine.
 fn put_first(nearest: &mut Vec<u16>, member: u16, enough: usize, places: &Places) {
     let machine = |index: u16| places.machine[usize::from(index)];
     let known = nearest.iter().position(|&known| machine(known) == machine(member));
@@ -390,8 +409,8 @@ fn put_first(nearest: &mut Vec<u16>, member: u16, enough: usize, places: &Places
     nearest[0] = member;
 }
 
-/// Fills a preference list with the first of the `nearest` members in each zone, then the other nearest members, and
-/// then members of machines that are still missing.
+/// Fills a preference list with the first of the `nearest` members in each zone, then the other
+/// nearest members, and then members of machines that are still missing.
 fn put_in_order(nearest: &[u16], places: &Places, list: &mut [u16]) {
     let zone = |index: u16| places.zone[usize::from(index)];
     let is_first = |at: usize| nearest[..at].iter().all(|&near| zone(near) != zone(nearest[at]));

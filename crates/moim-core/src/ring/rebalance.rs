@@ -1,23 +1,26 @@
-//! Reassigns partitions when members join, leave or change weight, while moving as little data as possible.
+//! Reassigns partitions when members join, leave or change weight, while moving as little data as
+//! possible.
 //!
-//! Members with more virtual nodes than their share give some to members with fewer, and the virtual nodes of departing
-//! members are distributed among the rest. The rules of the initial assignment ([`super::claim`]) still apply: virtual
-//! nodes are proportional to weight, and any N consecutive ones are on different machines (and different zones, if
-//! there are enough). Copies therefore move only where balance requires it.
+//! Members with more virtual nodes than their share give some to members with fewer, and the
+//! virtual nodes of departing members are distributed among the rest. The rules of the initial
+//! assignment ([`super::claim`]) still apply: virtual nodes are proportional to weight, and any N
+//! consecutive ones are on different machines (and different zones, if there are enough). Copies
+//! therefore move only where balance requires it. If those rules leave no partition that can change
+//! hands, as in rings of four or five machines, [`super::redeal`] completes a change of weight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Member, PartitionCount, claim};
 
-/// The stride with which positions are visited, in thousandths of the ring. The golden ratio leaves no large gaps, so
-/// the partitions that a member takes are spread around the ring.
+/// The stride with which positions are visited, in thousandths of the ring. The golden ratio leaves
+/// no large gaps, so the partitions that a member takes are spread around the ring.
 const STRIDE: usize = 618;
 
 /// The number of extra rounds that even out the imbalance left by the first pass.
 const ROUNDS: usize = 16;
 
-/// Returns the owner of each partition in a ring of `members`. `before` holds each partition's current owner as an
-/// index into `members`, or `None` if that owner is leaving.
+/// Returns the owner of each partition in a ring of `members`. `before` holds each partition's
+/// current owner as an index into `members`, or `None` if that owner is leaving.
 pub(super) fn rebalance(
     partitions: PartitionCount,
     members: &[Member],
@@ -57,7 +60,7 @@ pub(super) fn rebalance(
     table.owners.into_iter().map(|owner| owner.expect("all vacant places were filled")).collect()
 }
 
-fn machines(members: &[Member]) -> usize {
+pub(super) fn machines(members: &[Member]) -> usize {
     let machines = members.iter().map(|member| member.machine);
     machines.collect::<BTreeSet<_>>().len()
 }
@@ -66,13 +69,15 @@ fn machines(members: &[Member]) -> usize {
 struct Table<'ring> {
     members: &'ring [Member],
     owners: Vec<Option<u16>>,
-    /// The number of virtual nodes that each member still needs. It is negative if the member has too many.
+    /// The number of virtual nodes that each member still needs. It is negative if the member has
+    /// too many.
     short: Vec<i64>,
     reach: usize,
     order: Vec<usize>,
 }
 
-/// Decides whether a member may own the partition at a position, given the owners of its neighbours.
+/// Decides whether a member may own the partition at a position, given the owners of its
+/// neighbours.
 type Rule<'ring> = fn(&Table<'ring>, u16, usize) -> bool;
 
 impl<'ring> Table<'ring> {
@@ -130,8 +135,8 @@ impl<'ring> Table<'ring> {
         }
     }
 
-    /// Moves partitions to members that need more. `helps` decides on each move, given the shortfalls of the receiver
-    /// and the current owner.
+    /// Moves partitions to members that need more. `helps` decides on each move, given the
+    /// shortfalls of the receiver and the current owner.
     fn level(&mut self, rule: Rule<'ring>, helps: fn(i64, i64) -> bool) {
         for owner in self.by_need() {
             for turn in 0..self.order.len() {
@@ -149,10 +154,10 @@ impl<'ring> Table<'ring> {
     }
 }
 
-/// Returns each member's share of `count` virtual nodes. Shares are proportional to weight, but capped at the number
-/// that can be kept apart. With enough zones, a zone gets at most one of any `copies` consecutive virtual nodes, so a
-/// small zone may hold as much as a large one.
-fn shares(members: &[Member], count: usize, copies: u8) -> Vec<i64> {
+/// Returns each member's share of `count` virtual nodes. Shares are proportional to weight, but
+/// capped at the number that can be kept apart. With enough zones, a zone gets at most one of any
+/// `copies` consecutive virtual nodes, so a small zone may hold as much as a large one.
+pub(super) fn shares(members: &[Member], count: usize, copies: u8) -> Vec<i64> {
     let mut zones: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
     for (at, member) in members.iter().enumerate() {
         zones.entry((&member.dc, &member.zone)).or_default().push(at);
@@ -163,15 +168,42 @@ fn shares(members: &[Member], count: usize, copies: u8) -> Vec<i64> {
     let weights: Vec<u64> = zones.values().map(|zone| zone.iter().map(weight).sum()).collect();
     let mut shares = vec![0; members.len()];
     for (zone, share) in zones.values().zip(deal(&weights, count as u64, cap)) {
-        let weights: Vec<u64> = zone.iter().map(weight).collect();
-        for (&at, share) in zone.iter().zip(deal(&weights, share, most)) {
-            shares[at] = i64::try_from(share).expect("a few thousand");
+        for (group, share) in capped_groups(members, zone, share, most) {
+            let weights: Vec<u64> = group.iter().map(weight).collect();
+            for (&at, share) in group.iter().zip(deal(&weights, share, most)) {
+                shares[at] = i64::try_from(share).expect("a few thousand");
+            }
         }
     }
     shares
 }
 
-/// Divides `total` in proportion to `weights`. Each share is capped at `most`, as long as others can take the rest.
+/// Divides a zone's `share` among its machines if that would give one of them more than `most`,
+/// because the cap applies to all nodes of a machine together. Otherwise returns the zone as a
+/// single group.
+fn capped_groups(
+    members: &[Member],
+    zone: &[usize],
+    share: u64,
+    most: u64,
+) -> Vec<(Vec<usize>, u64)> {
+    let mut machines = BTreeMap::<_, Vec<usize>>::new();
+    for &at in zone {
+        machines.entry(members[at].machine).or_default().push(at);
+    }
+    let weight =
+        |nodes: &[usize]| nodes.iter().map(|&at| u64::from(members[at].weight.max(1))).sum();
+    let total: u64 = weight(zone);
+    let exceeds = |nodes: &Vec<usize>| nodes.len() > 1 && share * weight(nodes) > most * total;
+    if !machines.values().any(exceeds) {
+        return vec![(zone.to_vec(), share)];
+    }
+    let weights: Vec<u64> = machines.values().map(|nodes| weight(nodes)).collect();
+    machines.into_values().zip(deal(&weights, share, most)).collect()
+}
+
+/// Divides `total` in proportion to `weights`. Each share is capped at `most`, as long as others
+/// can take the rest.
 fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
     let mut shares = vec![0; weights.len()];
     let mut left = total;
@@ -197,7 +229,8 @@ fn deal(weights: &[u64], total: u64, most: u64) -> Vec<u64> {
     shares
 }
 
-/// Returns every position once, in an order that spreads any consecutive part of it around the ring.
+/// Returns every position once, in an order that spreads any consecutive part of it around the
+/// ring.
 fn scattered(count: usize) -> Vec<usize> {
     assert!(count.is_power_of_two(), "every odd stride is prime to the number of places");
     let stride = (count * STRIDE / 1_000) | 1;

@@ -245,6 +245,57 @@ fn a_members_share_follows_changes_of_its_weight() {
     }
 }
 
+/// Returns the fraction of all copies that each machine holds, in the order of machine ids.
+fn machine_shares(ring: &Ring) -> Vec<f64> {
+    let (copies, mut shares) = (load(ring, 3).0, BTreeMap::new());
+    let total: u32 = copies.values().sum();
+    for member in ring.members() {
+        let held = copies.get(&member.node).copied().unwrap_or(0);
+        *shares.entry(member.machine).or_default() += f64::from(held) / f64::from(total);
+    }
+    shares.into_values().collect()
+}
+
+#[test]
+fn shares_follow_weight_changes_in_small_rings() {
+    // The number of machines, of nodes on each, and of zones.
+    for (machines, shards, zones) in
+        [(4, 1, 1), (4, 1, 4), (5, 1, 1), (5, 1, 5), (4, 2, 1), (6, 1, 1)]
+    {
+        let weighted = |heavy: u64, weight: u32| {
+            let mut all = members(machines * shards, zones, |_| 100);
+            for (member, index) in all.iter_mut().zip(0..) {
+                member.machine = MachineId(index / shards);
+                member.weight = if index / shards == heavy { weight } else { 100 };
+            }
+            all
+        };
+        let mut ring = Ring::found(PartitionCount::DEFAULT, weighted(0, 100), 3).unwrap();
+        for (heavy, weight) in [(1, 50), (1, 100), (1, 200), (2, 1), (3, 110), (0, 900), (0, 100)] {
+            ring = ring.with_members(ring.version() + 1, weighted(heavy, weight), 3).unwrap();
+            let others = f64::from(u32::try_from(machines).unwrap() - 1);
+            let own = (f64::from(weight) / (f64::from(weight) + 100.0 * others)).min(1.0 / 3.0);
+            for (share, machine) in machine_shares(&ring).into_iter().zip(0..) {
+                let expected = if machine == heavy { own } else { (1.0 - own) / others };
+                assert!(
+                    (share - expected).abs() < 0.008,
+                    "{machines}×{shards} in {zones} zones, {heavy} weighs {weight}: {machine} has {share}, not {expected}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lower_weight_in_a_small_ring_moves_only_part_of_it() {
+    for (count, times_max) in [(4, 1.2), (5, 2.5)] {
+        let ring = Ring::found(PartitionCount::DEFAULT, members(count, 1, |_| 100), 3).unwrap();
+        let lighter = members(count, 1, |index| if index == 1 { 50 } else { 100 });
+        let (moved, least) = moved(&ring, &ring.with_members(2, lighter, 3).unwrap(), 3);
+        assert!(least > 0 && f64::from(moved) <= f64::from(least) * times_max, "{moved}, {least}");
+    }
+}
+
 /// Returns the members of two data centres, with `of_second` members in the second.
 fn two_centres(of_second: u64) -> Vec<Member> {
     let second = |member: Member| Member {

@@ -6,7 +6,7 @@ use moim_core::NodeId;
 
 use super::{Coordinator, Operation, Origin};
 use crate::api::{HeatAnswer, Outcome, Why};
-use crate::heat::HeatReport;
+use crate::heat::{Fitness, HeatReport};
 use crate::message::{Message, OpId};
 use crate::turn::Turn;
 
@@ -48,8 +48,9 @@ impl Coordinator {
     }
 
     /// Answers a member's request for this node's load report.
-    pub(crate) fn on_heat(&mut self, from: NodeId, op: OpId, turn: &mut Turn) {
+    pub(crate) fn on_heat(&mut self, from: NodeId, op: OpId, fitness: Fitness, turn: &mut Turn) {
         let report = HeatReport {
+            fitness: Some(fitness),
             p99_ms: turn.rate_limiter.view().p99_ms,
             shed_per_mille: self.shed_per_mille(),
             ..turn.heat.report(turn.now.mono_ms)

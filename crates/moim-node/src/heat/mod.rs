@@ -46,6 +46,8 @@ pub struct Usage {
     pub keys: u64,
     /// The size of its data.
     pub data_bytes: u64,
+    /// The approximate size of its data after compaction, including writes that are not in a table yet.
+    pub live_bytes: u64,
     /// The free space on its file system.
     pub disk_available_bytes: u64,
     /// The size of that file system, or 0 if the node persists nothing.
@@ -88,6 +90,23 @@ pub struct HeatReport {
     pub keys: Vec<HotKey>,
     /// The partitions that its clients request most, hottest first.
     pub partitions: Vec<(Partition, u64)>,
+    /// The node's fitness for a ring change. Release 2 does not report it.
+    pub fitness: Option<Fitness>,
+}
+
+/// The facts about a member that are checked before a ring change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fitness {
+    /// Whether it has all its data, so that other members can copy from it.
+    pub is_filled: bool,
+    /// Whether it can vote on the cluster record.
+    pub has_vote: bool,
+    /// The disk usage above which it rejects new values.
+    pub disk_limit_percent: u8,
+    /// The number of queued changes that a cancellation would withdraw.
+    pub queued_changes: u64,
+    /// The estimated number of keys that it holds in each non-empty namespace.
+    pub keys: Vec<(NamespaceId, u64)>,
 }
 
 /// The node's request counters. See the module's documentation.

@@ -197,6 +197,8 @@ pub enum Change {
     OneSlot(NamespaceId),
     /// The cluster goes to this feature level.
     Raise(FeatureLevel),
+    /// Cancels the running change and all queued ones. It holds the record's version at the time of the request.
+    Cancel(u64),
 }
 
 /// The first thing said on a connection between nodes, by both sides.

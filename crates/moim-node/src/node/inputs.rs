@@ -38,7 +38,7 @@ impl Node {
             Input::DiskFailed(reason) => self.halt(reason),
             Input::DiskRoom(room) => turn.set_disk_room(room),
             Input::Usage(usage) => turn.set_usage(usage),
-            Input::ChangeRing(change) => self.ring_change.ask(change, turn),
+            Input::ChangeRing(change) => self.ring_change.on_request(change, turn),
             Input::Recover(request) => self.recovery.begin(request, turn),
             Input::Repair(repair) => self.anti_entropy.on_repair(repair, turn),
             Input::ClosedToClients => self.on_closed_to_clients(),
@@ -182,6 +182,7 @@ impl Node {
             Message::Settings(settings) => self.on_settings(from, *settings),
             Message::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
             Message::Join => self.ring_change.on_join(from, turn),
+            Message::Withdraw => self.on_withdraw(),
             Message::Adopted { version } => self.on_adopted(from, version),
             Message::Moving { version, progress } => {
                 self.ring_change.on_moving(from, version, progress, turn);
@@ -228,7 +229,12 @@ impl Node {
             Message::CountReply { op, result } => {
                 self.coordinator.on_count_reply(from, op, result, turn);
             }
-            Message::Heat { op } => self.coordinator.on_heat(from, op, turn),
+            Message::Heat { op } => {
+                self.coordinator.on_heat(from, op, self.ring_change.fitness(turn), turn);
+            }
+            Message::HeatReply { report, .. } if turn.joins() => {
+                self.ring_change.on_report(from, report)
+            }
             Message::HeatReply { op, report } => {
                 self.coordinator.on_heat_reply(from, op, Ok(report), turn);
             }

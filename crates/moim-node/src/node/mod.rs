@@ -14,10 +14,12 @@
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
 //! | `recovery` | forced recovery, and fencing the members that it leaves out |
+//! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
 //! | `gossip` | sending heartbeats and acting on gossip |
 //! | `transfers` | tracking the progress of data transfers |
 //! | `status` | read-only views of the node's state |
 
+mod changes;
 mod gossip;
 mod inputs;
 mod meeting;

@@ -14,7 +14,6 @@ use crate::message::{Message, Vote};
 use crate::options::Mutation;
 use crate::placement::Moved;
 use crate::ring_change::{RingChange, Unfinished};
-use crate::status::MovePlan;
 use crate::turn::KeptRecord;
 use crate::wire;
 
@@ -43,16 +42,6 @@ impl Node {
     /// Why a change of the ring cannot be, if it cannot.
     pub fn check_change(&self, change: &Change) -> Result<(), String> {
         RingChange::check(change, &self.turn)
-    }
-
-    /// What a change of the ring would move, or why it cannot be.
-    pub fn plan_change(&self, change: &Change) -> Result<MovePlan, String> {
-        self.plan_changes(std::slice::from_ref(change))
-    }
-
-    /// The same for changes that are asked for together, as of all nodes of a server.
-    pub fn plan_changes(&self, changes: &[Change]) -> Result<MovePlan, String> {
-        RingChange::plan(changes, &self.turn)
     }
 
     /// A later record is known: it counts once it is durable.
@@ -242,7 +231,7 @@ impl Node {
         let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
         let owed = self.replica.owed() - blocked;
         self.check_switches();
-        self.ring_change.on_tick(owed, &mut self.turn);
+        self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
         for peer in self.turn.peers.connected() {
             self.compare_records(peer);
         }

@@ -1,19 +1,36 @@
-//! Changes of the ring while it serves: members that come, leave, are lost, or weigh more or less than before.
+//! Changes the ring while the cluster serves: members join, leave, are removed, or get another
+//! weight.
 //!
-//! The cluster record says who owns what, and has a version. The members that own something by version k decide together on
-//! version k+1 ([`vote`]), so there is never a fork. A change takes two versions: one that names the *next* ring beside the one in
-//! force, and when all that moves has moved, one in which that is in force ([`plan`]). In between, levels are reached among the
-//! owners of both ([`crate::placement`]). Anybody may propose the end; whoever was asked for a change proposes its beginning.
+//! The cluster record assigns partitions to members, and has a version. The owners in version k
+//! vote on version k+1 ([`vote`]), so the record never forks. A change takes two versions
+//! ([`plan`]). The first names the *next* ring beside the current one. The second makes it current,
+//! once all data has moved. In between, a request needs its quorum among the owners of both rings
+//! ([`crate::placement`]). The node that was asked for a change proposes its start, and any member
+//! may propose its end.
 //!
-//! What makes it safe: a node acts by a record when its disk has it, and by all of it at once; who goes by an older one is not
-//! answered about partitions that have changed since, but told; and a partition has moved only when each of its next owners has
-//! compared with so many owners in force, all of which had the record by then, that no acknowledged write can be missing
-//! ([`crate::copies`]). So a coordinator that has heard of nothing finds too few who still answer it.
+//! Three rules make this safe:
 //!
-//! The same votes decide on namespaces, on the feature level ([`level`]) and on switches to one slot ([`one_slot`]).
+//! - A node adopts a record only when it is durable, and all parts of the node adopt it at once.
+//! - A replica rejects requests sent under an older record if the partition has changed since, and
+//!   sends its record.
+//! - A partition has moved only when each next owner has compared it with enough current owners to
+//!   have every acknowledged write ([`crate::copies`]). Those owners had the new record by then, so
+//!   a coordinator with the old record can no longer reach a quorum.
 //!
-//! Left out: what each part does when the record changes (`node/records`).
+//! | file | contents |
+//! |---|---|
+//! | `assess` | checks a change before it starts: votes, copies, zones, data centres and disk space |
+//! | `plan`, `vote` | compute the next record, and agree on it |
+//! | `join` | a node without a cluster asks to be added |
+//! | `cancel` | takes back running and queued changes |
+//! | `waiting` | explains why a change makes no progress |
+//! | `recovery`, `forced`, `losses` | forced recovery after the majority is lost |
+//! | `level`, `one_slot` | the feature level and switches to one slot, which use the same votes |
+//!
+//! `node/records` describes what each part does when the record changes.
 
+mod assess;
+mod cancel;
 mod forced;
 mod join;
 mod level;
@@ -22,52 +39,63 @@ mod one_slot;
 mod plan;
 mod recovery;
 mod vote;
+mod waiting;
 
 use std::collections::BTreeMap;
 
+use moim_core::ring::Ring;
 use moim_core::{NamespaceId, NodeId};
 
-use crate::api::{ListedPage, ReadId};
+use crate::api::{DiskRoom, ListedPage, ReadId};
 use crate::copies::Refill;
 use crate::membership::{Change, FeatureLevel, RING_CHANGES_SINCE, Record};
 use crate::message::Message;
 use crate::options::Mutation;
-use crate::status::{MemberState, MovePlan, MoveProgress, RingChangeView};
+use crate::status::{MemberState, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};
 use crate::wire::StoredVotes;
 use join::Joining;
 use one_slot::Switches;
 use vote::Attempt;
+use waiting::Watch;
 
+pub(crate) use assess::sample_places;
+pub use assess::{Assessment, Survey};
 pub(crate) use level::level_view;
 pub(crate) use one_slot::Unfinished;
 pub use one_slot::holds_keys;
 pub(crate) use recovery::Recovery;
+pub(crate) use waiting::down_members;
+pub use waiting::{Obstacle, Waiting};
 
-/// Between two looks at what there is to change, in milliseconds.
+/// The interval at which a node reports progress and looks for a record to propose.
 const TICK_MS: u64 = 250;
 
-/// What was asked for is collected for so long, in milliseconds, so that nodes that come together are one change.
+/// Requests are collected for this long, so that nodes that start together join in one change.
 const COLLECT_MS: u64 = 1_000;
 
 const _: () = assert!(TICK_MS < COLLECT_MS, "what comes in one tick is one change");
 
-/// What was asked of a namespace and is not decided for so long, in milliseconds, is given up: others may want it otherwise by the time
-/// that members can be reached.
+/// A namespace change or cancellation is dropped if it is not decided within this time. By the time
+/// a majority is back, the operator may want something else.
 const POLICY_MS: u64 = 10_000;
 
-/// How much longer each member waits than the one before it, in milliseconds, to propose what all of them know to be next.
+/// Each member waits this much longer than the previous one before it proposes the end of a change.
 const RANK_MS: u64 = 500;
 
 const _: () = assert!(TICK_MS < RANK_MS, "the first has proposed when the next looks");
 
-/// A node that has joined and is down for so long, in milliseconds, before anything has moved, is left out again.
+/// A joining node is removed if it is down for this long before it has its share.
 const JOINER_DOWN_MS: u64 = 30_000;
 
-/// Changes that wait at the most.
+/// After a record has dropped a joining node, its requests to join are ignored for this long. They
+/// may be older than that record, and the node exits as soon as the record reaches it.
+const REJOIN_MS: u64 = 10_000;
+
+/// The most changes that can be queued.
 const ASKED_MAX: usize = 256;
 
-/// What this node knows and does of changes.
+/// This node's state for changes of the cluster record.
 #[derive(Debug)]
 pub(crate) struct RingChange {
     /// The cluster that this node joins, if it has none.
@@ -76,12 +104,12 @@ pub(crate) struct RingChange {
     attempt: Option<Attempt>,
     /// The highest round that was heard of.
     round: u64,
-    /// What was asked of this node and is not in the record yet, and since when anything is.
+    /// The queued changes: requested from this node, but not in the record yet.
     asked: Vec<Change>,
     asked_mono_ms: u64,
-    /// When something was last asked of a namespace.
+    /// When the last change that expires after [`POLICY_MS`] was queued.
     policy_mono_ms: u64,
-    /// How far members are.
+    /// The progress that each member has reported.
     progress: BTreeMap<NodeId, MoveProgress>,
     /// Since when the end of a change could be proposed.
     due_mono_ms: Option<u64>,
@@ -92,6 +120,9 @@ pub(crate) struct RingChange {
     switches: Switches,
     /// Whether a switch can go on when this turn ends.
     is_urgent: bool,
+    watch: Watch,
+    /// The nodes that were joining recently, and when the record last named each as joining.
+    joiners: BTreeMap<NodeId, u64>,
 }
 
 impl RingChange {
@@ -101,6 +132,8 @@ impl RingChange {
             voted_level: vote::accepted_level(&votes),
             switches: Switches::default(),
             is_urgent: false,
+            watch: Watch::default(),
+            joiners: BTreeMap::new(),
             votes,
             attempt: None,
             round: 0,
@@ -113,7 +146,15 @@ impl RingChange {
         }
     }
 
-    /// Somebody wants the ring to change. Whoever asks has looked whether that can be ([`Self::check`]).
+    /// Handles an operator's request for a change. The caller has validated it ([`Self::check`]).
+    pub(crate) fn on_request(&mut self, change: Change, turn: &mut Turn) {
+        match change {
+            Change::Cancel(version) => self.cancel(version, turn),
+            change => self.ask(change, turn),
+        }
+    }
+
+    /// Queues a change.
     pub(crate) fn ask(&mut self, change: Change, turn: &Turn) {
         if self.asked.contains(&change) || self.asked.len() >= ASKED_MAX {
             return;
@@ -164,25 +205,20 @@ impl RingChange {
         self.is_urgent = true;
     }
 
-    /// Why a change cannot be, if it cannot.
+    /// Returns the reason if a change is invalid.
     pub(crate) fn check(change: &Change, turn: &Turn) -> Result<(), String> {
         let record = turn.record().ok_or("this node belongs to no cluster yet")?;
         plan::check(record, turn.placement.configured(), change)?;
         match change {
             Change::OneSlot(namespace) => one_slot::check(*namespace, turn),
             Change::Raise(level) => level::check(*level, turn),
+            // A queued join can be cancelled while an old version holds it up.
+            Change::Cancel(_) => Ok(()),
             _ if !turn.peers.speak_since(RING_CHANGES_SINCE) => {
                 Err("a member runs an older version of Moim: upgrade it first".to_owned())
             }
             _ => Ok(()),
         }
-    }
-
-    /// What changes would move together, if each of them can be.
-    pub(crate) fn plan(changes: &[Change], turn: &Turn) -> Result<MovePlan, String> {
-        changes.iter().try_for_each(|change| Self::check(change, turn))?;
-        let record = turn.record().ok_or("this node belongs to no cluster yet")?;
-        Ok(plan::moves(record, turn.placement.configured(), changes))
     }
 
     /// The change that is under way, if one is.
@@ -199,22 +235,26 @@ impl RingChange {
         })
     }
 
-    /// What was asked for and has not begun.
+    /// Returns the queued changes.
     pub(crate) fn asked(&self) -> &[Change] {
         &self.asked
     }
 
-    /// Looks whether there is something to propose. `owed`: objects that this node keeps for others.
-    pub(crate) fn on_tick(&mut self, owed: u64, turn: &mut Turn) {
+    /// Reports progress and proposes the next record if one is due. `owed` is the number of objects
+    /// that this node must still hand over, and `bytes` is the amount that it has transferred for
+    /// the running change.
+    pub(crate) fn on_tick(&mut self, owed: u64, bytes: u64, turn: &mut Turn) {
         turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::RingChange);
         if turn.now.mono_ms >= self.policy_mono_ms + POLICY_MS {
             self.asked.retain(moves_members);
         }
+        self.watch_progress(turn);
         let Some(record) = turn.record().cloned() else { return self.ask_to_join(turn) };
         if turn.halted.is_some() || turn.is_stopping() {
             return;
         }
-        self.tell_progress(&record, owed, turn);
+        self.tell_progress(&record, owed, bytes, turn);
+        self.note_joiners(&record, turn);
         self.notice_lost_disk(&record, turn);
         self.leave_out_the_dead(&record, turn);
         self.propose_next(turn);
@@ -229,7 +269,7 @@ impl RingChange {
         if self.attempt.as_ref().is_some_and(|attempt| attempt.is_over(now)) {
             self.attempt = None;
         }
-        // One that joins has no vote, but has others decide on its disk if it was lost.
+        // A joining node has no vote, but it proposes its new disk if it has lost the old one.
         let is_next = record.next.as_ref().is_some_and(|ring| ring.member(turn.own()).is_some());
         let is_member = record.is_in_force(turn.own()) || is_next;
         if self.attempt.is_some() || now < self.free_mono_ms || !is_member {
@@ -243,10 +283,11 @@ impl RingChange {
         }
     }
 
-    /// What the record is to become, if this node is to propose it now.
+    /// Returns the next record, if this node should propose it now.
     fn next_record(&mut self, record: &Record, turn: &Turn) -> Option<Record> {
         let now = turn.now.mono_ms;
-        // What cannot be, as one member too many, must not hold up the end of what is under way.
+        // An impossible request, such as one member too many, must not block the end of the running
+        // change.
         if !self.asked.is_empty()
             && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(moves_members))
             && let Some(begun) = self.begun(record, turn)
@@ -265,28 +306,37 @@ impl RingChange {
         (now >= since + rank * RANK_MS).then_some(ended)
     }
 
-    /// The record with all that was asked for; if they cannot be together, with the first that can.
+    /// Returns the record with all queued changes. If they conflict, it applies only the first
+    /// valid one.
     fn begun(&self, record: &Record, turn: &Turn) -> Option<Record> {
         let begun = |changes: &[Change]| plan::begun(record, turn.placement.configured(), changes);
+        // A cancellation is decided alone, so that it does not also cancel a change that was
+        // requested after it.
+        if let Some(cancel) = self.asked.iter().find(|it| matches!(it, Change::Cancel(_))) {
+            return begun(std::slice::from_ref(cancel));
+        }
         begun(&self.asked)
             .or_else(|| self.asked.iter().find_map(|change| begun(std::slice::from_ref(change))))
     }
 
-    /// Tells the others how far this node is, again and again: they may have missed it.
-    fn tell_progress(&mut self, record: &Record, owed: u64, turn: &mut Turn) {
+    /// Sends this node's progress to all peers. It is repeated every tick, because messages can be
+    /// lost.
+    fn tell_progress(&mut self, record: &Record, owed: u64, bytes: u64, turn: &mut Turn) {
         let Some(next) = &record.next else { return };
         let moving = turn.copies.moving.as_ref().map(Refill::view);
-        let mut progress = match next.member(turn.own()) {
-            Some(_) => moving.map_or_else(MoveProgress::default, |view| MoveProgress {
-                left: view.partitions - view.filled,
-                total: view.partitions,
-            }),
-            None => MoveProgress { left: owed, total: owed },
+        let (left, total) = match next.member(turn.own()) {
+            Some(_) => {
+                moving.map_or((0, 0), |view| (view.partitions - view.filled, view.partitions))
+            }
+            None => (owed, owed),
         };
+        let is_disk_full = turn.disk_room != DiskRoom::Enough;
+        let is_refilling = turn.copies.refill.is_some();
+        let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };
         let will_vote = next.member(turn.own()).is_none() || self.is_disk_named(record, turn.own());
         if !turn.copies.has_all() || !will_vote {
-            // What it has does not count yet: it is filled itself, and that comes first. Nor would its vote: were the ring in force
-            // without it, one more disk that is lost could leave too few votes for any later record.
+            // The node's data does not count until its refill is done. It must also have its vote
+            // back, or the loss of one more disk could leave the new ring without a majority.
             progress.left = progress.left.max(1);
         }
         if turn.options.mutation == Some(Mutation::MovedAtOnce) {
@@ -299,7 +349,7 @@ impl RingChange {
         }
     }
 
-    /// A member is so far by this version of the record.
+    /// Records a member's progress, if it refers to the current record.
     pub(crate) fn on_moving(
         &mut self,
         from: NodeId,
@@ -312,7 +362,14 @@ impl RingChange {
         }
     }
 
-    /// A node that joins and has died holds up everybody to whom something moves.
+    fn note_joiners(&mut self, record: &Record, turn: &Turn) {
+        let mono_ms = turn.now.mono_ms;
+        self.joiners.retain(|_, named_ms| mono_ms < *named_ms + REJOIN_MS);
+        let next = record.next.iter().flat_map(Ring::members).map(|member| member.node);
+        self.joiners.extend(next.filter(|&it| !record.is_in_force(it)).map(|it| (it, mono_ms)));
+    }
+
+    /// Removes joining nodes that have died, because they would block the change.
     fn leave_out_the_dead(&mut self, record: &Record, turn: &Turn) {
         let Some(next) = &record.next else { return };
         let views = turn.gossip.views(turn.now.mono_ms);
@@ -330,20 +387,23 @@ impl RingChange {
         }
     }
 
-    /// Forgets what was asked for and is in the record, or is not wanted any more.
+    /// Drops the queued changes that are in the record by now, or are no longer wanted.
     fn drop_what_is_done(&mut self, record: &Record, turn: &Turn) {
         let configured = turn.placement.configured();
         let is_wanted = |change: &Change| plan::is_wanted(record, configured, change);
-        // What cannot be now is not to happen when nobody thinks of it any more.
+        // An invalid change is dropped, so that it cannot take effect by surprise later.
         let can_be = |change: &Change| plan::check(record, configured, change).is_ok();
-        self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, turn));
+        let queued_mono_ms = self.asked_mono_ms;
+        self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, turn));
     }
 
-    /// All parts act by a later record from now on.
+    /// Resets the state after the node has adopted a later record.
     pub(crate) fn record_changed(&mut self, turn: &Turn) {
         if let Some(record) = turn.record() {
-            // At once: what somebody else changes back afterwards is not changed again.
+            // This happens at once, so that a change is not applied again after another member has
+            // reverted it.
             self.drop_what_is_done(record, turn);
+            self.note_joiners(record, turn);
         }
         self.attempt = None;
         self.switches.clear();
@@ -355,7 +415,8 @@ impl RingChange {
 
     /// A node that has no cluster asks to join this one.
     pub(crate) fn on_join(&mut self, from: NodeId, turn: &Turn) {
-        let Some(info) = turn.peers.info_of(from) else { return };
+        let is_new = !self.joiners.contains_key(&from);
+        let Some(info) = turn.peers.info_of(from).filter(|_| is_new) else { return };
         let change = Change::Join(Box::new(info.clone()));
         let configured = turn.placement.configured();
         if turn.record().is_some_and(|record| plan::is_wanted(record, configured, &change)) {
@@ -364,18 +425,26 @@ impl RingChange {
     }
 }
 
-/// Whether something moves with it, so that others who ask for the same should come along.
+/// Whether a change concerns members. Such changes are collected and decided together.
 fn moves_members(change: &Change) -> bool {
-    !matches!(change, Change::Define(_) | Change::Delete(_) | Change::OneSlot(_) | Change::Raise(_))
+    use Change::{Disk, Join, Leave, Remove, Weight};
+    matches!(change, Join(_) | Leave(_) | Remove(_) | Weight(..) | Disk(..))
 }
 
-/// Whether whoever wants to join still does: it may have joined and left since it was heard, and never comes back under its name.
-/// A higher level is given up as soon as a member goes away, because that member may be rolled back.
-fn still_asks(change: &Change, turn: &Turn) -> bool {
+/// Whether the reason for a queued change still holds.
+///
+/// - A joiner may have joined and left since it asked, and its id must never return.
+/// - A member that is back must not be removed, because it would not hand over its data.
+/// - A higher level is given up as soon as a member disconnects, because that member may be rolled
+///   back.
+fn still_asks(change: &Change, queued_mono_ms: u64, turn: &Turn) -> bool {
     match change {
         Change::Join(info) => {
             let node = info.member.node;
             turn.peers.is_connected(node) && turn.peers.record_of(node) == 0
+        }
+        Change::Remove(node) => {
+            !turn.peers.is_reachable(*node) || turn.peers.is_silent_since(*node, queued_mono_ms)
         }
         Change::Raise(level) => level::check(*level, turn).is_ok(),
         _ => true,

@@ -1,4 +1,5 @@
-//! What the cluster record becomes: functions of the record and of what was asked for.
+//! Pure functions that compute the next cluster record from the current one and the requested
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use crate::membership::{Change, FeatureLevel, Record};
 use crate::namespace::{Agreed, Factors, Namespace, Namespaces, Slots, forget_deleted};
 use crate::status::MovePlan;
 
-/// The members that the ring has once all that is under way is done.
+/// Returns the members that the ring will have when the running change is done.
 fn wanted_members(record: &Record) -> Vec<Member> {
     record.next.as_ref().unwrap_or(&record.ring).members().to_vec()
 }
@@ -42,10 +43,34 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
                 && !record.switching.contains(id)
         }
         Change::Raise(level) => record.level < *level,
+        // A withdrawn change may already have votes for the next version. Deciding that version
+        // settles its fate.
+        Change::Cancel(version) => {
+            is_cancellable(record) || (record.next.is_none() && record.version <= *version)
+        }
     }
 }
 
-/// Whether another namespace has this name: two members were asked to make it, and the other one's has data by now.
+/// Returns the members that remain if the running change is cancelled. A removal cannot be taken
+/// back: other members have stopped waiting for the removed member, so they may have forgotten
+/// deletions that it has not seen.
+fn members_after_cancel(record: &Record) -> Vec<Member> {
+    let members = record.ring.members().iter();
+    members.filter(|member| !record.gone.contains(&member.node)).cloned().collect()
+}
+
+/// Whether a running change includes anything other than removals.
+pub(super) fn is_cancellable(record: &Record) -> bool {
+    let Some(next) = &record.next else { return false };
+    next.members() != members_after_cancel(record) || record.namespaces.values().any(changes_copies)
+}
+
+fn changes_copies(agreed: &Agreed) -> bool {
+    matches!(agreed, Agreed::Defined(policy) if policy.next_n.is_some())
+}
+
+/// Whether another namespace has this name. That happens when two members are asked to create it at
+/// the same time.
 fn is_taken(
     agreed: &BTreeMap<NamespaceId, Agreed>,
     configured: &Namespaces,
@@ -67,13 +92,14 @@ fn namespace<'policy>(
     }
 }
 
-/// Whether a member hands over what it has, and is waited for. It may be lost before it is done.
+/// Whether a member is leaving and the change waits for it. It may die before it has handed over
+/// its data.
 fn is_leaving(record: &Record, node: NodeId) -> bool {
     let stays = record.next.as_ref().is_none_or(|next| next.member(node).is_some());
     record.is_in_force(node) && !stays && !record.gone.contains(&node)
 }
 
-/// Why a change cannot be, if it cannot.
+/// Returns the reason if a change is invalid.
 pub(super) fn check(
     record: &Record,
     configured: &Namespaces,
@@ -83,22 +109,30 @@ pub(super) fn check(
     let is_member = |node: &NodeId| members.iter().any(|member| member.node == *node);
     match change {
         Change::Join(_) if members.len() >= MEMBERS_MAX => {
-            Err(format!("a ring holds {MEMBERS_MAX} members at the most"))
+            Err(format!("a cluster can have at most {MEMBERS_MAX} members"))
         }
-        Change::Remove(node) if is_leaving(record, *node) => Ok(()),
-        Change::Weight(_, 0) => Err("a weight is at least 1".to_owned()),
+        // Repeating a command is not an error: it follows the change that is running.
+        Change::Leave(node) | Change::Remove(node) if is_leaving(record, *node) => Ok(()),
+        Change::Remove(node) if record.gone.contains(node) => Ok(()),
+        Change::Weight(node, _) if is_leaving(record, *node) => Err(format!(
+            "node {node} is leaving the cluster: to keep it, run `moim node cancel` first"
+        )),
+        Change::Leave(node) | Change::Weight(node, _) if record.gone.contains(node) => {
+            Err(format!("node {node} is being removed from the cluster"))
+        }
+        Change::Weight(_, 0) => Err("a weight must be at least 1".to_owned()),
         Change::Leave(node) | Change::Remove(node) if is_member(node) && members.len() == 1 => {
             Err("it is the last member: stop it instead".to_owned())
         }
         Change::Leave(node) | Change::Remove(node) | Change::Weight(node, _)
             if !is_member(node) =>
         {
-            Err(format!("{node} is no member of this cluster"))
+            Err(format!("node {node} is not a member of this cluster"))
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
         Change::OneSlot(_) => check_one_slot(record),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
-            Err(format!("namespace {} is always there: delete its keys (FLUSHDB)", id.0))
+            Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }
         _ => Ok(()),
     }
@@ -124,7 +158,7 @@ fn check_namespace(
     let known = namespace(record, configured, policy.id());
     if let Some(known) = known.filter(|known| known.conflict != policy.conflict) {
         return Err(format!(
-            "conflict = '{}' is fixed when a namespace is made: make another one",
+            "conflict = '{}' is fixed when a namespace is created: create another namespace",
             known.conflict
         ));
     }
@@ -147,7 +181,8 @@ fn check_namespace(
     }
 }
 
-/// The record with these changes, the ring that they lead to beside the one in force; `None` if they change nothing.
+/// Returns the record that starts these changes, with the resulting ring as the next ring. Returns
+/// `None` if they change nothing.
 pub(super) fn begun(
     record: &Record,
     configured: &Namespaces,
@@ -184,6 +219,10 @@ pub(super) fn begun(
                 }
                 define(&mut next.namespaces, configured, policy);
             }
+            Change::Cancel(_) => {
+                members = members_after_cancel(record);
+                keep_current_copies(&mut next.namespaces);
+            }
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {
@@ -201,32 +240,63 @@ pub(super) fn begun(
     forget_deleted(&mut next.namespaces, configured);
     members.sort_by_key(|member| member.node);
     next.next = next_ring(record, &next, configured, members).ok()?;
-    (next != *record).then(|| only_members(Record { version, ..next }))
+    let settles =
+        |it: &Change| matches!(it, Change::Cancel(_)) && is_wanted(record, configured, it);
+    (next != *record || changes.iter().any(settles))
+        .then(|| only_members(Record { version, ..next }))
 }
 
-/// The ring that comes, if one does.
+/// Cancels all changes of replication factors.
+fn keep_current_copies(namespaces: &mut BTreeMap<NamespaceId, Agreed>) {
+    for agreed in namespaces.values_mut() {
+        if let Agreed::Defined(policy) = agreed {
+            policy.next_n = None;
+        }
+    }
+}
+
+/// Returns the next ring, or `None` if no data has to move.
 fn next_ring(
     record: &Record,
     next: &Record,
     configured: &Namespaces,
     members: Vec<Member>,
 ) -> Result<Option<Ring>, RingError> {
-    let has_copies_to_come =
-        |agreed: &Agreed| matches!(agreed, Agreed::Defined(policy) if policy.next_n.is_some());
     if members == record.ring.members() {
-        // Whatever was to become of it before: the members stay who they are, and copies may still move between them.
-        let moves = next.namespaces.values().any(has_copies_to_come);
+        // The members stay the same, but a new replication factor may still move copies between
+        // them.
+        let moves = next.namespaces.values().any(changes_copies);
         return Ok(moves.then(|| record.ring.clone()));
     }
     if record.next.as_ref().is_some_and(|ring| ring.members() == members) {
         return Ok(record.next.clone());
     }
-    // From the ring in force: what has moved already need not move again where both agree.
-    let copies = configured.with(&next.namespaces).copies_max();
+    // The new ring derives from the current one, so data that has already moved stays wherever the
+    // two plans agree.
+    let copies = layout_copies(&configured.with(&next.namespaces), &members);
     record.ring.with_members(record.version + 1, members, copies).map(Some)
 }
 
-/// A namespace is to be like this. Other copies take time, the rest counts at once.
+/// Returns the replication factor for which the ring is laid out, which is normally the largest.
+///
+/// A layout for N copies gives no machine more than 1/N of the ring. If weights differ, namespaces
+/// that the layout cannot affect are therefore ignored: those with a copy on every machine, and
+/// those that use the rings of data centres.
+fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
+    let mut machines = BTreeMap::<_, u64>::new();
+    for member in members {
+        *machines.entry(member.machine).or_default() += u64::from(member.weight);
+    }
+    let weights_differ = machines.values().min() != machines.values().max();
+    let affected = namespaces.all().filter_map(|policy| match policy.n {
+        Copies::Anywhere(n) if weights_differ && usize::from(n) < machines.len() => Some(n),
+        _ => None,
+    });
+    affected.max().unwrap_or_else(|| namespaces.copies_max())
+}
+
+/// Applies a namespace's new policy. A new replication factor takes effect when the data has moved,
+/// and the rest at once.
 fn define(
     namespaces: &mut BTreeMap<NamespaceId, Agreed>,
     configured: &Namespaces,
@@ -247,10 +317,9 @@ fn define(
     namespaces.insert(policy.id(), Agreed::Defined(Namespace { slots: Slots::ByKey, ..defined }));
 }
 
-/// What these changes would move. A node that already owns a partition in one namespace may still have to get it in another.
-pub(super) fn moves(record: &Record, configured: &Namespaces, changes: &[Change]) -> MovePlan {
-    let begun = begun(record, configured, changes);
-    let after = begun.as_ref().unwrap_or(record);
+/// Counts the copies that move if `after` follows `record`. A node that owns a partition in one
+/// namespace may still have to receive it in another.
+pub(super) fn moves(record: &Record, after: &Record, configured: &Namespaces) -> MovePlan {
     let namespaces = configured.with(&after.namespaces);
     let next = after.next.as_ref().unwrap_or(&after.ring);
     let mut plan = MovePlan::default();
@@ -268,7 +337,8 @@ pub(super) fn moves(record: &Record, configured: &Namespaces, changes: &[Change]
     plan
 }
 
-/// The record once all that moves has moved; `None` before.
+/// Returns the record that ends the running change, or `None` until all awaited members have
+/// finished.
 pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record> {
     let ring = record.next.clone()?;
     let awaited = awaited(record);
@@ -285,14 +355,15 @@ pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record>
     Some(only_members(ended))
 }
 
-/// Who has to say that it has what moves to it, or, if it leaves, that it owes nothing to anybody.
+/// Returns the members that must report that they have received their data or, if they leave,
+/// handed it over.
 pub(super) fn awaited(record: &Record) -> BTreeSet<NodeId> {
     let rings = [Some(&record.ring), record.next.as_ref()].into_iter().flatten();
     let members = rings.flat_map(Ring::members).map(|member| member.node);
     members.filter(|node| !record.gone.contains(node)).collect()
 }
 
-/// Without those that are in no ring any more.
+/// Drops the entries of nodes that are in neither ring.
 fn only_members(mut record: Record) -> Record {
     let is_member = |node: &NodeId| {
         let next = record.next.as_ref();
@@ -357,8 +428,8 @@ mod tests {
         let moving = begun(&first, &[join.clone(), Change::Leave(NodeId(9))]).unwrap();
         assert_eq!((moving.version, ids(&moving)), (2, vec![1, 2, 3, 4]));
         assert_eq!(moving.ring, first.ring);
-        assert_eq!(begun(&moving, slice::from_ref(&join)), None, "it is under way");
-        let plan = moves(&first, &Namespaces::default(), &[join]);
+        assert_eq!(begun(&moving, &[join]), None, "it is under way");
+        let plan = moves(&first, &moving, &Namespaces::default());
         assert_eq!(plan, MovePlan { moved: 3 * 4096 / 4, copies: 3 * 4096 });
         let moved: BTreeSet<_> = (1..=4).map(NodeId).collect();
         assert_eq!(ended(&moving, &moved.iter().copied().skip(1).collect()), None);
@@ -372,7 +443,8 @@ mod tests {
     fn what_moves_is_counted_in_each_namespace() {
         let (wide, four) = (Namespace { n: 4.into(), ..Namespace::new("wide") }, record(1..=4));
         let configured = Namespaces::new(&Namespace::new("0"), vec![wide]).unwrap();
-        let plan = moves(&four, &configured, &[Change::Leave(NodeId(4))]);
+        let leaving = super::begun(&four, &configured, &[Change::Leave(NodeId(4))]).unwrap();
+        let plan = moves(&four, &leaving, &configured);
         assert_eq!(plan, MovePlan { moved: 3 * 4096 / 4, copies: 3 * 4096 });
     }
 
@@ -395,7 +467,7 @@ mod tests {
         assert_eq!((without.version, &without.next), (3, &leaving.next));
         assert_eq!(awaited(&without), [1, 2, 3].map(NodeId).into());
         assert_eq!(begun(&without, &lost), None, "it is under way");
-        assert!(check(&without, &lost[0]).is_err());
+        assert_eq!(check(&without, &lost[0]), Ok(()), "repeating the command follows the change");
     }
 
     #[test]
@@ -405,6 +477,51 @@ mod tests {
         assert_eq!((taken_back.next, taken_back.members.len()), (None, 3));
         let both = begun(&moving, &[Change::Join(Box::new(info(5)))]).unwrap();
         assert_eq!(both.next.unwrap().members().len(), 5);
+    }
+
+    #[test]
+    fn cancelling_restores_the_current_ring() {
+        let first = record(1..=4);
+        let wider = Namespace { n: 4.into(), ..Namespace::new("7") };
+        for change in [
+            Change::Join(Box::new(info(5))),
+            Change::Leave(NodeId(4)),
+            Change::Weight(NodeId(4), 1),
+            Change::Define(Box::new(wider)),
+        ] {
+            let moving = begun(&first, slice::from_ref(&change)).unwrap();
+            assert!(is_cancellable(&moving), "{change:?}");
+            let back = begun(&moving, &[Change::Cancel(2)]).unwrap();
+            assert_eq!((&back.ring, &back.next, ids(&back)), (&first.ring, &None, ids(&first)));
+            assert_eq!(begun(&back, &[Change::Cancel(2)]), None, "it is done");
+        }
+    }
+
+    #[test]
+    fn cancelling_keeps_removals() {
+        let both = [Change::Remove(NodeId(4)), Change::Leave(NodeId(5))];
+        let moving = begun(&record(1..=5), &both).unwrap();
+        let removing = begun(&moving, &[Change::Cancel(2)]).unwrap();
+        let staying = removing.next.as_ref().unwrap().members().iter().map(|it| it.node.0);
+        assert_eq!(staying.collect::<Vec<_>>(), [1, 2, 3, 5]);
+        assert_eq!(begun(&removing, &[Change::Cancel(3)]), None);
+    }
+
+    #[test]
+    fn cancelling_a_queued_change_uses_up_the_version_it_may_have_votes_for() {
+        let first = record(1..=3);
+        let settled = begun(&first, &[Change::Cancel(1)]).unwrap();
+        assert_eq!(settled, Record { version: 2, ..first });
+    }
+
+    #[test]
+    fn a_namespace_on_every_machine_does_not_stop_weights_from_working() {
+        let wide = Namespace { n: 5.into(), ..Namespace::new("wide") };
+        let configured = Namespaces::new(&Namespace::new("0"), vec![wide]).unwrap();
+        let lighter = [Change::Weight(NodeId(2), 1)];
+        let next = super::begun(&record(1..=5), &configured, &lighter).unwrap().next.unwrap();
+        let held = next.partitions().all().filter(|&at| next.owns(NodeId(2), at, 3)).count();
+        assert!(held.abs_diff(3 * 4096 / 9) < 50, "{held}");
     }
 
     fn carts(made: u64) -> Namespace {
@@ -466,7 +583,9 @@ mod tests {
         let n = "seoul:3".parse().unwrap();
         assert_eq!(refused(Namespace { n, ..carts(2) }), "no member is in data centre 'seoul'");
         assert!(
-            check(&first, &Change::Delete(NamespaceId(3))).unwrap_err().contains("always there")
+            check(&first, &Change::Delete(NamespaceId(3)))
+                .unwrap_err()
+                .contains("cannot be deleted")
         );
     }
 }

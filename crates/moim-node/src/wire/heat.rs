@@ -5,14 +5,26 @@ use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::exchange;
-use crate::heat::{HeatReport, HotKey, KEY_BYTES_MAX, KEYS_MAX, PARTITIONS_MAX, Usage};
+use crate::heat::{Fitness, HeatReport, HotKey, KEY_BYTES_MAX, KEYS_MAX, PARTITIONS_MAX, Usage};
+use crate::namespace::NAMESPACES_MAX;
+
+/// The most namespaces in a report: the named ones, the numbered ones, and the one that holds
+/// scripts.
+const REPORTED_NAMESPACES_MAX: usize = NAMESPACES_MAX + NamespaceId::NUMBERED as usize + 1;
 
 pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
-    let HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions } = report;
+    let HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions, fitness } =
+        report;
     // Encode the latency plus one, so that 0 can mean none.
     let p99_ms = p99_ms.map_or(0, |ms| u64::from(ms) + 1);
-    let Usage { keys: held, data_bytes, disk_available_bytes, disk_size_bytes, busy_per_mille } =
-        *usage;
+    let Usage {
+        keys: held,
+        data_bytes,
+        disk_available_bytes,
+        disk_size_bytes,
+        busy_per_mille,
+        live_bytes,
+    } = *usage;
     let figures = [
         *rate,
         *replica_rate,
@@ -43,6 +55,32 @@ pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
         out.put_u16(partition.get());
         out.put_varint(*rate);
     }
+    if let Some(fitness) = fitness {
+        out.put_varint(live_bytes);
+        put_fitness(out, fitness);
+    }
+}
+
+fn put_fitness(out: &mut Vec<u8>, fitness: &Fitness) {
+    out.put_u8(u8::from(fitness.is_filled) | u8::from(fitness.has_vote) << 1);
+    out.put_u8(fitness.disk_limit_percent);
+    out.put_varint(fitness.queued_changes);
+    let keys = &fitness.keys[..fitness.keys.len().min(REPORTED_NAMESPACES_MAX)];
+    out.put_varint(keys.len() as u64);
+    for (namespace, keys) in keys {
+        out.put_u32(namespace.0);
+        out.put_varint(*keys);
+    }
+}
+
+fn fitness(reader: &mut Reader) -> Result<Fitness, DecodeError> {
+    let (flags, disk_limit_percent) = (reader.u8("flags")?, reader.u8("disk limit")?);
+    let queued_changes = reader.varint("queued changes")?;
+    let count = reader.count("number of namespaces", REPORTED_NAMESPACES_MAX)?;
+    let namespace = |_| Ok((NamespaceId(reader.u32("namespace")?), reader.varint("keys")?));
+    let keys = (0..count).map(namespace).collect::<Result<_, DecodeError>>()?;
+    let (is_filled, has_vote) = (flags & 1 != 0, flags & 2 != 0);
+    Ok(Fitness { is_filled, has_vote, disk_limit_percent, queued_changes, keys })
 }
 
 pub(super) fn take(reader: &mut Reader) -> Result<HeatReport, DecodeError> {
@@ -50,12 +88,13 @@ pub(super) fn take(reader: &mut Reader) -> Result<HeatReport, DecodeError> {
     let (rate, replica_rate) = (reader.varint("rate")?, reader.varint("rate of its copies")?);
     let p99_ms = reader.varint("latency")?.checked_sub(1).map(small);
     let shed_per_mille = small(reader.varint("refused share")?);
-    let usage = Usage {
+    let mut usage = Usage {
         keys: reader.varint("keys")?,
         data_bytes: reader.varint("bytes")?,
         disk_available_bytes: reader.varint("room")?,
         disk_size_bytes: reader.varint("size of the disk")?,
         busy_per_mille: small(reader.varint("busy share")?),
+        live_bytes: 0,
     };
     let count = reader.count("number of hot keys", KEYS_MAX)?;
     let keys = (0..count).map(|_| hot_key(reader)).collect::<Result<_, _>>()?;
@@ -63,7 +102,13 @@ pub(super) fn take(reader: &mut Reader) -> Result<HeatReport, DecodeError> {
     let partition =
         |reader: &mut Reader| Ok((exchange::partition(reader)?, reader.varint("rate")?));
     let partitions = (0..count).map(|_| partition(reader)).collect::<Result<_, DecodeError>>()?;
-    Ok(HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions })
+    let fitness = if reader.remaining() > 0 {
+        usage.live_bytes = reader.varint("live bytes")?;
+        Some(fitness(reader)?)
+    } else {
+        None
+    };
+    Ok(HeatReport { rate, replica_rate, p99_ms, shed_per_mille, usage, keys, partitions, fitness })
 }
 
 fn hot_key(reader: &mut Reader) -> Result<HotKey, DecodeError> {

@@ -73,6 +73,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::DrainHeard
         | Message::DiskFull(_)
         | Message::Join
+        | Message::Withdraw
         | Message::Founding { .. }
         | Message::Complete { .. }
         | Message::Record(_)
@@ -180,6 +181,7 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         Message::Draining => out.put_u8(kind::DRAINING),
         Message::DrainHeard => out.put_u8(kind::DRAIN_HEARD),
         Message::Join => out.put_u8(kind::JOIN),
+        Message::Withdraw => out.put_u8(kind::WITHDRAW),
         Message::Founding { digest } => {
             out.put_u8(kind::FOUNDING);
             out.put_u64(*digest);
@@ -219,9 +221,8 @@ fn put_without_operation(out: &mut Vec<u8>, message: &Message) {
         }
         Message::Moving { version, progress } => {
             out.put_u8(kind::MOVING);
-            for number in [*version, progress.left, progress.total] {
-                out.put_u64(number);
-            }
+            out.put_u64(*version);
+            vote::put_progress(out, *progress);
         }
         Message::Checked { version, namespace, is_empty } => {
             out.put_u8(kind::CHECKED);

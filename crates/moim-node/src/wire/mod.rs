@@ -42,7 +42,6 @@ use message::{operation, put_head, put_message, put_target};
 
 use crate::membership::{Hello, Proof};
 use crate::message::{Message, OpId, ReadResult, WriteResult};
-use crate::status::MoveProgress;
 
 /// The maximum size of a frame, in bytes. It fits an object with many siblings. A frame that
 /// declares a larger size is rejected without being read.
@@ -116,6 +115,7 @@ mod kind {
     pub(super) const JOIN: u8 = 0x95;
     pub(super) const PROOF: u8 = 0x96;
     pub(super) const CHECKED: u8 = 0x97;
+    pub(super) const WITHDRAW: u8 = 0x9c;
     pub(super) const SETTINGS: u8 = 0xa8;
     pub(super) const DUPLICATE: u8 = 0xa9;
     pub(super) const WRITE_GROUP: u8 = 0xa0;
@@ -254,6 +254,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::DRAINING => Ok(Message::Draining),
         kind::DRAIN_HEARD => Ok(Message::DrainHeard),
         kind::JOIN => Ok(Message::Join),
+        kind::WITHDRAW => Ok(Message::Withdraw),
         kind::FOUNDING => Ok(Message::Founding { digest: reader.u64("digest")? }),
         kind::RECORD => Ok(Message::Record(Box::new(cluster::record(&mut reader)?))),
         kind::SETTINGS => Ok(Message::Settings(Box::new(namespace::settings(&mut reader)?))),
@@ -266,8 +267,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::ADOPTED => Ok(Message::Adopted { version: reader.u64("version")? }),
         kind::MOVING => {
             let version = reader.u64("version")?;
-            let (left, total) = (reader.u64("left")?, reader.u64("total")?);
-            Ok(Message::Moving { version, progress: MoveProgress { left, total } })
+            Ok(Message::Moving { version, progress: vote::progress(&mut reader)? })
         }
         kind::CHECKED => Ok(Message::Checked {
             version: reader.u64("version")?,

@@ -332,6 +332,23 @@ fn reads(op: OpId, namespace: NamespaceId, key: &Bytes, object: Bytes) -> Vec<Me
     ]
 }
 
+#[test]
+fn ring_change_messages_round_trip_and_release_2_progress_is_read() {
+    let short = crate::status::MoveProgress { left: 1, total: 2, ..Default::default() };
+    let progress = crate::status::MoveProgress { bytes: 5, is_disk_full: true, ..short };
+    let said = |message: &Message| {
+        let mut out = Vec::new();
+        put_message(&mut out, message);
+        Bytes::from(out)
+    };
+    let moving = Message::Moving { version: 3, progress };
+    for message in [&moving, &Message::Withdraw] {
+        assert_eq!(decode_said(said(message)).as_ref(), Ok(message));
+    }
+    let of_release_2 = said(&moving).slice(..25);
+    assert_eq!(decode_said(of_release_2), Ok(Message::Moving { version: 3, progress: short }));
+}
+
 fn heat_report(partition: Partition) -> HeatReport {
     let key = HotKey {
         namespace: NamespaceId(7),
@@ -344,6 +361,7 @@ fn heat_report(partition: Partition) -> HeatReport {
     let usage = Usage {
         keys: 1,
         data_bytes: 2,
+        live_bytes: 9,
         disk_available_bytes: 3,
         disk_size_bytes: 4,
         busy_per_mille: 1_000,
@@ -356,6 +374,13 @@ fn heat_report(partition: Partition) -> HeatReport {
         usage,
         keys: vec![key.clone(), key],
         partitions: vec![(partition, 300)],
+        fitness: Some(crate::heat::Fitness {
+            is_filled: false,
+            has_vote: true,
+            disk_limit_percent: 90,
+            queued_changes: 2,
+            keys: vec![(NamespaceId(7), 1 << 40)],
+        }),
     }
 }
 

@@ -6,6 +6,7 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::register::{Acceptor, Ballot};
 
 use crate::message::{Message, Vote};
+use crate::status::MoveProgress;
 
 /// A member's promise and accepted record, and the disk with which it votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,6 +76,28 @@ pub(super) fn take(mut reader: Reader) -> Result<Message, DecodeError> {
         _ => return Err(DecodeError::Invalid("vote")),
     };
     Ok(Message::Vote { version, ballot: attempt, vote: Box::new(vote) })
+}
+
+pub(super) fn put_progress(out: &mut Vec<u8>, progress: MoveProgress) {
+    for number in [progress.left, progress.total, progress.bytes] {
+        out.put_u64(number);
+    }
+    out.put_u8(u8::from(progress.is_disk_full) | u8::from(progress.is_refilling) << 1);
+}
+
+/// Reads a member's progress in a ring change. Release 2 sends only the first two fields.
+pub(super) fn progress(reader: &mut Reader) -> Result<MoveProgress, DecodeError> {
+    let (left, total) = (reader.u64("left")?, reader.u64("total")?);
+    let has_more = reader.remaining() > 0;
+    let (bytes, flags) =
+        if has_more { (reader.u64("bytes")?, reader.u8("flags")?) } else { (0, 0) };
+    Ok(MoveProgress {
+        left,
+        total,
+        bytes,
+        is_disk_full: flags & 1 != 0,
+        is_refilling: flags & 2 != 0,
+    })
 }
 
 fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {

@@ -22,11 +22,24 @@ impl World {
             "define" => self.definition(node(1), words[2], &words[3..]),
             "delete" => Change::Delete(self.namespace(node(1), words[2])),
             "one-slot" => Change::OneSlot(self.namespace(node(1), words[2])),
+            "cancel" => Change::Cancel(self.node(node(1)).record().expect("in a cluster").version),
             "raise" => Change::Raise(FeatureLevel::LATEST),
             _ => return false,
         };
         self.change(node(1), change);
         true
+    }
+
+    fn node(&self, node: u64) -> &Node {
+        self.machines[&node].node.as_ref().expect("up")
+    }
+
+    /// Describes what a node's queued or running change waits for.
+    pub(crate) fn waiting(&self, node: u64) -> String {
+        match self.node(node).ring_change_waiting() {
+            waiting if waiting.obstacles.is_empty() => "nothing".to_owned(),
+            waiting => format!("{}{waiting}", if waiting.is_stalled { "ALARM: " } else { "" }),
+        }
     }
 
     /// The id of a namespace according to one node. A deleted namespace's name may be reused with a

@@ -224,6 +224,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "Memory limit for write retries to unreachable nodes. Above it, the oldest retries are dropped and left to read repair. 0 means 1/16 of memory_bytes."
     ),
     key!(
+        node.force_join,
+        "Joins a cluster even if this server's share of the data does not fit on its disk."
+    ),
+    key!(
         node.disk_used_percent_max,
         "The disk usage, including other programs' files, above which this node rejects new values. Reads and deletions continue. Compactions need the remaining space. With 100, the node accepts values until the disk is full."
     ),

@@ -147,6 +147,7 @@ async fn handle(
             ring_change::ask(site, route.page, (request, path), body).await
         }
         Page::RingChange => ring_change::show(site, request),
+        Page::CancelChange => super::change_cancel::cancel(site, request).await,
         Page::RingPlan => ring_change::plan_join(site, request).await,
         Page::Recover => recovery::recover(site, request).await,
         Page::Upgrade => upgrade::show(site, request),

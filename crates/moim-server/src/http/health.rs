@@ -43,7 +43,12 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
     all.extend(metrics::of_staleness(&site.context.handle.view(Node::staleness)));
     all.extend(metrics::of_rate_limiter(&site.context.handle.view(Node::rate_limiter)));
     let transfers = site.context.handle.view(Node::transfers);
-    all.extend(metrics::of_transfers(&transfers, site.context.handle.now().mono_ms));
+    let is_change_stalled = site.context.handle.view(|node| node.ring_change_waiting().is_stalled);
+    all.extend(metrics::of_transfers(
+        &transfers,
+        is_change_stalled,
+        site.context.handle.now().mono_ms,
+    ));
     all.push(peers(site));
     all.extend(ring(site));
     all.extend(copies(site));

@@ -20,6 +20,8 @@
 
 mod batch;
 mod body;
+mod change_cancel;
+mod change_check;
 mod cluster;
 mod dashboard;
 mod dispatch;

@@ -1,4 +1,6 @@
-//! `/v1/namespaces`: policies, and how they are changed while the cluster serves.
+//! `/v1/namespaces`: lists, creates, changes and deletes namespaces while the cluster serves.
+
+use std::slice;
 
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
@@ -9,6 +11,7 @@ use moim_node::namespace::{Namespace, Slots};
 use serde_json::{Map, Value};
 
 use super::body;
+use super::change_check::{Mode, check};
 use super::document;
 use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
@@ -21,7 +24,7 @@ use super::value::bad_path;
 use crate::config::{check_name, with_settings};
 use crate::one_slot::{self, NotSwitched};
 
-/// Bytes of a policy in JSON at the most.
+/// The largest JSON body for a policy.
 const BODY_BYTES_MAX: u64 = 16 * 1_024;
 
 /// Answers a request for all namespaces.
@@ -44,21 +47,28 @@ pub(super) async fn one(
     let &[name] = path else { return Err(unexpected()) };
     let name =
         percent::decode_text(name, Plus::Literal).map_err(|error| bad_path("namespace", &error))?;
-    Query::parse(request.uri.query(), &[])?;
+    let is_change = request.method == Method::PUT || request.method == Method::DELETE;
+    let known: &[&str] = if is_change { &["dry_run", "force"] } else { &[] };
+    let mode = Mode::of(&Query::parse(request.uri.query(), known)?)?;
     if request.method == Method::PUT {
-        return put(site, &name, body).await;
+        return put(site, &name, mode, body).await;
     }
     let found = site.context.handle.view(|node| node.namespaces().by_name(&name).cloned());
     let found = found.ok_or_else(|| no_such_namespace(&name))?;
     if request.method != Method::DELETE {
         return Ok(reply::json(&describe(&found)));
     }
-    agree_on(site, Change::Delete(found.id()), Kind::NamespaceRefused).await?;
+    let delete = Change::Delete(found.id());
+    let plan = check(site, slice::from_ref(&delete), mode.force, Kind::NamespaceRefused).await?;
+    if mode.dry_run {
+        return Ok(reply::json(&plan));
+    }
+    agree_on(site, delete, Kind::NamespaceRefused).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Makes a namespace, or changes one: what is not said stays as it is.
-async fn put(site: &Site, name: &str, body: &mut Incoming) -> HttpResult {
+/// Creates or changes a namespace. Settings that the request omits keep their values.
+async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpResult {
     check_name(name).map_err(|what| Kind::BadRequest.because(what))?;
     let settings = settings(site, name, body).await?;
     let (known, policy, usual) = site.context.handle.view(|node| {
@@ -70,6 +80,17 @@ async fn put(site: &Site, name: &str, body: &mut Incoming) -> HttpResult {
     let wanted = with_settings((&policy, &usual), &settings)
         .map_err(|what| Kind::BadRequest.because(what))?;
     let define = Change::Define(Box::new(wanted.clone()));
+    let plan = if known.as_ref() == Some(&wanted) {
+        let warnings = vec![format!(
+            "the request changes nothing, because namespace '{name}' already has these settings"
+        )];
+        document::RingPlan { warnings, ..document::RingPlan::default() }
+    } else {
+        check(site, slice::from_ref(&define), mode.force, Kind::NamespaceRefused).await?
+    };
+    if mode.dry_run {
+        return Ok(reply::json(&plan));
+    }
     let switches =
         known.as_ref().is_some_and(|it| (it.slots, wanted.slots) == (Slots::ByKey, Slots::One));
     if switches {
@@ -84,11 +105,12 @@ async fn put(site: &Site, name: &str, body: &mut Incoming) -> HttpResult {
     let status = if known.is_some() { StatusCode::OK } else { StatusCode::CREATED };
     let id = wanted.id();
     let defined = site.context.handle.view(|node| node.namespaces().get(id).map(describe));
-    Ok(reply::json_with(status, &defined.unwrap_or_else(|| describe(&wanted))))
+    let namespace = defined.unwrap_or_else(|| describe(&wanted));
+    Ok(reply::json_with(status, &document::ChangedNamespace { namespace, warnings: plan.warnings }))
 }
 
-/// Switches a namespace to one slot. It is checked first that the other settings of the request can follow, so that a refusal
-/// changes nothing.
+/// Switches a namespace to one slot. It is checked first that the other settings of the request can
+/// follow, so that a refusal changes nothing.
 async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
@@ -98,12 +120,12 @@ async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result
     one_slot::switch(handle, policy).await.map_err(|error| match error {
         NotSwitched::Refused(why) => Kind::NamespaceRefused.because(why),
         NotSwitched::Undecided => Kind::Timeout.because(
-            "the members have not decided in time: the namespace may still get one slot; GET /v1/namespaces tells",
+            "the members have not decided in time: the namespace may still get one slot; check with GET /v1/namespaces",
         ),
     })
 }
 
-/// What a body says, as the configuration would: absent and `null` limits are none.
+/// Converts a JSON body to settings as the configuration has them. A `null` limit means no limit.
 async fn settings(site: &Site, name: &str, body: &mut Incoming) -> Result<toml::Table, Refusal> {
     let patience = site.context.settings.body_patience;
     let body = body::read(body, BODY_BYTES_MAX, patience).await;

@@ -1,8 +1,10 @@
-//! `/v1/nodes/{id}/leave|remove|weight`, `/v1/ring/change` and `/v1/ring/plan`: members that come and go.
+//! `/v1/nodes/{id}/leave|remove|weight`, `/v1/ring/change` and `/v1/ring/plan`: changes of the
+//! cluster's members.
 //!
-//! People run servers. One that has several nodes leaves, is removed and weighs as a whole, whichever of them is named: it
-//! ends as a whole, too.
+//! Operators manage servers, not nodes. A request that names one node therefore applies to all
+//! nodes of its server.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -12,47 +14,45 @@ use moim_core::ring::{Member, Ring};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::Intent;
 use moim_node::membership::{Change, MemberInfo, Record};
-use moim_node::status::{MemberState, MemberView, MoveProgress, PeerState, RingChangeView};
+use moim_node::status::MoveProgress;
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
 
 use super::body;
-use super::cluster::{copies, engine_stats};
+use super::change_check::{Mode, check};
 use super::document::{MovingNode, RingChange, RingPlan, Weight};
 use super::problem::{Kind, Refusal};
 use super::query::Query;
 use super::reply::{self, HttpResult};
-use super::ring::Shares;
 use super::routes::Page;
 use super::site::Site;
 
-/// The loop takes what it is told within a turn; this often is looked whether it has.
-const LOOK: Duration = Duration::from_millis(2);
-
-/// Looks until something must be wrong.
-const LOOKS_MAX: usize = 2_500;
+/// The interval at which a request checks whether the node has acted on it.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a request waits for the members to agree on a change.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
-/// Bytes of a weight in JSON at the most.
+/// The largest JSON body for a weight.
 const BODY_BYTES_MAX: u64 = 1_024;
 
-/// A member that has not been heard of since this node started counts as down when it was unreachable for so long.
-const UNKNOWN_MS: u64 = 10_000;
-
-/// The weight of a server unless it is told one.
+/// A server's default weight.
 const WEIGHT_DEFAULT: u32 = 100;
 
 /// Answers a request for the change that is under way.
 pub(super) fn show(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    Ok(reply::json(&look(site, |view| view.describe())?))
+    Ok(reply::json(&describe(site)?))
 }
 
-/// Answers what would move if a server with this weight joined.
+/// Describes the running and queued changes.
+pub(super) fn describe(site: &Site) -> Result<RingChange, Refusal> {
+    look(site, |view| view.describe())
+}
+
+/// Handles a request for what would move if a server with this weight joined.
 pub(super) async fn plan_join(site: &Site, request: &Parts) -> HttpResult {
-    let query = Query::parse(request.uri.query(), &["weight"])?;
+    let query = Query::parse(request.uri.query(), &["weight", "force"])?;
     let weight = query.whole("weight")?.unwrap_or(WEIGHT_DEFAULT);
     let change = look(site, |View { node, record, .. }| {
         let own = &node.info().member;
@@ -63,7 +63,9 @@ pub(super) async fn plan_join(site: &Site, request: &Parts) -> HttpResult {
         let member = Member { node, machine, zone, dc, weight };
         Change::Join(Box::new(MemberInfo { member, ..record.members[0].clone() }))
     })?;
-    Ok(reply::json(&plan(site, &[change]).await?))
+    let plan = check(site, &[change], query.flag("force")?, Kind::RingRefused).await?;
+    let credentials = Some(site.context.settings.credentials.clone());
+    Ok(reply::json(&RingPlan { credentials, ..plan }))
 }
 
 /// Answers a request to let a member leave, to remove it, or to give it another weight.
@@ -74,9 +76,10 @@ pub(super) async fn ask(
     body: &mut Incoming,
 ) -> HttpResult {
     assert_eq!(request.method, Method::POST, "the table of routes takes nothing else");
-    let known: &[&str] = if page == Page::Weight { &["dry_run", "weight"] } else { &["dry_run"] };
+    let known: &[&str] =
+        if page == Page::Weight { &["dry_run", "force", "weight"] } else { &["dry_run", "force"] };
     let query = Query::parse(request.uri.query(), known)?;
-    let is_dry = query.flag("dry_run")?;
+    let mode = Mode::of(&query)?;
     let weight = if page == Page::Weight { weight(site, &query, body).await? } else { 0 };
     let named = path.first().copied().unwrap_or_default();
     let changes = look(site, |view| {
@@ -87,60 +90,87 @@ pub(super) async fn ask(
             _ => weigh(&server, weight),
         }
     })??;
-    let planned = plan(site, &changes).await?;
-    if is_dry {
-        return Ok(reply::json(&planned));
+    let mut plan = check(site, &changes, mode.force, Kind::RingRefused).await?;
+    if site.context.handle.view(|node| changes.iter().all(|change| has_begun(node, change))) {
+        plan.warnings.push(
+            "the request changes nothing, because this change is already done or running"
+                .to_owned(),
+        );
+    }
+    if mode.dry_run {
+        return Ok(reply::json(&plan));
     }
     begin(site, changes).await?;
-    Ok(reply::json_with(StatusCode::ACCEPTED, &look(site, |view| view.describe())?))
+    Ok(reply::json_with(
+        StatusCode::ACCEPTED,
+        &RingChange { warnings: plan.warnings, ..describe(site)? },
+    ))
 }
 
-/// Has the node take the changes, and waits until it has.
+/// Passes the changes to the node, and waits until it has queued or started them.
 async fn begin(site: &Site, changes: Vec<Change>) -> Result<(), Refusal> {
-    let handle = &site.context.handle;
-    let is_kept = || handle.view(|node| changes.iter().all(|it| node.changes_asked().contains(it)));
     for change in &changes {
-        handle.input(Input::ChangeRing(change.clone()));
+        site.context.handle.input(Input::ChangeRing(change.clone()));
     }
-    for _ in 0..LOOKS_MAX {
-        if is_kept() || handle.view(|node| changes.iter().all(|change| has_begun(node, change))) {
-            return Ok(());
-        }
-        sleep(LOOK).await;
+    let is_taken = |node: &Node| {
+        changes.iter().all(|it| node.changes_asked().contains(it) || has_begun(node, it))
+    };
+    if await_node(site, is_taken).await {
+        return Ok(());
     }
-    Err(Kind::Overloaded.because("the node has taken as many changes as it keeps: try again later"))
+    Err(Kind::Overloaded
+        .because("the node did not queue the change, because its queue is full: try again later"))
 }
 
-/// Has the members decide on a change, and waits until all that can be reached act by it. A change that cannot be made is
+/// Waits for a condition on the node. Returns false if it does not hold within [`AGREEMENT_WAIT`].
+pub(super) async fn await_node(site: &Site, holds: impl Fn(&Node) -> bool) -> bool {
+    let deadline = Instant::now() + AGREEMENT_WAIT;
+    while !site.context.handle.view(&holds) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    true
+}
+
+/// Proposes a change, and waits until all reachable members have adopted it. An invalid change is
 /// refused as a problem of the given kind.
 pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
     handle.view(|node| node.check_change(&change)).map_err(|why| kind.because(why))?;
     handle.input(Input::ChangeRing(change.clone()));
-    let deadline = Instant::now() + AGREEMENT_WAIT;
-    while Instant::now() < deadline {
-        if handle.view(|node| has_begun(node, &change) && node.is_record_everywhere()) {
-            return Ok(());
-        }
-        sleep(LOOK).await;
+    if await_node(site, |node| has_begun(node, &change) && node.is_record_everywhere()).await {
+        return Ok(());
     }
-    let tells = match change {
-        Change::Raise(_) => "/v1/upgrade",
-        _ => "/v1/namespaces",
-    };
-    Err(Kind::Timeout.because(format!(
-        "most members of the cluster have not agreed within {} s: the change may still be made, or not; GET {tells} tells",
-        AGREEMENT_WAIT.as_secs()
-    )))
+    Err(not_agreed(
+        site,
+        if matches!(change, Change::Raise(_)) { "/v1/upgrade" } else { "/v1/namespaces" },
+    ))
 }
 
-/// Whether the record has a change already.
-fn has_begun(node: &Node, change: &Change) -> bool {
+/// Returns the problem for a change that was not decided in time. `path` is where the client can
+/// see the outcome.
+pub(super) fn not_agreed(site: &Site, path: &str) -> Refusal {
+    let waiting = site.context.handle.view(Node::ring_change_waiting);
+    let reason = if waiting.obstacles.is_empty() { String::new() } else { format!(" ({waiting})") };
+    Kind::Timeout.because(format!(
+        "the members have not agreed within {} s{reason}. The change may still take effect: check with GET {path}",
+        AGREEMENT_WAIT.as_secs()
+    ))
+}
+
+/// Whether the record already contains a change.
+pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
     let Some(record) = node.record() else { return false };
     let wanted = record.next.as_ref().unwrap_or(&record.ring);
     match change {
-        Change::Leave(node) | Change::Remove(node) => wanted.member(*node).is_none(),
+        Change::Leave(node) => wanted.member(*node).is_none(),
+        Change::Remove(node) => record.member(*node).is_none() || record.gone.contains(node),
+        Change::Cancel(version) => {
+            !node.has_cancellable_change() && (record.version > *version || record.next.is_some())
+        }
         Change::Weight(node, weight) => {
             wanted.member(*node).is_some_and(|member| member.weight == *weight)
         }
@@ -155,21 +185,19 @@ fn has_begun(node: &Node, change: &Change) -> bool {
     }
 }
 
-/// The cluster as the node of this thread knows it, at this moment.
+/// A snapshot of the cluster as this node knows it.
 struct View<'a> {
     node: &'a Node,
     record: &'a Record,
-    members: Vec<MemberView>,
-    mono_ms: u64,
+    down: BTreeSet<NodeId>,
 }
 
-/// Looks at the cluster, if the node is in one.
+/// Calls `look` with a snapshot of the cluster. Fails if the node is not in a cluster.
 fn look<T>(site: &Site, look: impl FnOnce(View<'_>) -> T) -> Result<T, Refusal> {
     let handle = &site.context.handle;
-    let mono_ms = handle.now().mono_ms;
     let found = handle.view(|node| {
         let record = node.record()?;
-        Some(look(View { node, record, members: node.members(), mono_ms }))
+        Some(look(View { node, record, down: node.down_members() }))
     });
     found.ok_or_else(|| match handle.readiness() {
         Err(failure) => site.refuse(&failure, Intent::Read),
@@ -178,7 +206,7 @@ fn look<T>(site: &Site, look: impl FnOnce(View<'_>) -> T) -> Result<T, Refusal> 
 }
 
 impl View<'_> {
-    /// Who is a member once all that is under way is done.
+    /// Returns the ring that the running change leads to, or the current one.
     fn wanted(&self) -> &Ring {
         self.record.next.as_ref().unwrap_or(&self.record.ring)
     }
@@ -189,7 +217,7 @@ impl View<'_> {
         let Some(found) = id.and_then(|id| self.record.member(id)) else {
             let shown: String = named.chars().take(32).collect();
             return Err(Kind::NoSuchNode.because(format!(
-                "'{shown}' is the id of no member: GET /v1/nodes (`moim nodes`) lists them"
+                "'{shown}' is not the id of a member: GET /v1/nodes (`moim nodes`) lists them"
             )));
         };
         let is_beside = |info: &&MemberInfo| {
@@ -201,10 +229,10 @@ impl View<'_> {
     }
 
     fn leave(&self, server: &[NodeId]) -> Result<Vec<Change>, Refusal> {
-        if let Some(down) = server.iter().find(|&&id| self.is_down(id)) {
+        if let Some(down) = server.iter().find(|id| self.down.contains(id)) {
             return Err(Kind::RingRefused.because(format!(
-                "node {down} is down and cannot hand over what it has: start it first, or if it is gone for good, remove \
-                 it (`moim node remove {down}`)"
+                "node {down} is down and cannot hand over its data: start it first, or if it is gone for good, run \
+                 `moim node remove {down}`"
             )));
         }
         self.others_stay(server)?;
@@ -212,10 +240,10 @@ impl View<'_> {
     }
 
     fn remove(&self, server: &[NodeId]) -> Result<Vec<Change>, Refusal> {
-        if let Some(living) = server.iter().find(|&&id| !self.is_down(id)) {
+        if let Some(living) = server.iter().find(|id| !self.down.contains(id)) {
             return Err(Kind::RingRefused.because(format!(
-                "node {living} is not down, and only what is gone for good is removed: let it leave (`moim node leave \
-                 {living}`). If it has just ended, members agree on that within some seconds"
+                "node {living} is not down, and only a server that is lost can be removed: run `moim node leave \
+                 {living}` instead. If it has just stopped, try again in a few seconds"
             )));
         }
         self.others_stay(server)?;
@@ -227,29 +255,17 @@ impl View<'_> {
             return Ok(());
         }
         Err(Kind::RingRefused.because(
-            "it is the last server of the cluster, and nobody would take over what it has: stop it instead",
+            "it is the last server of the cluster, so no server could take over its data: stop it instead",
         ))
-    }
-
-    /// Whether members agree that a node is down; or nothing was heard of it since this node started, and it is out of reach.
-    fn is_down(&self, id: NodeId) -> bool {
-        match self.members.iter().find(|member| member.info.member.node == id) {
-            Some(member) if member.state == MemberState::Unknown => {
-                let peers = self.node.peers();
-                let peer = peers.iter().find(|peer| peer.info.member.node == id);
-                peer.is_some_and(|peer| {
-                    peer.state == PeerState::Unreachable
-                        && self.mono_ms >= peer.since_mono_ms + UNKNOWN_MS
-                })
-            }
-            member => member.is_some_and(|member| member.state == MemberState::Down),
-        }
     }
 
     /// The change that is under way, for people and programs.
     fn describe(&self) -> RingChange {
         let members = self.record.ring.members().len() as u64;
+        let waiting = self.node.ring_change_waiting();
         let resting = RingChange {
+            waits_for: (!waiting.obstacles.is_empty()).then(|| waiting.to_string()),
+            stalled: waiting.is_stalled,
             version: self.record.version,
             stage: "rests".to_owned(),
             members_before: members,
@@ -268,39 +284,30 @@ impl View<'_> {
             partitions: change.partitions,
             copies_left: copies(|node| node.left),
             copies: copies(|node| node.total),
-            waits_for: self.waits_for(&change),
             nodes,
             ..resting
         }
     }
 
-    /// What a member has to do with the change.
+    /// Describes a member's role and progress in the change.
     fn part(&self, id: NodeId, said: Option<MoveProgress>) -> MovingNode {
         let role = match (self.record.ring.member(id), self.wanted().member(id)) {
             (None, _) => "joins",
             (_, None) => LEAVES,
             _ => "stays",
         };
-        let MoveProgress { left, total } = said.unwrap_or_default();
+        let MoveProgress { left, total, .. } = said.unwrap_or_default();
         let (node, role) = (id.to_string(), role.to_owned());
         MovingNode { node, role, heard: said.is_some(), left, total }
     }
-
-    /// A member that is down holds up the change until somebody does something, whatever it said before.
-    fn waits_for(&self, change: &RingChangeView) -> Option<String> {
-        let (down, _) = change.progress.iter().find(|&&(id, _)| self.is_down(id))?;
-        let address = self.record.member(*down).map_or("", |info| info.peer_address.as_str());
-        Some(format!(
-            "node {down} at {address} is down: start it, or if it is gone for good, `moim node remove {down}`"
-        ))
-    }
 }
 
-/// The part of a node that hands over what it has: it counts objects, where the others count copies of partitions.
+/// The role of a leaving node. Its progress counts objects, whereas other roles count copies of
+/// partitions.
 const LEAVES: &str = "leaves";
 
-/// A change that was asked for, in words; nothing for what nodes ask of each other by themselves.
-fn words(change: &Change) -> Option<String> {
+/// Describes a requested change. Returns `None` for changes that are not shown to operators.
+pub(super) fn words(change: &Change) -> Option<String> {
     match change {
         Change::Join(info) => Some(format!("join {}", info.member.node)),
         Change::Leave(node) => Some(format!("leave {node}")),
@@ -308,46 +315,15 @@ fn words(change: &Change) -> Option<String> {
         Change::Weight(node, weight) => Some(format!("weight {node} {weight}")),
         Change::Define(policy) => Some(format!("namespace {}", policy.name)),
         Change::Raise(level) => Some(format!("feature level {level}")),
+        Change::Cancel(_) => Some("cancel".to_owned()),
         Change::Disk(..) | Change::Delete(_) | Change::OneSlot(_) => None,
     }
 }
 
-/// The change that is under way, if one is: for the cluster at a glance.
+/// Returns the running or queued change for the status document, if there is one.
 pub(super) fn under_way(site: &Site) -> Option<RingChange> {
-    let change = look(site, |view| view.describe()).ok()?;
+    let change = describe(site).ok()?;
     (change.stage != "rests" || !change.asked.is_empty()).then_some(change)
-}
-
-/// What changes would move, and how many bytes that is.
-async fn plan(site: &Site, changes: &[Change]) -> Result<RingPlan, Refusal> {
-    let engine = engine_stats(site).await?;
-    let held_bytes = engine.live_bytes + engine.memtable_bytes;
-    look(site, |view| {
-        let plan = view.node.plan_changes(changes).map_err(|why| Kind::RingRefused.because(why))?;
-        let own = view.node.info().member.node;
-        let held = Shares::of(&view.record.ring, &copies(view.node)).copies_of(own);
-        let before = view.wanted().members().len() as u64;
-        let (mut after, mut nodes) = (before, Vec::new());
-        for change in changes {
-            match change {
-                Change::Join(_) => after += 1,
-                Change::Leave(node) | Change::Remove(node) => {
-                    after -= u64::from(view.wanted().member(*node).is_some());
-                    nodes.push(node.to_string());
-                }
-                Change::Weight(node, _) | Change::Disk(node, _) => nodes.push(node.to_string()),
-                Change::Define(_) | Change::Delete(_) | Change::OneSlot(_) | Change::Raise(_) => {}
-            }
-        }
-        Ok(RingPlan {
-            nodes,
-            copies_moved: plan.moved,
-            copies: plan.copies,
-            bytes: held_bytes * plan.moved / u64::from(held.max(1)),
-            members_before: before,
-            members_after: after,
-        })
-    })?
 }
 
 /// Divides a server's weight among its nodes, as the configuration does.
@@ -375,7 +351,7 @@ async fn weight(site: &Site, query: &Query, body: &mut Incoming) -> Result<u32, 
     let given: Result<Weight, _> = serde_json::from_slice(&body);
     given.map(|given| given.weight).map_err(|error| {
         Kind::BadRequest.because(format!(
-            "say ?weight=N, or send {{\"weight\": N}}, N a whole number from 1: {error}"
+            "pass ?weight=N, or send {{\"weight\": N}}, where N is a whole number from 1: {error}"
         ))
     })
 }

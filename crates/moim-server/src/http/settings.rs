@@ -8,6 +8,8 @@ pub struct Settings {
     /// Asked of every request but those for `/healthz` and `/readyz`, as `Authorization: Bearer` or as the password
     /// of `Basic` with any user name. `None` asks nothing.
     pub password: Option<String>,
+    /// The credentials that a joining server needs, for `moim node add`.
+    pub credentials: moim_api::document::Credentials,
     /// Names under which browsers may reach this server, beside addresses, `localhost` and members' own names. It
     /// keeps a page of another site from reaching this server through a name that it makes resolve to us.
     pub hosts: Vec<String>,
@@ -40,6 +42,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             password: None,
+            credentials: moim_api::document::Credentials::default(),
             hosts: Vec::new(),
             connections_max: 1_000,
             files_max: None,

@@ -6,7 +6,11 @@ use moim_node::status::{TransferReason, TransferView};
 use super::{Metric, MetricKind, Sample, count};
 
 /// The transfers in progress, by reason.
-pub(crate) fn of_transfers(transfers: &[TransferView], mono_ms: u64) -> Vec<Metric> {
+pub(crate) fn of_transfers(
+    transfers: &[TransferView],
+    is_change_stalled: bool,
+    mono_ms: u64,
+) -> Vec<Metric> {
     let reasons = [TransferReason::Refill, TransferReason::Repair(0), TransferReason::Hints];
     let gauge = |name, help, value: &dyn Fn(&TransferView) -> u64| Metric {
         samples: reasons
@@ -18,13 +22,17 @@ pub(crate) fn of_transfers(transfers: &[TransferView], mono_ms: u64) -> Vec<Metr
             .collect(),
         ..Metric::gauge(name, help, 0.0)
     };
+    let mut stalled = gauge(
+        "moim_transfers_stalled",
+        "Refills, repairs and hint deliveries without progress for a minute, and ring changes that are stuck. Alert on this.",
+        &|transfer| u64::from(transfer.is_stalled(mono_ms)),
+    );
+    stalled
+        .samples
+        .push(Sample::new(f64::from(u8::from(is_change_stalled))).label("reason", "ring_change"));
     vec![
         gauge("moim_transfers", "Refills, repairs and hint deliveries in progress.", &|_| 1),
-        gauge(
-            "moim_transfers_stalled",
-            "Refills, repairs and hint deliveries without progress for a minute. Alert when this is above 0.",
-            &|transfer| u64::from(transfer.is_stalled(mono_ms)),
-        ),
+        stalled,
         gauge(
             "moim_transfers_left",
             "Remaining work: partitions for refills and repairs, and objects for hint deliveries.",

@@ -340,6 +340,7 @@ fn http_context(
         started: Instant::now(),
         settings: http::Settings {
             password: (!node.password.is_empty()).then(|| node.password.clone()),
+            credentials: credentials(node),
             connections_max: node.http_connections_max as usize,
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),
             files_max: super::descriptors::limit(),
@@ -348,6 +349,17 @@ fn http_context(
         },
         experiments: node.experiments.then_some(experiments),
         shard: session.shard.clone(),
+    }
+}
+
+/// Returns the files from which this node read its password and peer secret.
+fn credentials(node: &crate::config::NodeConfig) -> moim_api::document::Credentials {
+    let path = |file: &std::path::Path| {
+        std::path::absolute(file).unwrap_or_default().display().to_string()
+    };
+    moim_api::document::Credentials {
+        password_file: (!node.password.is_empty()).then(|| path(&node.password_file)),
+        peer_secret_file: (!node.peer_secret.is_empty()).then(|| path(&node.peer_secret_file)),
     }
 }
 

@@ -22,6 +22,7 @@ mod node;
 pub(crate) mod proven;
 mod removal;
 mod reserve;
+mod ring_change_log;
 mod session;
 mod settings;
 mod space;

@@ -202,6 +202,7 @@ fn options(config: &Config) -> Options {
         silence_ms: node.silence_ms,
         cache_bytes: memory.objects_bytes,
         disk_used_percent_max: node.disk_used_percent_max,
+        checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
         unsynced_bytes_max: memory.unsynced_bytes,
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
         tasks_bytes_max: memory.owed_bytes,

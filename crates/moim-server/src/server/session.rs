@@ -302,6 +302,7 @@ impl NodeSession {
     fn start_chores(&self) {
         if self.shard.number() == 0 {
             spawn_local(one_slot::follow_configuration(self.handle.clone()));
+            spawn_local(super::ring_change_log::watch(self.handle.clone()));
         }
         spawn_local(settings::warn_of_overridden(self.config.clone(), self.handle.clone()));
         let node = &self.config.node;

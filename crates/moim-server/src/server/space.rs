@@ -20,8 +20,8 @@ use crate::config::NodeConfig;
 use crate::disk::Room;
 use crate::metrics::{Metric, count};
 
-/// The interval between two measurements.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between measurements. It is shorter than that of `usage`, so each report has a new one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How many percent below the limit usage must fall before values are accepted again. Without this gap, a disk at the
 /// limit would change its state with every compaction.

@@ -12,25 +12,32 @@ use tokio::time::sleep;
 use super::space::SpaceReading;
 use crate::handle::NodeHandle;
 
-/// How often it is looked.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// The interval between reports. The checks before a ring change rely on recent disk figures.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks for ever. Runs on the node's thread, which it measures.
+/// The shortest period over which the thread's load is measured.
+const LOAD_PERIOD: Duration = Duration::from_secs(2);
+
+/// Reports until the runtime ends. It must run on the node's thread, which it measures.
 pub(super) async fn watch(handle: NodeHandle, engine: Arc<dyn Engine>, space: SpaceReading) {
     let mut last = (Instant::now(), busy_ns());
+    let mut busy_per_mille = 0;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(REPORT_INTERVAL).await;
         let engine = Arc::clone(&engine);
         // Gathering them may block.
         let Ok(stats) = tokio::task::spawn_blocking(move || engine.stats()).await else { return };
-        let next = (Instant::now(), busy_ns());
-        let passed_ns = next.0.duration_since(last.0).as_nanos();
-        let busy_per_mille = per_mille(next.1.saturating_sub(last.1), passed_ns);
-        last = next;
+        if last.0.elapsed() >= LOAD_PERIOD {
+            let next = (Instant::now(), busy_ns());
+            let passed_ns = next.0.duration_since(last.0).as_nanos();
+            busy_per_mille = per_mille(next.1.saturating_sub(last.1), passed_ns);
+            last = next;
+        }
         let (disk_available_bytes, disk_size_bytes) = space.space();
         handle.input(Input::Usage(Usage {
             keys: stats.keys_estimate,
             data_bytes: stats.tables_bytes,
+            live_bytes: stats.live_bytes + stats.memtable_bytes,
             disk_available_bytes,
             disk_size_bytes,
             busy_per_mille,

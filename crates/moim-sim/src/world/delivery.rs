@@ -119,7 +119,10 @@ impl World {
                     self.leaves(node);
                 }
             }
-            Effect::Halted(_) => self.count("nodes halted"),
+            Effect::Halted(_) => {
+                self.count("nodes halted");
+                self.restart_cancelled_joiner(node);
+            }
         }
     }
 

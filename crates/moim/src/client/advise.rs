@@ -1,8 +1,8 @@
-//! `moim advise`: what to do about load that is uneven or too much, in words.
+//! `moim advise`: recommends what to do about uneven or excessive load and disk usage.
 //!
-//! Only a node that is busy is a reason to do something. One key that takes much of all requests is looked at first: its
-//! owners stay its owners, so neither weights nor machines help. Weights move load only where another machine could hold a copy
-//! instead.
+//! Load calls for action only if a node is busy. A single hot key is checked first, because it
+//! keeps its owners whatever the weights or the number of machines. A lower weight is recommended
+//! only if another machine could hold the copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,22 +17,22 @@ use crate::ending::Ending;
 use crate::options::Connection;
 use crate::print;
 
-/// A machine is busy that works, or waits for a processor, for so much of the time.
+/// A machine is busy if it runs or waits for a CPU for this fraction of the time.
 const BUSY_SHARE_MIN: f64 = 0.7;
 
-/// One key is the cause if it takes so much of all requests.
+/// A single key is the cause if it gets this fraction of all requests.
 const KEY_SHARE_MIN: f64 = 0.2;
 
-/// Machines are unequal where one is busy for so many times as long as all are on average.
+/// Load is uneven if one machine is this many times as busy as the average.
 const UNEQUAL_TIMES_MIN: f64 = 1.4;
 
-/// A disk fills up that is used to so much; compactions need the rest.
+/// A disk is filling up above this usage. Compactions need the rest.
 const DISK_SHARE_MAX: f64 = 0.75;
 
-/// Disks are unequal where so much more of one is used than of all on average.
+/// Disk usage is uneven if one disk is this much above the average.
 const DISK_SHARE_APART: f64 = 0.15;
 
-/// No weight changes by more than this factor at once: load does not follow it exactly.
+/// A weight is lowered by at most this factor at once, because load does not follow it exactly.
 const WEIGHT_TIMES_MIN: f64 = 0.5;
 
 /// `moim advise`.
@@ -69,7 +69,7 @@ impl Advise {
             return Ok(Ending::Done);
         }
         if advice.is_empty() {
-            print::line("Nothing is to be done: no machine is busy, and no disk fills up.")?;
+            print::line("Nothing to do: no machine is busy, and no disk is filling up.")?;
         }
         for Advice { why, command, .. } in advice {
             print::line(&why)?;
@@ -81,7 +81,7 @@ impl Advise {
     }
 }
 
-/// A machine: what its nodes have to do together.
+/// The combined load of a machine's nodes.
 #[derive(Debug)]
 struct Machine<'a> {
     /// One of its nodes; commands are about all of them.
@@ -112,7 +112,7 @@ impl<'a> Machine<'a> {
         if self.can_shed { "" } else { " in the same zone" }
     }
 
-    /// The command that gives it another share, in proportion to what it can bear.
+    /// Returns the command that multiplies its weight by `times`.
     fn weigh(&self, times: f64) -> String {
         let weight = f64::from(self.weight) * times.max(WEIGHT_TIMES_MIN);
         format!("moim node weight {} {:.0}", self.node, weight.max(1.0))
@@ -125,8 +125,9 @@ fn disk_share(node: &HotNode) -> f64 {
     if node.disk_size_bytes == 0 { 0.0 } else { used as f64 / node.disk_size_bytes as f64 }
 }
 
-/// Whether a machine with a smaller weight would hold less. Copies go to distinct zones first: where there are no more of these than
-/// copies, each has some of everything, and a machine that is alone there has all of it.
+/// Whether a machine would hold less with a lower weight. Copies go to different zones first. With
+/// no more zones than copies, every zone holds every key, and so does a machine that is alone in
+/// its zone.
 fn can_shed(machine: &str, members: &Nodes, copies: &Copies) -> bool {
     let Some(own) = members.nodes.iter().find(|it| it.machine == machine) else { return true };
     let (copies, dc) = match copies {
@@ -140,7 +141,7 @@ fn can_shed(machine: &str, members: &Nodes, copies: &Copies) -> bool {
     in_zone > usize::from(copies) / zones.len()
 }
 
-/// What to do, most important first; nothing if all is well.
+/// Returns the advice, most important first.
 fn advise(hot: &Hot, members: &Nodes, copies: &Copies) -> Vec<Advice> {
     let mut machines = BTreeMap::<&str, Vec<&HotNode>>::new();
     for node in hot.nodes.iter().filter(|node| node.silent.is_none()) {
@@ -152,7 +153,7 @@ fn advise(hot: &Hot, members: &Nodes, copies: &Copies) -> Vec<Advice> {
     let about_load = about_key(hot, &machines).or_else(|| about_load(&machines));
     let silent = hot.nodes.iter().filter_map(|node| {
         let why = node.silent.as_ref()?;
-        let why = format!("Node {} did not say how busy it is: {why}.", node.node);
+        let why = format!("Node {} did not report its load: {why}.", node.node);
         Some(Advice { kind: "look", why, command: Some("moim status".to_owned()) })
     });
     about_load.into_iter().chain(about_disks(&machines)).chain(silent).collect()
@@ -173,7 +174,7 @@ fn about_key(hot: &Hot, machines: &[Machine<'_>]) -> Option<Advice> {
     busiest(machines)?;
     let why = format!(
         "One key takes {} of all requests, {} a second: {} in namespace {}. Cache it in the client, or split it into \
-         several keys. Neither weights nor machines help, because its owners stay its owners.",
+         several keys. Neither weights nor more machines help, because a key always has the same number of owners.",
         print::percent(key.share),
         print::rate(key.operations_per_second),
         hot::name(key),
@@ -186,7 +187,7 @@ fn about_load(machines: &[Machine<'_>]) -> Option<Advice> {
     let (busiest, mean) = (busiest(machines)?, mean(machines, |machine| machine.busy));
     if busiest.can_shed && busiest.busy >= mean * UNEQUAL_TIMES_MIN {
         let why = format!(
-            "The machine of node {} is busy {} of the time, all on average {}: give it a smaller share.",
+            "The machine of node {} is busy {} of the time, and the average is {}: give it a smaller share.",
             busiest.node,
             print::percent(busiest.busy),
             print::percent(mean),
@@ -213,16 +214,20 @@ fn about_disks(machines: &[Machine<'_>]) -> Option<Advice> {
     let used =
         format!("The disk of node {} is {} full", fullest.node, print::percent(fullest.disk));
     if fullest.can_shed && fullest.disk >= mean + DISK_SHARE_APART {
-        let why =
-            format!("{used}, all on average {}: give it a smaller share.", print::percent(mean));
+        let why = format!(
+            "{used}, and the average is {}: give it a smaller share.",
+            print::percent(mean)
+        );
         return Some(Advice {
             kind: "weight",
             why,
             command: Some(fullest.weigh(mean / fullest.disk)),
         });
     }
-    let why =
-        format!("{used}, and no other can take a part of it: add a machine{}.", fullest.beside());
+    let why = format!(
+        "{used}, and no other machine can take over part of its data: add a machine{}.",
+        fullest.beside()
+    );
     Some(Advice { kind: "machine", why, command: Some("moim node add".to_owned()) })
 }
 

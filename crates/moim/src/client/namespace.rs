@@ -1,12 +1,13 @@
-//! `moim namespace`: what the namespaces are, and changes of them.
+//! `moim namespace`: lists, creates, changes and deletes namespaces.
 
 use clap::{Args, Subcommand};
-use moim_api::document::{self, Namespaces};
+use moim_api::document::{self, ChangedNamespace, Namespaces, RingPlan};
 use moim_api::duration::print_ms;
 
 use moim_api::client::Method;
 use serde_json::Value;
 
+use super::members::{amount, warn};
 use super::node::{Call, Node};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -24,11 +25,12 @@ pub(crate) struct Namespace {
 enum Verb {
     /// Show all namespaces with their policies.
     List(Connection),
-    /// Make a namespace while the cluster serves.
+    /// Create a namespace while the cluster serves.
     Create(Change),
-    /// Change a namespace while the cluster serves. More or other copies take a while: `moim status` shows them move.
+    /// Change a namespace while the cluster serves. A new `n` moves data in the background; `moim
+    /// status` shows the progress.
     Set(Change),
-    /// Delete a namespace with all that it holds.
+    /// Delete a namespace and all its keys.
     Delete(Deletion),
 }
 
@@ -36,9 +38,12 @@ enum Verb {
 struct Change {
     /// The namespace.
     name: String,
-    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one` or `n=seoul:3,oregon:2`.
+    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one` or
+    /// `n=seoul:3,oregon:2`.
     #[arg(value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, Value)>,
+    #[command(flatten)]
+    checks: Checks,
     #[command(flatten)]
     connection: Connection,
 }
@@ -47,14 +52,49 @@ struct Change {
 struct Deletion {
     /// The namespace.
     name: String,
-    /// Delete its keys and values for good. Without this nothing is done.
+    /// Confirm that all its keys are deleted for good. Without this flag, nothing is deleted.
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    checks: Checks,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Numbers and words as JSON has them: the node says which of them a setting takes.
+#[derive(Debug, Args)]
+struct Checks {
+    /// Check the change and print its effects, without making it.
+    #[arg(long)]
+    dry_run: bool,
+    /// Go ahead even if the change cannot finish.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Checks {
+    /// Returns the path of a request that changes a namespace.
+    fn path(&self, name: &str) -> String {
+        let flags =
+            [("dry_run", self.dry_run.then_some("true")), ("force", self.force.then_some("true"))];
+        super::path(&[b"namespaces", name.as_bytes()], &flags)
+    }
+}
+
+/// Prints the result of a dry run.
+fn show_plan(node: &Node, plan: &RingPlan) -> Ended {
+    if node.json() {
+        print::json(plan)?;
+    } else {
+        warn(&plan.warnings);
+        match plan.copies_moved {
+            0 => print::line("would move no data")?,
+            _ => print::line(&format!("would move {}", amount(plan)))?,
+        };
+    }
+    Ok(Ending::Done)
+}
+
+/// Parses `key=value` into a JSON value. The node checks whether the setting accepts that type.
 fn setting(text: &str) -> Result<(String, Value), String> {
     let (key, value) = text.split_once('=').ok_or("a setting has the form key=value")?;
     let value = match value {
@@ -76,24 +116,20 @@ impl Namespace {
     }
 }
 
-fn path_of(name: &str) -> String {
-    format!("/v1/namespaces/{}", moim_api::percent::encode(name.as_bytes()))
-}
-
 impl Change {
-    /// Makes a namespace, or changes one: each is refused where the other is meant.
+    /// Creates or changes a namespace. `create` fails if it exists, and `set` fails if it does not.
     fn apply(self, exists: bool) -> Ended {
         let node = Node::choose(&self.connection)?;
-        let (name, path) = (&self.name, path_of(&self.name));
-        let known = node.call(Call { path: path.clone(), ..Call::default() })?;
+        let (name, path) = (&self.name, super::path(&[b"namespaces", self.name.as_bytes()], &[]));
+        let known = node.call(Call { path, ..Call::default() })?;
         let problem = match (known.status, exists) {
             (200, false) => {
-                format!("there is a namespace '{name}': change it with `moim namespace set`")
+                format!("namespace '{name}' already exists: change it with `moim namespace set`")
             }
             (404, true) => {
-                format!("there is no namespace '{name}': make it with `moim namespace create`")
+                format!("there is no namespace '{name}': create it with `moim namespace create`")
             }
-            (200 | 404, _) => return self.put(&node, path),
+            (200 | 404, _) => return self.put(&node, self.checks.path(name)),
             _ => return Err(node.refused(&known)),
         };
         Err(node.as_asked(Trouble::failed(problem)))
@@ -103,11 +139,15 @@ impl Change {
         let settings: serde_json::Map<_, _> = self.settings.iter().cloned().collect();
         let body = Value::Object(settings).to_string().into_bytes();
         let reply = node.call(Call { method: Method::PUT, path, body, ..Call::default() })?;
-        let made: document::Namespace = node.document(&reply)?;
+        if self.checks.dry_run {
+            return show_plan(node, &node.document(&reply)?);
+        }
+        let made: ChangedNamespace = node.document(&reply)?;
         if node.json() {
             print::json(&made)?;
         } else {
-            show(&[made])?;
+            warn(&made.warnings);
+            show(&[made.namespace])?;
         }
         Ok(Ending::Done)
     }
@@ -116,14 +156,17 @@ impl Change {
 impl Deletion {
     fn apply(self) -> Ended {
         let node = Node::choose(&self.connection)?;
-        if !self.yes {
+        if !self.yes && !self.checks.dry_run {
             return Err(node.as_asked(Trouble::failed(format!(
-                "this deletes all that namespace '{}' holds, on all nodes: say --yes if you mean it",
+                "this deletes all keys of namespace '{}' on all nodes: add --yes to confirm",
                 self.name
             ))));
         }
-        let path = path_of(&self.name);
+        let path = self.checks.path(&self.name);
         let reply = node.call(Call { method: Method::DELETE, path, ..Call::default() })?;
+        if self.checks.dry_run {
+            return show_plan(&node, &node.document(&reply)?);
+        }
         if reply.status == 204 { Ok(Ending::Done) } else { Err(node.refused(&reply)) }
     }
 }
@@ -154,7 +197,8 @@ fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
-    // The last column is left out where it says nothing, so scripts that read the table of release 2 go on working.
+    // The last column is left out where it says nothing, so scripts that read the table of release
+    // 2 go on working.
     if namespaces.iter().all(|namespace| namespace.slots != "one") {
         for row in &mut rows {
             row.pop();

@@ -86,6 +86,7 @@ impl Nodes {
             print::json(&nodes)?;
         } else {
             print::raw(print::table(&addresses(&nodes)).as_bytes())?;
+            members::show_if_waiting(&node)?;
         }
         Ok(Ending::Done)
     }

@@ -9,11 +9,11 @@ use super::plan::Plan;
 use super::process::Seen;
 use super::state::{Home, State};
 use crate::Ended;
-use crate::client::members::{Change, ChangeKind, find, follow_join};
+use crate::client::members::{Change, ChangeKind, find, follow_join, warn};
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::print;
-use moim_api::document::{Nodes, RingChange};
+use moim_api::document::{Nodes, RingPlan};
 
 /// How long a node may take to be taken in.
 const JOIN_PATIENCE: Duration = Duration::from_mins(1);
@@ -36,8 +36,7 @@ pub(super) fn add(data: &Path) -> Ended {
     let lock = home.lock()?;
     let mut state = home.state()?;
     let host = someone(&state, None)?;
-    let (before, known): (RingChange, Nodes) =
-        (host.get("/v1/ring/change")?, host.get("/v1/nodes")?);
+    let known: Nodes = host.get("/v1/nodes")?;
     let number = state.plan.grow()?;
     state.plan.check_ports(number)?;
     let node = launch(&home, &state.plan, number)?;
@@ -59,7 +58,7 @@ pub(super) fn add(data: &Path) -> Ended {
         state.plan.address("http", number),
         launched[0].process.pid,
     ));
-    follow_join(host, &known, before.version)?;
+    follow_join(host, &known)?;
     print::note(&format!("node {number} has its share"));
     Ok(Ending::Done)
 }
@@ -94,7 +93,8 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
     // One that never joined, or has left before somebody looked, is no member.
     if let Ok(target) = find(&members, &state.plan.address("http", number)) {
         let mut change = Change::of(host, &members, target, kind);
-        plan(&mut change, kind)?;
+        let plan = plan(&mut change, kind)?;
+        warn(&plan.warnings);
         change.begin()?;
         mark_leaving(home, number)?;
         print::note(&format!(
@@ -123,14 +123,18 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
 }
 
 /// Looks whether the change can be. One that was killed a moment ago is not known to be down yet.
-fn plan(change: &mut Change, kind: ChangeKind) -> Result<(), Trouble> {
+fn plan(change: &mut Change, kind: ChangeKind) -> Result<RingPlan, Trouble> {
     let began = Instant::now();
     loop {
         match change.plan() {
-            Err(_) if kind == ChangeKind::Remove && began.elapsed() < DOWN_PATIENCE => {
+            Err(trouble)
+                if kind == ChangeKind::Remove
+                    && trouble.to_string().contains("is not down")
+                    && began.elapsed() < DOWN_PATIENCE =>
+            {
                 std::thread::sleep(LOOK);
             }
-            planned => return planned.map(|_plan| ()),
+            planned => return planned,
         }
     }
 }

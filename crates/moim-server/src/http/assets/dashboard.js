@@ -376,11 +376,11 @@ function change(change) {
   const done = change.copies - change.copies_left;
   $("change-words").textContent = moves
     ? `${members}${number(done)} of ${number(change.copies)} copies of partitions have arrived`
-    : `requested: ${change.asked.join(", ")}`;
+    : `queued: ${change.asked.join(", ")}`;
   $("change-bar").hidden = !moves;
   $("change-bar").max = Math.max(change.copies, 1);
   $("change-bar").value = done;
-  $("change-waits").textContent = change.waits_for ? `waits: ${change.waits_for}` : "";
+  $("change-waits").textContent = change.waits_for ? `${change.stalled ? "ALARM: the change is stuck; " : ""}waits: ${change.waits_for}` : "";
   const parts = change.nodes.filter((node) => node.role !== "stays" || node.left > 0);
   $("change-nodes").replaceChildren(...parts.map((node) => {
     const unit = node.role === "leaves" ? "objects to hand over" : "copies to receive";

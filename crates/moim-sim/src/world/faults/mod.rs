@@ -120,6 +120,7 @@ impl World {
             Fault::Leave => self.ask_to_leave(),
             Fault::Remove => self.lose_joiner(),
             Fault::Weight => self.weigh(node),
+            Fault::Cancel => self.cancel_changes(node),
             Fault::Copies => self.change_copies(),
             Fault::Namespace => self.change_namespace(),
             Fault::Upgrade => self.upgrade(lasts_us),

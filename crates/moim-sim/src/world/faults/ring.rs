@@ -1,5 +1,5 @@
-//! Changes the ring during a run: nodes join, leave, are removed, or change their weight. The
-//! founders always stay, so that the final checks have nodes to ask.
+//! Faults that change the ring: nodes join, leave, are lost or get another weight, and operators
+//! cancel those changes. Founders never leave, so that the final checks always have members to ask.
 
 use moim_core::NodeId;
 use moim_node::keyspace::META_FORMER_RECORD;
@@ -9,14 +9,14 @@ use moim_storage::Family;
 
 use super::Sequel;
 use crate::world::World;
-use crate::world::server::{Part, Server};
+use crate::world::server::{Doom, Part, Server};
 
-/// How long a node that is no member any more goes on, in microseconds: whoever runs it sees that it has left, lets its clients go
-/// elsewhere, tells it to stop, and gives it time to end what it has begun.
+/// How long a node keeps running after it has left. The operator notices, tells it to stop, and
+/// lets it finish.
 const PARTS_US: u64 = 1_000_000;
 const ENDS_US: u64 = 1_200_000;
 
-/// After how long somebody notices that a member is lost, and looks whether it is removed, in microseconds.
+/// How long the operator takes to notice that a member is lost, or to check on it again.
 const NOTICED_US: u64 = 700_000;
 
 impl World {
@@ -29,14 +29,14 @@ impl World {
         self.start(spare);
     }
 
-    /// Somebody asks a member to let one that has joined leave.
+    /// An operator asks for a node that has joined to leave.
     pub(super) fn ask_to_leave(&mut self) {
         if let Some(leaver) = self.pick_joiner() {
             self.ask_for_change("leaves", Change::Leave(self.servers[leaver].id()));
         }
     }
 
-    /// A member that has joined.
+    /// Picks a member that is not a founder.
     fn pick_joiner(&mut self) -> Option<usize> {
         let joiner = |&node: &usize| {
             self.servers[node].part == Part::Joiner && self.servers[node].is_member()
@@ -58,7 +58,7 @@ impl World {
         self.plan_sequel(NOTICED_US, Sequel::Remove(lost));
     }
 
-    /// Whoever runs the cluster has a lost member removed, and asks again until that is done.
+    /// An operator removes a lost member, and repeats the request until it is done.
     pub(super) fn ask_to_remove(&mut self, lost: usize) {
         let id = self.servers[lost].id();
         let latest = self.latest_record();
@@ -69,11 +69,36 @@ impl World {
         self.plan_sequel(NOTICED_US, Sequel::Remove(lost));
     }
 
-    /// A member is to own more or less.
+    /// An operator changes a member's weight.
     pub(in crate::world) fn weigh(&mut self, node: usize) {
         let weight = *self.chance.faults.pick(&[50, 100, 200]);
         let id: NodeId = self.servers[node].id();
         self.ask_for_change("weights", Change::Weight(id, weight));
+    }
+
+    /// An operator asks a member to cancel the running change and all queued ones.
+    pub(super) fn cancel_changes(&mut self, asked: usize) {
+        let Some(node) = &self.servers[asked].node else { return };
+        let Some(version) = node.record().map(|record| record.version) else { return };
+        let (is_running, is_queued) =
+            (node.has_cancellable_change(), !node.changes_asked().is_empty());
+        if is_running {
+            self.count_fault("running changes cancelled");
+        }
+        if is_queued {
+            self.count_fault("queued changes cancelled");
+        }
+        self.hand(asked, Input::ChangeRing(Change::Cancel(version)));
+    }
+
+    /// A node halts when its join is cancelled before it began. The operator restarts it later, and
+    /// it joins again.
+    pub(in crate::world) fn restart_cancelled_joiner(&mut self, node: usize) {
+        let server = &mut self.servers[node];
+        if server.part == Part::Joiner && server.doom.is_none() {
+            server.doom = Some(Doom::Stopping);
+            self.plan_sequel(NOTICED_US, Sequel::Replace(node));
+        }
     }
 
     pub(super) fn ask_for_change(&mut self, kind: &'static str, change: Change) {
@@ -85,7 +110,7 @@ impl World {
         }
     }
 
-    /// A node is no member any more.
+    /// Plans the shutdown of a node that is no longer a member.
     pub(in crate::world) fn leaves(&mut self, node: usize) {
         if self.servers[node].part != Part::Leaver {
             self.servers[node].part = Part::Leaver;
@@ -101,7 +126,7 @@ impl World {
     }
 
     pub(super) fn left(&mut self, node: usize) {
-        // What it took while it did not know that it had left it hands over first.
+        // The node first hands over the hints that it accepted before it learned that it had left.
         let is_needed =
             |node: &Node| node.stats().hints > 0 || node.removal().is_some_and(|it| !it.is_done);
         let server = &self.servers[node];

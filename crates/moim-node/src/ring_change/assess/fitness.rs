@@ -1,0 +1,66 @@
+//! Builds this node's report for the checks before a ring change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::NamespaceId;
+use moim_core::merkle::Place;
+use moim_core::ring::Partition;
+
+use crate::heat::Fitness;
+use crate::namespace::Namespace;
+use crate::ring_change::RingChange;
+use crate::turn::Turn;
+
+/// Keys are counted in at most this many of the node's partitions, which bounds the cost of a
+/// report.
+const SAMPLED_PARTITIONS_MAX: usize = 256;
+
+/// The number of places in each namespace from which object sizes are sampled.
+const SAMPLED_PLACES_MAX: usize = 8;
+
+impl RingChange {
+    /// Returns the facts about this node that other members check before a change.
+    pub(crate) fn fitness(&self, turn: &Turn) -> Fitness {
+        let (trees, owned) = (turn.store.trees(), turn.placement.owned().count() as u64);
+        let sampled = owned.clamp(1, SAMPLED_PARTITIONS_MAX as u64);
+        let mut keys = BTreeMap::<NamespaceId, u64>::new();
+        for place in places(turn) {
+            let count = trees.root(place, turn.now.wall_ms).count;
+            let is_whole =
+                turn.placement.policy(place.namespace).and_then(Namespace::only_slot).is_some();
+            let sum = keys.entry(place.namespace).or_default();
+            *sum = sum.saturating_add(count.saturating_mul(if is_whole { sampled } else { owned }));
+        }
+        Fitness {
+            is_filled: turn.copies.has_all() && turn.halted.is_none(),
+            has_vote: self.has_vote(turn) && turn.halted.is_none(),
+            disk_limit_percent: turn.options.disk_used_percent_max,
+            queued_changes: self.withdrawable(turn) as u64,
+            keys: keys.into_iter().map(|(namespace, sum)| (namespace, sum / sampled)).collect(),
+        }
+    }
+}
+
+/// Returns a few non-empty places of each namespace.
+pub(crate) fn sample_places(turn: &Turn) -> Vec<Place> {
+    let mut by_namespace = BTreeMap::<NamespaceId, Vec<Place>>::new();
+    for place in places(turn) {
+        by_namespace.entry(place.namespace).or_default().push(place);
+    }
+    by_namespace
+        .into_values()
+        .flat_map(|places| places.into_iter().take(SAMPLED_PLACES_MAX))
+        .collect()
+}
+
+/// Returns the non-empty places of the sampled partitions, and those of the namespaces with one
+/// slot.
+fn places(turn: &Turn) -> BTreeSet<Place> {
+    let Some(ring) = turn.placement.ring() else { return BTreeSet::new() };
+    let of = |partition: Partition| turn.store.trees().places(partition..=partition);
+    let sampled = turn.placement.owned().take(SAMPLED_PARTITIONS_MAX).flat_map(of);
+    let homes = turn.placement.namespaces().all().filter_map(|policy| {
+        of(ring.partitions().of(policy.only_slot()?)).find(|place| place.namespace == policy.id())
+    });
+    sampled.chain(homes).filter(|&place| turn.placement.owns_place(place)).collect()
+}

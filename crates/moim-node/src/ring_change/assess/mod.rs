@@ -1,0 +1,242 @@
+//! Checks a change before it starts.
+//!
+//! The checks compare the current record with the one that the change would produce, using a fresh
+//! report from each member ([`Survey`]). A change that would destroy data, or that cannot finish,
+//! gets a *refusal*, which the operator can override. A change that only lowers safety gets a
+//! *warning*. The node applies any valid change that it is given, so enforcing the result is up to
+//! the caller.
+//!
+//! | file | checks |
+//! |---|---|
+//! | `copies` | lost copies, fewer copies, unreachable levels, zones and data centres |
+//! | `room` | the disk space of the members that receive data |
+//! | `share` | whether a server's share can follow its new weight |
+//! | `fitness` | the report that this node gives to others |
+
+mod copies;
+mod fitness;
+mod room;
+mod share;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_core::ring::{Partition, Ring};
+use moim_core::{NamespaceId, NodeId};
+
+use super::waiting::{self, Obstacle};
+use super::{RingChange, plan};
+use crate::api::{HeatAnswer, Why};
+use crate::heat::HeatReport;
+use crate::membership::{Change, Record};
+use crate::namespace::{Namespace, Namespaces};
+use crate::status::{MovePlan, MoveProgress};
+use crate::turn::Turn;
+
+pub(crate) use fitness::sample_places;
+
+/// The most namespaces that one message names.
+const NAMED_MAX: usize = 3;
+
+/// The state of the members at the time of a request.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// Each member's report, or the reason that it did not answer.
+    pub reports: BTreeMap<NodeId, HeatAnswer>,
+    /// The mean size of an object in the namespaces that were sampled.
+    pub object_bytes: BTreeMap<NamespaceId, u64>,
+}
+
+/// The effects and risks of a change.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Assessment {
+    /// The copies that would move.
+    pub plan: MovePlan,
+    /// Their estimated size.
+    pub bytes: u64,
+    /// The reasons that the change would destroy data or could not finish.
+    pub refusals: Vec<String>,
+    /// The ways in which the change lowers safety or falls short of the request.
+    pub warnings: Vec<String>,
+    /// Whether one of the refusals is the lack of a majority.
+    pub lacks_majority: bool,
+    /// The number of partitions that have no live copy in at least one namespace, apart from the
+    /// removed members'.
+    pub partitions_without_copy: u64,
+    /// Whether it was verified that every write acknowledged by the removed members has a live copy
+    /// elsewhere.
+    pub is_data_elsewhere: bool,
+    /// Whether a member would receive enough data that the age of its disk figures matters.
+    pub depends_on_disk_space: bool,
+    /// For a change of weight, the server's fraction of all copies before and after.
+    pub share: Option<(f64, f64)>,
+    /// For a join, the figures of the new server's disk if its share does not fit.
+    joiner_lacks_room: Option<String>,
+}
+
+/// A change, with everything that the checks need to know about it.
+struct Proposal<'a> {
+    changes: &'a [Change],
+    /// The current record, and the one that would start the change.
+    before: &'a Record,
+    after: &'a Record,
+    namespaces_before: Namespaces,
+    namespaces_after: Namespaces,
+    survey: &'a Survey,
+    /// The progress of the change that is already running.
+    progress: &'a BTreeMap<NodeId, MoveProgress>,
+}
+
+/// Namespaces with the same placement and levels, before and after the change. They are checked
+/// together.
+struct Group<'a> {
+    /// The first one's policy. `before` is `None` if the change creates it.
+    before: Option<&'a Namespace>,
+    after: &'a Namespace,
+    all: Vec<&'a Namespace>,
+    /// The partitions in which they can have keys.
+    partitions: Vec<Partition>,
+}
+
+impl RingChange {
+    /// Assesses these changes, on top of the running and queued ones. Returns an error if one of
+    /// them is invalid.
+    pub(crate) fn assess(
+        &self,
+        changes: &[Change],
+        survey: &Survey,
+        turn: &Turn,
+    ) -> Result<Assessment, String> {
+        changes.iter().try_for_each(|change| Self::check(change, turn))?;
+        let record = turn.record().ok_or("this node belongs to no cluster yet")?;
+        let configured = turn.placement.configured();
+        // Queued changes of members are decided together with these, unless these cancel them.
+        let joins_queue = changes.iter().all(super::moves_members);
+        let queued =
+            self.asked.iter().filter(|it| super::moves_members(it) && !changes.contains(it));
+        let all: Vec<_> = queued.filter(|_| joins_queue).chain(changes).cloned().collect();
+        let after = plan::begun(record, configured, &all);
+        Ok(assess((record, after.as_ref()), configured, changes, survey, &self.progress))
+    }
+}
+
+fn assess(
+    (before, after): (&Record, Option<&Record>),
+    configured: &Namespaces,
+    changes: &[Change],
+    survey: &Survey,
+    progress: &BTreeMap<NodeId, MoveProgress>,
+) -> Assessment {
+    let after = after.unwrap_or(before);
+    let (namespaces_before, namespaces_after) =
+        (configured.in_record(before), configured.in_record(after));
+    let proposal =
+        Proposal { changes, before, after, namespaces_before, namespaces_after, survey, progress };
+    let groups = proposal.groups();
+    let mut found =
+        Assessment { plan: plan::moves(before, after, configured), ..Assessment::default() };
+    proposal.check_members(&mut found);
+    copies::check(&proposal, &groups, &mut found);
+    room::check(&proposal, &groups, &mut found);
+    share::check(&proposal, &mut found);
+    found
+}
+
+/// Returns the reason if the joining server's share does not fit on its disk.
+pub(super) fn joiner_lacks_room(
+    record: &Record,
+    configured: &Namespaces,
+    joins: &[Change],
+    survey: &Survey,
+) -> Option<String> {
+    let after = plan::begun(record, configured, joins)?;
+    assess((record, Some(&after)), configured, joins, survey, &BTreeMap::new()).joiner_lacks_room
+}
+
+/// Returns the ring that a record leads to.
+fn final_ring(record: &Record) -> &Ring {
+    record.next.as_ref().unwrap_or(&record.ring)
+}
+
+impl Proposal<'_> {
+    fn report(&self, node: NodeId) -> Option<&HeatReport> {
+        self.survey.reports.get(&node)?.as_deref().ok()
+    }
+
+    /// Returns the members that the change removes.
+    fn removed(&self) -> BTreeSet<NodeId> {
+        let removed = self.changes.iter().filter_map(|change| match change {
+            Change::Remove(node) => Some(*node),
+            _ => None,
+        });
+        removed.collect()
+    }
+
+    /// Checks that the change can be decided, and that the members that it waits for are up.
+    fn check_members(&self, found: &mut Assessment) {
+        let cannot_vote = |node| match self.survey.reports.get(&node) {
+            Some(Ok(report)) => report.fitness.as_ref().is_some_and(|it| !it.has_vote),
+            answer => matches!(answer, Some(Err(Why::Unreachable))),
+        };
+        if let Some(obstacle) = waiting::no_majority(self.before, cannot_vote) {
+            found.lacks_majority = true;
+            return found.refusals.push(obstacle.to_string());
+        }
+        if self.after.next.is_none()
+            || (self.before.next.is_some() && self.after.next == self.before.next)
+        {
+            return;
+        }
+        for info in plan::awaited(self.after).into_iter().filter_map(|it| self.after.member(it)) {
+            let warning = match self.survey.reports.get(&info.member.node) {
+                Some(Err(Why::Unreachable)) => {
+                    format!("the change cannot finish while {}", Obstacle::Down(info.clone()))
+                }
+                Some(Err(_)) => format!(
+                    "{} did not answer, so its disk was not checked, and the change will wait for it",
+                    waiting::name(info)
+                ),
+                Some(Ok(report)) if report.fitness.as_ref().is_some_and(|it| !it.is_filled) => {
+                    Obstacle::Refilling(info.clone()).to_string()
+                }
+                _ => continue,
+            };
+            found.warnings.push(warning);
+        }
+    }
+
+    fn groups(&self) -> Vec<Group<'_>> {
+        let all_partitions = self.before.ring.partitions();
+        let mut groups = BTreeMap::new();
+        for after in self.namespaces_after.all() {
+            let before = self.namespaces_before.get(after.id());
+            let home = after.only_slot().map(|slot| all_partitions.of(slot));
+            let policy = |it: &Namespace| {
+                (it.n.clone(), it.next_n.clone(), it.r.to_string(), it.w.to_string())
+            };
+            let group =
+                groups.entry((home, before.map(policy), policy(after))).or_insert_with(|| {
+                    let partitions =
+                        home.map_or_else(|| all_partitions.all().collect(), |home| vec![home]);
+                    Group { before, after, all: Vec::new(), partitions }
+                });
+            group.all.push(after);
+        }
+        groups.into_values().collect()
+    }
+}
+
+impl Group<'_> {
+    /// Names the namespaces for a message.
+    fn name(&self) -> String {
+        let names: Vec<_> =
+            self.all.iter().take(NAMED_MAX).map(|it| format!("'{}'", it.name)).collect();
+        match (self.all.len(), names.join(", ")) {
+            (1, name) => format!("namespace {name}"),
+            (..=NAMED_MAX, names) => format!("namespaces {names}"),
+            (count, names) => format!("namespaces {names} and {} more", count - NAMED_MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! Cancels changes of the ring.
+//!
+//! A running change is cancelled by a record without the next ring ([`super::plan`]). That is safe
+//! at any time, because the current owners keep their data and receive every write until the change
+//! ends. It needs a majority, like any other record.
+//!
+//! A queued change exists only in the memory of the node that was asked, so it is withdrawn by a
+//! message and needs no majority. A node that is waiting to join receives the same message and
+//! stops, or it would ask again.
+
+use super::{RingChange, plan, waiting};
+use crate::membership::{Change, FeatureLevel};
+use crate::message::Message;
+use crate::turn::Turn;
+
+impl RingChange {
+    /// Withdraws the queued changes of all reachable nodes, and queues the cancellation of the
+    /// running change.
+    pub(super) fn cancel(&mut self, version: u64, turn: &mut Turn) {
+        self.withdraw(turn);
+        for peer in turn.peers.connected() {
+            if turn.peers.speaks(peer, FeatureLevel::STEPS.protocol()) {
+                turn.send_plain(peer, Message::Withdraw);
+            }
+        }
+        if waiting::can_vote(turn) {
+            self.ask(Change::Cancel(version), turn);
+        }
+    }
+
+    /// Drops this node's queued changes of the ring.
+    pub(crate) fn withdraw(&mut self, turn: &Turn) {
+        let before = self.asked.len();
+        self.asked.retain(|change| !is_withdrawable(change, turn));
+        if self.asked.len() < before {
+            self.attempt = None;
+        }
+    }
+
+    /// Returns the number of queued changes that [`Self::withdraw`] would drop.
+    pub(super) fn withdrawable(&self, turn: &Turn) -> usize {
+        self.asked.iter().filter(|change| is_withdrawable(change, turn)).count()
+    }
+
+    /// Whether this node has asked to join a cluster and is not in its record yet.
+    pub(crate) fn is_waiting_to_join(&self, turn: &Turn) -> bool {
+        turn.joins() && self.joining.is_some()
+    }
+
+    /// Whether a change is running that can be cancelled. Removals cannot.
+    pub(crate) fn is_cancellable(turn: &Turn) -> bool {
+        turn.record().is_some_and(plan::is_cancellable)
+    }
+}
+
+/// Whether a queued change would move data.
+fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
+    match change {
+        Change::Join(_) | Change::Leave(_) | Change::Remove(_) | Change::Weight(..) => true,
+        Change::Define(policy) => {
+            turn.placement.policy(policy.id()).is_some_and(|known| known.n != policy.n)
+        }
+        Change::Disk(..)
+        | Change::Delete(_)
+        | Change::OneSlot(_)
+        | Change::Raise(_)
+        | Change::Cancel(_) => false,
+    }
+}

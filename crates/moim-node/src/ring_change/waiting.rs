@@ -1,0 +1,323 @@
+//! Explains why a queued or running change makes no progress, and what the operator can do about
+//! it.
+//!
+//! Every node derives this from its own connections and from the progress that members report.
+//! Nothing here affects the change itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use moim_core::NodeId;
+
+use super::join::Room;
+use super::{RingChange, plan};
+use crate::membership::{Change, MemberInfo, RING_CHANGES_SINCE, Record};
+use crate::status::{MemberState, MoveProgress, PeerState, STALLED_MS};
+use crate::turn::Turn;
+
+/// A member that has not been heard from since this node started counts as down after being
+/// unreachable for this long.
+const UNKNOWN_MS: u64 = 10_000;
+
+/// A member is named as an obstacle when it has not answered, or has finished no partition, for
+/// this long.
+const NOTICE_MS: u64 = 5_000;
+
+/// The alarm is raised when a change has been blocked for this long.
+const ALARM_MS: u64 = 10_000;
+
+/// The most nodes that one message lists.
+const LISTED_MAX: usize = 5;
+
+/// The reasons that a change is not progressing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Waiting {
+    /// The obstacles, most important first. Empty if no change is blocked.
+    pub obstacles: Vec<Obstacle>,
+    /// Whether the change has been blocked for long enough to raise the alarm.
+    pub is_stalled: bool,
+}
+
+/// One reason that a change waits. It displays as a sentence that includes the remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Too few voters answer to decide the next record.
+    NoMajority {
+        /// The number of members with a vote.
+        voters: usize,
+        /// The voters that are down or cannot vote.
+        missing: Vec<MemberInfo>,
+    },
+    /// The change needs this member, which is down.
+    Down(MemberInfo),
+    /// This member runs a version without ring changes.
+    OldVersion(MemberInfo),
+    /// This member cannot store the data that moves to it.
+    DiskFull(MemberInfo),
+    /// This member must finish its refill first.
+    Refilling(MemberInfo),
+    /// This node does not ask to join, because its share does not fit on its disk. The text has the
+    /// figures.
+    NoRoomToJoin(String),
+    /// A majority answers, but has not decided on a queued change.
+    Undecided,
+    /// These members are unfinished, and no member has reported progress for [`STALLED_MS`].
+    NoProgress(Vec<MemberInfo>),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoMajority { voters, missing } => write!(
+                f,
+                "there is no majority: {} of {voters} members can vote, and {} are needed (missing: {}). Start the missing \
+                 members, or if they are lost for good, run `moim cluster recover`",
+                voters - missing.len(),
+                voters / 2 + 1,
+                list(missing)
+            ),
+            Self::Down(info) => write!(
+                f,
+                "{} is down: start it, or if it is gone for good, run `moim node remove {}`",
+                name(info),
+                info.member.node
+            ),
+            Self::OldVersion(info) => write!(
+                f,
+                "{} runs a version of Moim that cannot change the ring: upgrade it, or run `moim node cancel`",
+                name(info)
+            ),
+            Self::DiskFull(info) => write!(
+                f,
+                "the disk of {} is full: free space on it, add a server (`moim node add`), or run `moim node cancel`",
+                name(info)
+            ),
+            Self::Refilling(info) => write!(
+                f,
+                "{} is refilling after data loss: the change continues when the refill is done (see `moim status`)",
+                name(info)
+            ),
+            Self::NoRoomToJoin(figures) => write!(
+                f,
+                "this server does not join, because it {figures}. Free space, or restart it with a lower --weight, or insist \
+                 with --set node.force_join=true"
+            ),
+            Self::Undecided => f.write_str(
+                "the members have not agreed on the change, and a member with a new or full disk cannot vote: run `moim \
+                 doctor`, or withdraw the change with `moim node cancel`",
+            ),
+            Self::NoProgress(unfinished) if unfinished.is_empty() => f.write_str(
+                "all data has moved, but the members have not agreed to end the change, and a member with a new or full \
+                 disk cannot vote: run `moim doctor`",
+            ),
+            Self::NoProgress(unfinished) => write!(
+                f,
+                "no data has moved for over {} s (unfinished: {}): run `moim doctor` to check disks, clocks and links, or \
+                 run `moim node cancel`",
+                STALLED_MS / 1_000,
+                list(unfinished)
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown: Vec<_> =
+            self.obstacles.iter().take(LISTED_MAX).map(ToString::to_string).collect();
+        f.write_str(&shown.join("; "))?;
+        match self.obstacles.len() - shown.len() {
+            0 => Ok(()),
+            more => write!(f, "; and {more} more"),
+        }
+    }
+}
+
+/// Names a member for an operator.
+pub(super) fn name(info: &MemberInfo) -> String {
+    format!("node {} at {}", info.member.node, info.peer_address)
+}
+
+/// Names the first few of these members.
+pub(super) fn list(members: &[MemberInfo]) -> String {
+    let names: Vec<_> = members.iter().take(LISTED_MAX).map(name).collect();
+    match members.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
+}
+
+/// Returns the members that gossip reports as down, and those that have been unreachable since this
+/// node started.
+pub(crate) fn down_members(turn: &Turn) -> BTreeSet<NodeId> {
+    let mono_ms = turn.now.mono_ms;
+    let was_never_reached = |node| {
+        turn.peers.get(node).is_some_and(|peer| {
+            peer.state() == PeerState::Unreachable && mono_ms >= peer.since_mono_ms + UNKNOWN_MS
+        })
+    };
+    let views = turn.gossip.views(mono_ms).into_iter();
+    let down = views.filter(|view| match view.state {
+        MemberState::Unknown => was_never_reached(view.info.member.node),
+        state => state == MemberState::Down,
+    });
+    down.map(|view| view.info.member.node).collect()
+}
+
+/// Whether this node is connected to a majority of the voters, and all of them support ring
+/// changes.
+pub(super) fn can_vote(turn: &Turn) -> bool {
+    let is_away = |node| node != turn.own() && !turn.peers.is_connected(node);
+    turn.peers.speak_since(RING_CHANGES_SINCE)
+        && turn.record().is_some_and(|record| no_majority(record, is_away).is_none())
+}
+
+/// Returns the obstacle if the voters that are not missing are no majority.
+pub(super) fn no_majority(
+    record: &Record,
+    is_missing: impl Fn(NodeId) -> bool,
+) -> Option<Obstacle> {
+    let voters = record.ring.members().len();
+    let missing = record.ring.members().iter().filter(|member| is_missing(member.node));
+    let missing: Vec<_> = missing.filter_map(|it| record.member(it.node).cloned()).collect();
+    (voters - missing.len() <= voters / 2).then_some(Obstacle::NoMajority { voters, missing })
+}
+
+/// The times at which a pending change last made progress.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// The version of the record that the other fields refer to.
+    version: u64,
+    /// When the change appeared, or any member last reported progress. `None` while no change is
+    /// pending.
+    progressed_mono_ms: Option<u64>,
+    /// Each member's last report, and when its number of unfinished partitions last changed.
+    members: BTreeMap<NodeId, (MoveProgress, u64)>,
+    /// Since when there has been an obstacle that needs an operator.
+    blocked_mono_ms: Option<u64>,
+}
+
+impl RingChange {
+    /// Returns the reasons that the pending change waits, if there is one.
+    pub(crate) fn waiting(&self, turn: &Turn) -> Waiting {
+        let obstacles = self.obstacles(turn);
+        let is_old = |since: u64| turn.now.mono_ms >= since + ALARM_MS;
+        let is_stalled = !obstacles.is_empty() && self.watch.blocked_mono_ms.is_some_and(is_old);
+        Waiting { obstacles, is_stalled }
+    }
+
+    /// Notes which members have made progress since the last tick.
+    pub(super) fn watch_progress(&mut self, turn: &Turn) {
+        let (mono_ms, version) = (turn.now.mono_ms, turn.placement.version());
+        let is_pending = self.pending_record(turn).is_some();
+        if !is_pending || self.watch.version != version {
+            self.watch = Watch { version, ..Watch::default() };
+        }
+        if !is_pending {
+            return;
+        }
+        let watch = &mut self.watch;
+        let progressed_ms = watch.progressed_mono_ms.get_or_insert(mono_ms);
+        for (&node, &now) in &self.progress {
+            let (before, finished_ms) = watch.members.entry(node).or_insert((now, mono_ms));
+            if now.left != before.left {
+                *finished_ms = mono_ms;
+            }
+            if now.left < before.left || now.bytes > before.bytes {
+                *progressed_ms = mono_ms;
+            }
+            *before = now;
+        }
+        // A refill ends by itself, and has an alarm of its own.
+        let is_blocked =
+            self.obstacles(turn).iter().any(|it| !matches!(it, Obstacle::Refilling(_)));
+        self.watch.blocked_mono_ms =
+            is_blocked.then(|| self.watch.blocked_mono_ms.unwrap_or(mono_ms));
+    }
+
+    /// Returns the record that a queued or running change applies to. A joiner uses the one that it
+    /// was sent.
+    fn pending_record<'a>(&'a self, turn: &'a Turn) -> Option<&'a Record> {
+        if turn.halted.is_some() || turn.has_left() {
+            return None;
+        }
+        let Some(record) = turn.record() else {
+            return self.joining.as_ref().map(|joining| &*joining.record);
+        };
+        (record.next.is_some() || self.has_queued()).then_some(record)
+    }
+
+    fn has_queued(&self) -> bool {
+        self.asked.iter().any(|change| !matches!(change, Change::Disk(..)))
+    }
+
+    fn obstacles(&self, turn: &Turn) -> Vec<Obstacle> {
+        let Some(record) = self.pending_record(turn) else { return Vec::new() };
+        let mono_ms = turn.now.mono_ms;
+        if let Some(Room::Lacking(figures, _)) =
+            self.joining.as_ref().filter(|_| turn.joins()).map(|it| &it.room)
+        {
+            return vec![Obstacle::NoRoomToJoin(figures.clone())];
+        }
+        let down = down_members(turn);
+        let is_away = |node: NodeId| match turn.peers.get(node) {
+            _ if node == turn.own() => false,
+            Some(peer) => {
+                let is_silent = peer.state() != PeerState::Up;
+                down.contains(&node) || (is_silent && mono_ms >= peer.since_mono_ms + NOTICE_MS)
+            }
+            None => self.joining.as_ref().is_some_and(|it| mono_ms >= it.since_mono_ms + NOTICE_MS),
+        };
+        if let Some(obstacle) = no_majority(record, is_away) {
+            return vec![obstacle];
+        }
+        let old = record
+            .members
+            .iter()
+            .filter(|it| !turn.peers.speaks(it.member.node, RING_CHANGES_SINCE));
+        let mut obstacles: Vec<_> = old.cloned().map(Obstacle::OldVersion).collect();
+        let is_running = record.next.is_some() && turn.record().is_some();
+        let awaited = plan::awaited(record).into_iter().filter(|_| is_running);
+        let awaited: Vec<_> = awaited.filter_map(|node| record.member(node)).collect();
+        for &info in &awaited {
+            if is_away(info.member.node) {
+                obstacles.push(Obstacle::Down(info.clone()));
+            } else {
+                obstacles.extend(self.reported_obstacle(info, record, mono_ms));
+            }
+        }
+        let idle_ms = self.watch.progressed_mono_ms.map_or(0, |since| mono_ms - since);
+        if obstacles.is_empty() && is_running && idle_ms >= STALLED_MS {
+            let is_done = |node| self.progress.get(&node).is_some_and(|it| it.left == 0);
+            let unfinished = awaited.into_iter().filter(|info| !is_done(info.member.node));
+            obstacles.push(Obstacle::NoProgress(unfinished.cloned().collect()));
+        } else if obstacles.is_empty() && !is_running && idle_ms >= ALARM_MS {
+            obstacles.push(Obstacle::Undecided);
+        }
+        obstacles
+    }
+
+    /// Returns the obstacle that a live member's progress reports show.
+    fn reported_obstacle(
+        &self,
+        info: &MemberInfo,
+        record: &Record,
+        mono_ms: u64,
+    ) -> Option<Obstacle> {
+        let is_stuck = |(progress, finished_ms): &(MoveProgress, u64)| {
+            progress.left > 0 && mono_ms >= finished_ms + NOTICE_MS
+        };
+        let stays = |node: NodeId| record.next.as_ref().is_some_and(|it| it.member(node).is_some());
+        let reported = self.watch.members.get(&info.member.node)?;
+        // A leaving member cannot hand its hints to an owner whose disk is full.
+        let is_leaver_stuck =
+            || self.watch.members.iter().any(|(&node, it)| !stays(node) && is_stuck(it));
+        if reported.0.is_disk_full
+            && stays(info.member.node)
+            && (is_stuck(reported) || is_leaver_stuck())
+        {
+            return Some(Obstacle::DiskFull(info.clone()));
+        }
+        (reported.0.is_refilling && is_stuck(reported)).then(|| Obstacle::Refilling(info.clone()))
+    }
+}

@@ -1,0 +1,245 @@
+//! `moim node add`: prints the command that starts a new server, and waits for the server to join.
+
+use std::net::{IpAddr, SocketAddr};
+
+use clap::Args;
+use moim_api::document::{self, Nodes, RingPlan};
+use serde::Serialize;
+
+use super::{amount, follow_join, warn};
+use crate::Ended;
+use crate::client::node::Node;
+use crate::client::path;
+use crate::ending::Ending;
+use crate::options::Connection;
+use crate::print;
+
+/// The number of members that the command names. One is enough, but it may be down.
+const HOSTS_MAX: usize = 3;
+
+/// The name of a data centre or zone that was not configured.
+pub(super) const UNNAMED: &str = "default";
+
+/// `moim node add`.
+#[derive(Debug, Args)]
+pub(super) struct Add {
+    /// The new server's capacity relative to the others. The default is 100.
+    #[arg(long, value_name = "W", value_parser = clap::value_parser!(u32).range(1..))]
+    weight: Option<u32>,
+    /// Print the command and what would move, and do not wait for the server.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the command even if the cluster cannot accept a server now.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// What `node add --json` prints.
+#[derive(Serialize)]
+struct HowToAdd {
+    command: String,
+    plan: RingPlan,
+}
+
+impl Add {
+    pub(super) fn run(self) -> Ended {
+        let node = Node::choose(&self.connection)?;
+        let weight = self.weight.map(|weight| weight.to_string());
+        let parameters = [("weight", weight.as_deref()), ("force", self.force.then_some("true"))];
+        let mut plan: RingPlan = node.get(&path(&[b"ring", b"plan"], &parameters))?;
+        let nodes: Nodes = node.get("/v1/nodes")?;
+        let namespaces: document::Namespaces = node.get("/v1/namespaces")?;
+        if plan.credentials.is_none() && node.password().is_some() {
+            // Release 2 does not report its credentials, but this command needed a password.
+            let password_file = Some(String::new());
+            plan.credentials =
+                Some(document::Credentials { password_file, peer_secret_file: None });
+        }
+        let credentials = credentials(&plan, is_local(&nodes));
+        let command = command(&nodes, &namespaces, self.weight) + &credentials + &place(&nodes);
+        if node.json() {
+            print::json(&HowToAdd { command, plan })?;
+            return Ok(Ending::Done);
+        }
+        warn(&plan.warnings);
+        print::line(&format!("Run this on the machine of the new server:\n\n  {command}\n"))?;
+        for (placeholder, secret) in [("PASSWORD_FILE", "password"), ("SECRET_FILE", "peer secret")]
+        {
+            if credentials.contains(placeholder) {
+                print::line(&format!(
+                    "{placeholder} is a file that contains the cluster's {secret}."
+                ))?;
+            }
+        }
+        print::line(&format!("It would get {}.", amount(&plan)))?;
+        if self.dry_run {
+            return Ok(Ending::Done);
+        }
+        print::note("Waiting for it; Ctrl-C does not stop the change.");
+        let after = follow_join(node, &nodes)?;
+        print::line(&format!(
+            "{} members have their share (there were {})",
+            after.members_after,
+            nodes.nodes.len()
+        ))?;
+        Ok(Ending::Done)
+    }
+}
+
+/// Selects one of a member's addresses.
+type AddressOf = fn(&document::Addresses) -> &String;
+
+/// Whether all members are on this machine. The new server is then on it too.
+fn is_local(nodes: &Nodes) -> bool {
+    nodes
+        .nodes
+        .iter()
+        .all(|it| it.addresses.peer.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback()))
+}
+
+/// Returns the command that starts a joining server, without its credentials and location.
+pub(crate) fn command(
+    nodes: &Nodes,
+    namespaces: &document::Namespaces,
+    weight: Option<u32>,
+) -> String {
+    let mut up: Vec<_> = nodes.nodes.iter().filter(|it| it.state == "up").collect();
+    up.dedup_by_key(|it| &it.addresses.http);
+    let hosts: Vec<_> = up.iter().take(HOSTS_MAX).map(|it| it.addresses.peer.as_str()).collect();
+    let mut words = vec![format!("moim server --data DIR --join {}", hosts.join(","))];
+    let is_local = is_local(nodes);
+    let listeners: [(&str, u16, AddressOf); 4] = [
+        ("redis", 6379, |it| &it.redis),
+        ("cluster", 6479, |it| &it.cluster),
+        ("http", 7379, |it| &it.http),
+        ("peer", 8379, |it| &it.peer),
+    ];
+    for (name, usual, of) in listeners {
+        let ports = nodes.nodes.iter().filter_map(|it| of(&it.addresses).rsplit_once(':'));
+        let last = ports.filter_map(|(_, port)| port.parse::<u16>().ok()).max();
+        let port = last.filter(|_| is_local).map_or(usual, |last| last.saturating_add(1));
+        let host = if is_local { IpAddr::from([127, 0, 0, 1]) } else { IpAddr::from([0; 4]) };
+        words.push(format!("--listen-{name} {host}:{port}"));
+    }
+    if !is_local {
+        words.push("--advertise ITS_ADDRESS".to_owned());
+    }
+    words.extend(weight.map(|weight| format!("--weight {weight}")));
+    if let Some(configured) = &namespaces.configured {
+        words.extend(configured.iter().map(namespace));
+    } else {
+        let named = namespaces.namespaces.iter().filter(|it| it.name.parse::<u8>().is_err());
+        words.extend(named.map(namespace));
+    }
+    words.join(" ")
+}
+
+/// Returns the flags that pass the cluster's password and peer secret. On the members' machine they
+/// name the members' files.
+fn credentials(plan: &RingPlan, is_local: bool) -> String {
+    let file = |path: &str, placeholder: &str| {
+        if !is_local || path.is_empty() {
+            placeholder.to_owned()
+        } else if path.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
+            path.to_owned()
+        } else {
+            format!("'{}'", path.replace('\'', r"'\''"))
+        }
+    };
+    let password = match plan.credentials.as_ref().map(|it| &it.password_file) {
+        Some(Some(path)) => format!(" --password-file {}", file(path, "PASSWORD_FILE")),
+        _ if is_local => String::new(),
+        // A server refuses to listen beyond its machine without a password, unless this is set.
+        Some(None) => " --set node.allow_insecure=true".to_owned(),
+        // Release 2 does not report its credentials.
+        None => " --password-file PASSWORD_FILE".to_owned(),
+    };
+    let secret = plan.credentials.as_ref().and_then(|it| it.peer_secret_file.as_ref());
+    password
+        + &secret.map_or(String::new(), |path| {
+            format!(" --set node.peer_secret_file={}", file(path, "SECRET_FILE"))
+        })
+}
+
+/// Returns placeholders for the data centre and zone if the members use them. A server cannot
+/// change either after joining.
+fn place(nodes: &Nodes) -> String {
+    let is_said = |of: fn(&document::Node) -> &str| nodes.nodes.iter().any(|it| of(it) != UNNAMED);
+    let dc = if is_said(|it| &it.dc) { " --dc DC" } else { "" };
+    let zone = if is_said(|it| &it.zone) { " --zone ZONE" } else { "" };
+    format!("{dc}{zone}")
+}
+
+/// Returns the flag that defines a namespace.
+fn namespace(it: &document::Namespace) -> String {
+    let document::Namespace { name, n, r, w, conflict, sloppy, .. } = it;
+    let mut text =
+        format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}");
+    let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
+    for (key, value) in
+        [("ttl_ms", it.ttl_ms), ("max_ttl_ms", it.max_ttl_ms), ("max_pair_bytes", pair_bytes)]
+    {
+        text.extend(value.map(|value| format!(",{key}={value}")));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::three;
+    use super::*;
+
+    #[test]
+    fn the_command_passes_the_password_and_the_secret() {
+        let flags = |password: Option<&str>, secret: Option<&str>, is_local| {
+            let (password_file, peer_secret_file) =
+                (password.map(str::to_owned), secret.map(str::to_owned));
+            let credentials = Some(document::Credentials { password_file, peer_secret_file });
+            super::credentials(&RingPlan { credentials, ..RingPlan::default() }, is_local)
+        };
+        assert_eq!(flags(None, None, true), "");
+        assert_eq!(flags(None, None, false), " --set node.allow_insecure=true");
+        assert_eq!(flags(Some("/etc/pw"), None, true), " --password-file /etc/pw");
+        assert_eq!(flags(Some(""), None, true), " --password-file PASSWORD_FILE");
+        assert_eq!(flags(None, Some("/it's"), true), r" --set node.peer_secret_file='/it'\''s'");
+        let both = " --password-file PASSWORD_FILE --set node.peer_secret_file=SECRET_FILE";
+        assert_eq!(flags(Some("/etc/pw"), Some("/etc/secret"), false), both);
+    }
+
+    #[test]
+    fn a_new_server_is_told_where_the_others_are() {
+        let carts = document::Namespace {
+            name: "carts".to_owned(),
+            n: document::Copies::Anywhere(3),
+            next_n: None,
+            r: "QUORUM".to_owned(),
+            w: "QUORUM".to_owned(),
+            conflict: "siblings".to_owned(),
+            mode: "available".to_owned(),
+            slots: "by-key".to_owned(),
+            sloppy: false,
+            ttl_ms: None,
+            max_ttl_ms: None,
+            max_pair_bytes: 1,
+        };
+        let mut namespaces = document::Namespaces { namespaces: vec![carts], configured: None };
+        let mut nodes = three();
+        let here = command(&nodes, &namespaces, Some(200));
+        assert!(here.contains("--join 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003 "), "{here}");
+        assert!(here.contains("--listen-redis 127.0.0.1:7004"), "{here}");
+        assert!(here.ends_with(
+            "--weight 200 --namespace carts:conflict=siblings,sloppy=false,n=3,r=QUORUM,w=QUORUM,max_pair_bytes=1"
+        ));
+        assert_eq!(place(&nodes), "");
+        // It was made while the cluster served: the new server hears of it from the others.
+        namespaces.configured = Some(Vec::new());
+        assert!(command(&nodes, &namespaces, None).ends_with("--listen-peer 127.0.0.1:9004"));
+        nodes.nodes[1].zone = "b".to_owned();
+        assert_eq!(place(&nodes), " --zone ZONE");
+        nodes.nodes[1].addresses.peer = "db2:8379".to_owned();
+        let elsewhere = command(&nodes, &namespaces, None);
+        assert!(elsewhere.contains("--listen-peer 0.0.0.0:8379 --advertise"), "{elsewhere}");
+    }
+}

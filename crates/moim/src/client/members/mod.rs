@@ -1,0 +1,225 @@
+//! `moim node add|leave|remove|weight|cancel`: grows and shrinks the cluster while it serves.
+//!
+//! The members carry out a change by themselves. These commands request it and show its progress,
+//! so interrupting a command does not stop the change, and running the command again resumes the
+//! display.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `add` | the command line for a new server |
+//! | `change` | requesting a leave, removal or weight, and following it to its end |
+//! | `cancel` | cancelling running and queued changes |
+//! | `progress` | the text for plans and progress |
+
+mod add;
+mod cancel;
+mod change;
+mod progress;
+
+use clap::{Args, Subcommand};
+use moim_api::document::{self, Nodes};
+
+use super::node::Node;
+use crate::Ended;
+use crate::ending::{Ending, Trouble};
+use crate::options::Connection;
+use crate::print;
+
+pub(crate) use add::command;
+pub(crate) use change::{Change, ChangeKind, follow_join};
+pub(crate) use progress::{amount, bar, show_if_waiting, warn};
+
+/// `moim node`.
+#[derive(Debug, Args)]
+pub(crate) struct Members {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Print the command that starts a new server, and show the server receiving its share.
+    ///
+    /// The cluster needs no preparation: a server joins as soon as it starts. With --json, this
+    /// prints the command and does not wait.
+    Add(add::Add),
+    /// Make a running server hand over its data and exit.
+    ///
+    /// Once begun, the change continues without this command.
+    Leave(Named),
+    /// Remove a server that is lost for good, and copy its partitions from their other owners.
+    ///
+    /// Once begun, the change continues without this command, and cannot be cancelled.
+    Remove(Named),
+    /// Change a server's share of the data.
+    ///
+    /// Once begun, the change continues without this command.
+    Weight(Weigh),
+    /// Cancel the running join, leave, or change of weight or copies, and all queued changes.
+    ///
+    /// No data is lost, because the current owners keep theirs until a change ends. A server that
+    /// was joining stops.
+    Cancel(cancel::Cancel),
+}
+
+/// `moim node leave` and `remove`.
+#[derive(Debug, Args)]
+struct Named {
+    /// A node's id, a prefix of the id, or one of its addresses. The command applies to all nodes
+    /// of that server.
+    node: String,
+    #[command(flatten)]
+    how: How,
+}
+
+/// `moim node weight`.
+#[derive(Debug, Args)]
+struct Weigh {
+    /// A node's id, a prefix of the id, or one of its addresses. The command applies to all nodes
+    /// of that server.
+    node: String,
+    /// The server's capacity relative to the others. Servers start with 100 by default.
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    weight: u32,
+    #[command(flatten)]
+    how: How,
+}
+
+#[derive(Debug, Args)]
+struct How {
+    /// Check the change and print what would move, without starting it.
+    #[arg(long)]
+    dry_run: bool,
+    /// Go ahead even if the change would destroy data or cannot finish.
+    #[arg(long)]
+    force: bool,
+    /// Request the change and do not wait for it to finish.
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Members {
+    pub(crate) fn run(self) -> Ended {
+        match self.what {
+            What::Add(add) => add.run(),
+            What::Leave(Named { node, how }) => how.ask(&node, ChangeKind::Leave),
+            What::Remove(Named { node, how }) => how.ask(&node, ChangeKind::Remove),
+            What::Weight(Weigh { node, weight, how }) => how.ask(&node, ChangeKind::Weight(weight)),
+            What::Cancel(cancel) => cancel.run(),
+        }
+    }
+}
+
+impl How {
+    fn ask(&self, named: &str, kind: ChangeKind) -> Ended {
+        let asked = Node::choose(&self.connection)?;
+        let json = asked.json();
+        let nodes: Nodes = asked.get("/v1/nodes")?;
+        let target = find(&nodes, named).map_err(|trouble| asked.as_asked(trouble))?;
+        let mut change = Change::of(asked, &nodes, target, kind).forced(self.force);
+        let plan = change.plan()?;
+        if !json {
+            warn(&plan.warnings);
+        }
+        if self.dry_run {
+            if json {
+                print::json(&plan)?;
+            } else {
+                print::line(&format!("would move {}", amount(&plan)))?;
+            }
+            return Ok(Ending::Done);
+        }
+        let mut last = change.begin()?;
+        if !self.detach {
+            if !json {
+                print::note(&format!("moving {}; Ctrl-C does not stop the change", amount(&plan)));
+            }
+            last = document::RingChange { warnings: last.warnings, ..change.follow()? };
+        }
+        match json {
+            true => print::json(&last)?,
+            false if self.detach => print::line("requested; `moim status` shows the progress")?,
+            false => print::line(&change.outcome()?)?,
+        };
+        Ok(Ending::Done)
+    }
+}
+
+/// Finds a member by its id, one of its addresses, or a prefix of its id.
+pub(crate) fn find<'a>(nodes: &'a Nodes, named: &str) -> Result<&'a document::Node, Trouble> {
+    let all = &nodes.nodes;
+    let is_at = |it: &&document::Node| {
+        let document::Addresses { redis, cluster, http, peer } = &it.addresses;
+        [redis, cluster, http, peer].contains(&&named.to_owned())
+    };
+    if let Some(found) = all.iter().find(|it| it.node == named) {
+        return Ok(found);
+    }
+    if let Some(first) = all.iter().find(is_at) {
+        // The nodes of one server share addresses. Two servers do when one took the other's.
+        let Some(other) = all.iter().filter(is_at).find(|it| it.machine != first.machine) else {
+            return Ok(first);
+        };
+        return Err(Trouble::failed(format!(
+            "two members have the address {named}: {} ({}) and {} ({}); name one by its id",
+            first.node, first.state, other.node, other.state
+        )));
+    }
+    let begins = |it: &&document::Node| !named.is_empty() && it.node.starts_with(named);
+    let found: Vec<_> = all.iter().filter(begins).collect();
+    match found.as_slice() {
+        [one] => Ok(one),
+        [] => Err(Trouble::failed(format!(
+            "no member has the id or address '{}': `moim nodes` lists them",
+            print::visible(named.as_bytes())
+        ))),
+        several => {
+            let ids: Vec<_> = several.iter().map(|it| it.node.as_str()).collect();
+            Err(Trouble::failed(format!(
+                "'{named}' may be {}: give a longer prefix",
+                ids.join(" or ")
+            )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: &str, port: u16) -> document::Node {
+        let at = |distance: u16| format!("127.0.0.1:{}", port + distance);
+        let (redis, cluster, http, peer) = (at(0), at(100), at(1_000), at(2_000));
+        let addresses = document::Addresses { redis, cluster, http, peer };
+        let (node, state) = (id.to_owned(), "up".to_owned());
+        let (dc, zone) = (add::UNNAMED.to_owned(), add::UNNAMED.to_owned());
+        document::Node { node, state, addresses, dc, zone, ..document::Node::default() }
+    }
+
+    pub(super) fn three() -> Nodes {
+        Nodes { nodes: vec![member("a1f0", 7_001), member("a2", 7_002), member("b3", 7_003)] }
+    }
+
+    #[test]
+    fn an_address_that_two_servers_have_names_neither() {
+        let successor = document::Node { machine: "other".to_owned(), ..member("c4", 7_003) };
+        let nodes = Nodes { nodes: vec![member("b3", 7_003), successor] };
+        let refused = find(&nodes, "127.0.0.1:9003").unwrap_err();
+        assert!(refused.words().contains("b3 (up) and c4 (up)"), "{refused}");
+    }
+
+    #[test]
+    fn a_member_is_found_by_id_prefix_or_address() {
+        let nodes = three();
+        let found = |named: &str| find(&nodes, named).map(|it| it.node.as_str());
+        assert_eq!(found("a2"), Ok("a2"));
+        assert_eq!(found("b"), Ok("b3"));
+        assert_eq!(found("127.0.0.1:9001"), Ok("a1f0"));
+        assert!(found("a").unwrap_err().words().contains("'a' may be a1f0 or a2"));
+        for unknown in ["", "c", "127.0.0.1:1"] {
+            assert!(found(unknown).unwrap_err().words().contains("`moim nodes` lists them"));
+        }
+    }
+}
