@@ -193,6 +193,8 @@ pub(super) struct Watch {
     progressed_mono_ms: Option<u64>,
     /// Each member's last report, and when its number of unfinished partitions last changed.
     members: BTreeMap<NodeId, (MoveProgress, u64)>,
+    /// When each member last reported a full disk. A disk at its limit has room again for moments.
+    full_mono_ms: BTreeMap<NodeId, u64>,
     /// Since when there has been an obstacle that needs an operator.
     blocked_mono_ms: Option<u64>,
 }
@@ -225,6 +227,9 @@ impl RingChange {
             }
             if now.left < before.left || now.bytes > before.bytes {
                 *progressed_ms = mono_ms;
+            }
+            if now.is_disk_full {
+                watch.full_mono_ms.insert(node, mono_ms);
             }
             *before = now;
         }
@@ -312,7 +317,8 @@ impl RingChange {
         // A leaving member cannot hand its hints to an owner whose disk is full.
         let is_leaver_stuck =
             || self.watch.members.iter().any(|(&node, it)| !stays(node) && is_stuck(it));
-        if reported.0.is_disk_full
+        let full_ms = self.watch.full_mono_ms.get(&info.member.node);
+        if full_ms.is_some_and(|full_ms| mono_ms < full_ms + NOTICE_MS)
             && stays(info.member.node)
             && (is_stuck(reported) || is_leaver_stuck())
         {
