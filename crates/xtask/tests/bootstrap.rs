@@ -28,7 +28,7 @@ fn run_with_stubs(name: &str, programs: &[(&str, &str)]) -> (PathBuf, String, bo
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/bootstrap");
     let output = Command::new(script)
         .arg("--checks")
-        .env("PATH", format!("{}:/usr/bin:/bin", directory.disrun_with_stubs()))
+        .env("PATH", format!("{}:/usr/bin:/bin", directory.display()))
         .output()
         .unwrap();
     let said = String::from_utf8(output.stderr).unwrap();

@@ -55,7 +55,7 @@ impl Node {
 
     /// The password with which it is asked.
     pub(crate) fn password(&self) -> Option<&str> {
-        self.password.as_deref()
+        self.client.password()
     }
 
     /// Where it is.
