@@ -1,4 +1,4 @@
-//! The documents that describe the cluster, its namespaces and its members.
+//! Documents about the cluster, its members and its namespaces.
 
 use std::collections::BTreeMap;
 
@@ -10,26 +10,30 @@ use super::upgrade::Upgrade;
 
 /// A namespace and its policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Namespace {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Copies wanted.
+    /// The number of replicas.
     pub n: Copies,
     /// The copies that it will have when the running ring change ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_n: Option<Copies>,
-    /// Default read level.
+    /// The default read level.
     pub r: String,
-    /// Default write level.
+    /// The default write level.
     pub w: String,
-    /// `lww` or `siblings`.
+    /// How concurrent writes are resolved.
+    #[cfg_attr(test, schemars(extend("enum" = ["lww", "siblings"])))]
     pub conflict: String,
-    /// `by-key` or `one`. Releases 1 and 2 do not say.
+    /// How keys are assigned to slots. Releases 1 and 2 omit it.
+    #[cfg_attr(test, schemars(extend("enum" = ["by-key", "one"])))]
     #[serde(default = "by_key")]
     pub slots: String,
-    /// `available`.
+    /// The behaviour during a network partition.
+    #[cfg_attr(test, schemars(extend("enum" = ["available"])))]
     pub mode: String,
-    /// Whether fallbacks count in quorums.
+    /// Whether fallback nodes count towards quorums.
     pub sloppy: bool,
     /// The default time to live of values, in milliseconds.
     pub ttl_ms: Option<u64>,
@@ -43,12 +47,13 @@ fn by_key() -> String {
     "by-key".to_owned()
 }
 
-/// Copies in all, or by data centre.
+/// The number of replicas, in total or for each data centre.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Copies {
     /// This many copies, regardless of data centres.
-    Anywhere(u8),
+    Anywhere(#[cfg_attr(test, schemars(range(min = 1, max = 16)))] u8),
     /// This many copies in each data centre.
     Within(BTreeMap<String, u8>),
 }
@@ -73,20 +78,22 @@ impl std::fmt::Display for Copies {
 
 /// All namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Namespaces {
-    /// In the order of their ids: the numbered ones first.
+    /// The namespaces in the order of their ids, numbered ones first.
     pub namespaces: Vec<Namespace>,
-    /// What the configuration defines beside the usual numbered ones, whatever has changed since: a server that joins has to
-    /// define the same. The first release does not say.
+    /// The namespaces that the configuration defines, without later changes. A server that joins
+    /// must define the same. Release 1 omits it.
     #[serde(default)]
     pub configured: Option<Vec<Namespace>>,
 }
 
 /// A summary of the cluster, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Status {
-    /// Version of the program.
+    /// The version of the program.
     pub version: String,
     /// This node's id.
     pub node: String,
@@ -98,19 +105,19 @@ pub struct Status {
     pub reason: Option<String>,
     /// Milliseconds since the process started.
     pub uptime_ms: u64,
-    /// Version of the ring.
+    /// The version of the ring.
     pub ring_version: Option<u64>,
-    /// Partitions of the ring.
+    /// The number of partitions.
     pub partitions: Option<u16>,
-    /// Members of the ring.
+    /// The number of members.
     pub nodes: usize,
     /// Members that are connected to this node and answer, including itself unless it has halted.
     pub nodes_up: usize,
     /// Members that are not up, and that gossip has declared down.
     pub nodes_down: usize,
-    /// Distinct machines among them.
+    /// The number of distinct machines.
     pub machines: usize,
-    /// Copies wanted by the default namespace.
+    /// The configured number of replicas of the default namespace.
     pub copies_wanted: u8,
     /// Copies of the default namespace when all members are up. `redundancy` counts the live ones.
     pub copies: u8,
@@ -120,12 +127,12 @@ pub struct Status {
     pub redundancy: Vec<CopyCounts>,
     /// The removals of the last week that left partitions without a copy.
     pub losses: Vec<Loss>,
-    /// Named and numbered namespaces.
+    /// The number of named and numbered namespaces.
     pub namespaces: usize,
-    /// The change of the ring that is under way or was asked for, if one is.
+    /// The ring change that is in progress or requested, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,
-    /// The feature level, once the cluster is founded. Releases 1 and 2 do not say.
+    /// The feature level, once the cluster is founded. Releases 1 and 2 omit it.
     pub upgrade: Option<Upgrade>,
     /// This node's own data and traffic.
     pub local: Local,
@@ -148,13 +155,14 @@ impl Status {
 
 /// One node of a server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Shard {
-    /// Its number on its server, from 0.
+    /// The node's number on its server, from 0.
     pub shard: usize,
-    /// Its id.
+    /// The node's id.
     pub node: String,
-    /// Whether it serves.
+    /// Whether the node serves requests.
     pub ready: bool,
     /// The reason why it does not.
     pub reason: Option<String>,
@@ -167,13 +175,15 @@ pub struct Shard {
 
 /// The data and traffic of one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Local {
-    /// Keys on its disk, roughly, deleted ones included until they are reclaimed.
+    /// Estimated keys on disk, including deleted ones that are not reclaimed yet.
     pub keys_estimate: u64,
-    /// Bytes of its tables on disk.
+    /// Bytes of tables on disk.
     pub disk_bytes: u64,
-    /// Room on its disk: `enough`, `low` (no new values are taken) or `exhausted` (writes wait).
+    /// Disk space. At `low`, new values are rejected. At `exhausted`, writes wait.
+    #[cfg_attr(test, schemars(extend("enum" = ["enough", "low", "exhausted"])))]
     pub disk_room: String,
     /// The free bytes on the file system of its data directory. It is 0 with the `memory` engine.
     pub disk_available_bytes: u64,
@@ -200,13 +210,13 @@ pub struct Local {
     /// How long deletions and expired values currently wait to be reclaimed, in milliseconds. A
     /// minute or two is usual.
     pub settled_lag_ms: u64,
-    /// The member that they wait for, if one holds them back.
+    /// The member that delays reclaiming them, if any.
     pub settled_held_back_by: Option<String>,
     /// Hints kept for owners that are away.
     pub hints: u64,
-    /// Bytes of those.
+    /// Bytes of those hints.
     pub hints_bytes: u64,
-    /// How long the oldest of them has been kept, in milliseconds.
+    /// The age of the oldest hint.
     pub hints_oldest_ms: u64,
     /// Running refills, repairs and handoffs of hints.
     #[serde(default)]
@@ -220,8 +230,9 @@ pub struct Local {
 
 /// A running refill, repair or handoff of hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Transfer {
-    /// Why: `refill` (of this node), `repair` or `hint`.
+    /// `refill` (of this node), `repair` or `hint`.
     pub reason: String,
     /// The receiver, if it is another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -230,9 +241,9 @@ pub struct Transfer {
     pub left: u64,
     /// The highest value that `left` has had.
     pub total: u64,
-    /// Bytes sent and received so far, about; 0 for hints.
+    /// Approximate bytes sent and received so far; 0 for hints.
     pub bytes: u64,
-    /// How long it has been under way, in milliseconds.
+    /// The time since the transfer started.
     pub running_ms: u64,
     /// The time since it last made progress, in milliseconds.
     pub idle_ms: u64,
@@ -242,38 +253,42 @@ pub struct Transfer {
 
 /// Members of the cluster, as one of them sees them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Nodes {
-    /// In the order of the ring.
+    /// The members, in the order of the ring.
     pub nodes: Vec<Node>,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Node {
-    /// Its id.
+    /// The member's id.
     pub node: String,
-    /// Whether it is the node that answers.
+    /// Whether this member is the answering node.
     #[serde(rename = "self")]
     pub own: bool,
-    /// `up`, `silent`, `skipped` or `unreachable`, seen from the node that answers.
+    /// The member's state as the answering node sees it.
+    #[cfg_attr(test, schemars(extend("enum" = ["up", "silent", "skipped", "unreachable"])))]
     pub state: String,
-    /// For how long, in milliseconds.
+    /// How long the member has had this `state`.
     pub state_for_ms: u64,
-    /// `alive`, `suspect`, `down`, `stopping` or `unknown`: what members agree on, slower than `state`. Ownership never
-    /// moves because of it.
+    /// The state that the members agree on. It changes more slowly than `state`, and never moves
+    /// data.
+    #[cfg_attr(test, schemars(extend("enum" = ["alive", "suspect", "down", "stopping", "unknown"])))]
     pub agreed: String,
-    /// For how long, in milliseconds.
+    /// How long the member has had this `agreed` state.
     pub agreed_for_ms: u64,
-    /// How suspicious its silence is here: -log10 of the chance that a heartbeat comes even later.
+    /// The suspicion level: -log10 of the probability that a heartbeat arrives even later.
     pub phi: f64,
-    /// Live members that report its latest heartbeat as the last.
+    /// The live members that report no heartbeat after its latest one.
     pub reporters: Vec<String>,
     /// Increases each time it starts. It is 0 if no heartbeat has arrived.
     pub generation: u64,
     /// Its heartbeat counter.
     pub heartbeat: u64,
-    /// How long ago its heartbeat last grew here, in milliseconds.
+    /// The time since the answering node last saw the heartbeat increase.
     pub heartbeat_age_ms: u64,
     /// The requests that it was coordinating at its latest heartbeat.
     pub load: u32,
@@ -287,28 +302,29 @@ pub struct Node {
     pub zone: String,
     /// Its capacity relative to the others.
     pub weight: u32,
-    /// Partitions that it is the first owner of.
+    /// The partitions whose first owner it is.
     pub partitions: u32,
-    /// Its part of all copies, from 0 to 1.
+    /// Its fraction of all replicas, from 0 to 1.
     pub share: f64,
     /// The answering node's write retries for it.
     pub tasks: u64,
     /// The answering node's hints for it.
     pub hints: u64,
-    /// Where clients and peers reach it.
+    /// Its addresses for clients and peers.
     pub addresses: Addresses,
 }
 
-/// Where a member is reached.
+/// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Addresses {
-    /// By Redis clients.
+    /// The address for Redis clients.
     pub redis: String,
-    /// By Redis Cluster clients.
+    /// The address for Redis Cluster clients.
     pub cluster: String,
-    /// By HTTP clients.
+    /// The address for HTTP clients.
     pub http: String,
-    /// By peers.
+    /// The address for other nodes.
     pub peer: String,
 }

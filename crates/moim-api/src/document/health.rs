@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// data loss. A node that receives a partition in a ring change counts when the change has ended.
 /// `complete`, `lacking` and `without_copy` add up to `partitions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CopyCounts {
     /// The names of the namespaces.
@@ -34,6 +35,7 @@ pub struct CopyCounts {
 /// They have new owners, so their copies count as live. But they lack their older keys unless a
 /// removed node has returned and handed them over. A loss is listed for a week in either case.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Loss {
     /// The names of the affected namespaces.
@@ -48,6 +50,7 @@ pub struct Loss {
 
 /// Facts about the server's process, and the limits that they are judged by.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Server {
     /// The version of the peer protocol, such as `0x0106`.

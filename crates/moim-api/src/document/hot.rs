@@ -1,104 +1,108 @@
-//! What the cluster is busy with, and how evenly.
+//! Documents about the busiest keys, partitions and nodes.
 
 use serde::{Deserialize, Serialize};
 
-/// The keys, partitions and nodes that have most to do, by the last ten seconds or so.
+/// The busiest keys, partitions and nodes of about the last ten seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Hot {
-    /// Requests of clients a second, at all nodes together.
+    /// Client requests per second on all nodes together.
     pub operations_per_second: f64,
-    /// Copies of a key in namespace `0`.
+    /// The number of replicas in namespace `0`.
     pub copies: u8,
-    /// Machines of the ring.
+    /// The number of machines in the ring.
     pub machines: usize,
-    /// Hottest first.
+    /// The most requested keys, busiest first.
     pub keys: Vec<HotKey>,
-    /// Hottest first.
+    /// The most requested partitions, busiest first.
     pub partitions: Vec<HotPartition>,
     /// All members.
     pub nodes: Vec<HotNode>,
 }
 
-/// A key that clients ask for much.
+/// A frequently requested key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HotKey {
-    /// Where it lives.
+    /// The key's namespace.
     pub namespace: String,
-    /// The key, or its first bytes, if they are text.
+    /// The first 128 bytes of the key, if they are UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The same in base64 if they are not.
+    /// The same bytes in base64, if they are not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// How long the whole key is, in bytes.
+    /// The length of the whole key.
     pub key_bytes: u64,
-    /// Whether only its first bytes are shown.
+    /// Whether the key is truncated.
     pub cut: bool,
-    /// Requests for it a second.
+    /// Requests per second for this key.
     pub operations_per_second: f64,
-    /// Its part of all requests, from 0 to 1.
+    /// Its fraction of all requests, from 0 to 1.
     pub share: f64,
     /// Its partition.
     pub partition: u16,
-    /// Who holds it, in the order of preference.
+    /// Its owners, in the order of preference.
     pub owners: Vec<String>,
 }
 
-/// A partition that clients ask for much.
+/// A frequently requested partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HotPartition {
     /// Its number.
     pub partition: u16,
-    /// Requests for its keys a second.
+    /// Requests per second for its keys.
     pub operations_per_second: f64,
-    /// Its part of all requests, from 0 to 1.
+    /// Its fraction of all requests, from 0 to 1.
     pub share: f64,
-    /// Who holds it, in the order of preference.
+    /// Its owners, in the order of preference.
     pub owners: Vec<String>,
 }
 
-/// What a member has to do. Shares are parts of all members' together, from 0 to 1.
+/// The load of one member. Each share is a fraction of the cluster's total, from 0 to 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HotNode {
     /// Its id.
     pub node: String,
     /// Its failure domain.
     pub machine: String,
-    /// Why it did not say; its figures are 0 then.
+    /// Why the member did not answer. Its measurements are then 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent: Option<String>,
     /// Its capacity relative to the others.
     pub weight: u32,
-    /// What its weight would give it of everything.
+    /// The share that its weight entitles it to.
     pub fair_share: f64,
     /// Bytes of its tables on disk.
     pub data_bytes: u64,
-    /// Its part of those of all.
+    /// Its share of the bytes on disk.
     pub data_share: f64,
-    /// Keys on its disk, roughly.
+    /// Estimated keys on its disk.
     pub keys: u64,
-    /// Its part of those of all.
+    /// Its share of the keys.
     pub keys_share: f64,
-    /// Requests of its own clients a second.
+    /// Requests per second from its own clients.
     pub operations_per_second: f64,
-    /// Its part of those of all.
+    /// Its share of client requests.
     pub operations_share: f64,
-    /// Reads and writes of its copies a second, for its own clients and others'.
+    /// Reads and writes per second that it serves as a replica.
     pub replica_requests_per_second: f64,
-    /// Its part of those of all.
+    /// Its share of replica requests.
     pub replica_requests_share: f64,
-    /// The 99th percentile of how long requests of its clients took lately, in milliseconds.
+    /// The recent p99 latency of its clients' requests.
     pub p99_ms: Option<u32>,
-    /// The share of time that it works or waits for a processor, from 0 to 1.
+    /// The fraction of time in which it runs or waits for a CPU.
     pub busy: f64,
-    /// The share of requests that it refuses because it is too busy, from 0 to 1.
+    /// The fraction of requests that it rejects because of overload.
     pub refused: f64,
-    /// Room that is left on its disk.
+    /// Free bytes on its disk.
     pub disk_available_bytes: u64,
-    /// The size of its disk; 0 if it keeps nothing there.
+    /// The size of its disk; 0 with the memory engine.
     pub disk_size_bytes: u64,
 }

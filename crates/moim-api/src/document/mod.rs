@@ -1,7 +1,8 @@
-//! The JSON that travels: written by the server, read by the command line and the dashboard, described in
-//! `openapi.json`. Fields are added, never renamed. A reader ignores fields it does not know.
+//! The JSON bodies of the HTTP API. The server writes them, and the command line and the status page
+//! read them. Their doc comments are the descriptions in `openapi.json`.
 //!
-//! Version numbers are texts: they have 64 bits, and JavaScript's numbers keep 53.
+//! Fields are added, never renamed, and a reader ignores fields that it does not know. Versions are
+//! strings, because they have 64 bits and JavaScript's numbers have 53.
 
 mod cluster;
 mod health;
@@ -11,6 +12,8 @@ mod recovery;
 mod repair;
 mod ring;
 mod ring_change;
+#[cfg(test)]
+mod schemas;
 mod upgrade;
 mod value;
 
@@ -30,6 +33,9 @@ pub use self::upgrade::{Blocker, Upgrade};
 pub use self::value::{
     Batch, BatchResults, KeysPage, Operation, OperationResult, Sibling, Siblings, Verb,
 };
+
+/// The JSON schemas of the documents by name, for `components.schemas` of `openapi.json`.
+pub const SCHEMAS: &str = include_str!("schemas.json");
 
 /// The limit on a key and its value together, in bytes, in a namespace that sets none.
 pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;

@@ -1,53 +1,55 @@
-//! What went wrong.
+//! The document of an error.
 
 use serde::{Deserialize, Serialize};
 
-/// What went wrong (RFC 9457).
+/// An error (RFC 9457).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Problem {
-    /// Names the kind of problem; stable.
+    /// The stable identifier of the problem type, such as `urn:moim:problem:unavailable`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind of problem in words; the same for all problems of the kind.
+    /// A short description of the problem type.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// This problem in words, and what to do.
+    /// The cause of this problem, and a remedy.
     pub detail: String,
-    /// For writes: whether the write may have happened all the same.
+    /// For writes: whether the write may have been applied despite the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maybe_applied: Option<bool>,
-    /// The level asked for.
+    /// The requested level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
-    /// How many replicas that needs.
+    /// The number of replicas that the level needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed: Option<u8>,
-    /// How many replicas answered.
+    /// The number of replicas that answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub got: Option<u8>,
-    /// Which did not.
+    /// The replicas that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<Missing>,
-    /// How many siblings there are.
+    /// The number of siblings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub siblings: Option<u32>,
     /// The limit that was exceeded, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_bytes: Option<u64>,
-    /// When to try again, in seconds.
+    /// Seconds to wait before a retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u32>,
 }
 
-/// A replica that did not do what it was asked.
+/// A replica that failed to answer a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Missing {
     /// Its node id.
     pub node: String,
-    /// Where peers reach it, if that is known.
+    /// Its peer address, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Why not.
+    /// The reason.
     pub why: String,
 }

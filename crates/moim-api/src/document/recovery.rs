@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// What a recovery does or would do, and what it may lose.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Recovery {
     /// Whether the survivors have adopted the new cluster record. False after a dry run.
@@ -18,6 +19,7 @@ pub struct Recovery {
 
 /// A member in a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RecoveryMember {
     /// Its id.
@@ -30,6 +32,7 @@ pub struct RecoveryMember {
 
 /// What a namespace may lose in a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NamespaceRisk {
     /// The name of the namespace.

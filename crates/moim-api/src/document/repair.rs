@@ -1,97 +1,102 @@
-//! What is being repaired, and what is still owed.
+//! Documents about repairs and write retries.
 
 use serde::{Deserialize, Serialize};
 
-/// Comparisons of what owners hold.
+/// The anti-entropy exchanges and repairs of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Repairs {
-    /// Partitions that this node does not serve, because it lost its data and the others have not filled it yet.
+    /// Partitions that this node does not serve until they are refilled after data loss.
     pub unfilled_partitions: u64,
-    /// Comparisons that run, as far as this node began them.
+    /// The running exchanges that this node started.
     pub exchanges: Vec<Exchange>,
-    /// Repairs that this node was asked for, the last ones; the newest at the end.
+    /// The most recent repairs that were requested of this node, newest last.
     pub repairs: Vec<Repair>,
 }
 
-/// A comparison with one other owner.
+/// An anti-entropy exchange with one other owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Exchange {
-    /// With which node.
+    /// The other node's id.
     pub peer: String,
-    /// Why: `schedule`, `repair` and its number, or `fill`.
+    /// `schedule`, `fill`, or `repair` followed by the repair's id.
     pub reason: String,
-    /// For how long it has run, in milliseconds.
+    /// The time since the exchange started.
     pub running_ms: u64,
-    /// Partitions that both own.
+    /// The partitions that both nodes own.
     pub partitions: u64,
-    /// Those that are equal by now.
+    /// The partitions that are now equal.
     pub partitions_done: u64,
-    /// Keys that were different so far.
+    /// The keys found to differ so far.
     pub keys: u64,
-    /// Bytes sent and received so far, about.
+    /// Approximate bytes sent and received so far.
     pub bytes: u64,
 }
 
-/// A repair that was asked for.
+/// A requested repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Repair {
-    /// Names it on this node.
+    /// Identifies the repair on this node.
     pub id: u64,
-    /// Only this namespace.
+    /// The namespace to which the repair is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Only this partition.
+    /// The partition to which the repair is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u16>,
-    /// Whether this node and all other owners hold the same.
+    /// Whether this node and all other owners hold the same data.
     pub done: bool,
-    /// For how long it has run, or ran, in milliseconds.
+    /// The duration of the repair so far.
     pub running_ms: u64,
-    /// Other owners.
+    /// The number of other owners.
     pub peers: u64,
-    /// Those that were compared with.
+    /// The owners whose exchange is complete.
     pub peers_done: u64,
-    /// Partitions shared with them, counted for each.
+    /// The partitions to compare, counted once for each other owner.
     pub partitions: u64,
-    /// Those that are equal by now.
+    /// The partitions that are now equal.
     pub partitions_done: u64,
-    /// Keys that were different so far.
+    /// The keys found to differ so far.
     pub keys: u64,
-    /// Bytes sent and received so far, about.
+    /// Approximate bytes sent and received so far.
     pub bytes: u64,
-    /// Comparisons that ended early and were tried again.
+    /// Exchanges that failed and were retried.
     pub attempts_failed: u64,
-    /// With whom the last of them was, and why it ended.
+    /// The peer and the cause of the last failed exchange.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
 }
 
-/// Copies still owed to owners.
+/// The pending write retries of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Tasks {
-    /// How many there are in all.
+    /// The number of all pending write retries.
     pub total: u64,
     /// The oldest ones, at most 1,000.
     pub tasks: Vec<Task>,
 }
 
-/// A copy that is still owed to an owner.
+/// A write that an owner missed, and that this node retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Task {
-    /// Names the task on this node.
+    /// Identifies the write retry on this node.
     pub id: u64,
-    /// Where the key lives.
+    /// The key's namespace.
     pub namespace: String,
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key in base64, if it is not.
+    /// The key in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// The owner that lacks it.
+    /// The owner that missed the write.
     pub target: String,
-    /// When it was missed, in Unix milliseconds.
+    /// When the write was missed, in Unix milliseconds.
     pub created_ms: u64,
-    /// How often it was offered since.
+    /// The number of retries so far.
     pub attempts: u32,
 }

@@ -1,4 +1,4 @@
-//! Who holds what, and what each owner holds of a key.
+//! Documents about the ring and the owners of a key.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,15 @@ use serde::{Deserialize, Serialize};
 
 /// The ring.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Ring {
-    /// Counts its changes.
+    /// Increases with each change of the ring.
     pub version: u64,
-    /// Partitions.
+    /// The number of partitions.
     pub partitions: u16,
-    /// Hash slots.
+    /// The number of hash slots.
     pub slots: u16,
-    /// Members, in the order in which `owner_runs` counts them.
+    /// The members. `owner_runs` refers to them by index.
     pub members: Vec<RingMember>,
     /// First owners: `[first partition, last partition, index of the member]`.
     pub owner_runs: Vec<(u16, u16, u16)>,
@@ -21,6 +22,7 @@ pub struct Ring {
 
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RingMember {
     /// Its id.
     pub node: String,
@@ -32,40 +34,43 @@ pub struct RingMember {
     pub zone: String,
     /// Its capacity relative to the others.
     pub weight: u32,
-    /// Partitions that it is the first owner of.
+    /// The partitions whose first owner it is.
     pub partitions: u32,
-    /// Its part of all copies, from 0 to 1.
+    /// Its fraction of all replicas, from 0 to 1.
     pub share: f64,
 }
 
-/// What the owners of a key hold.
+/// The owners of a key, and the versions that they hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KeyOwners {
     /// The key's hash slot.
     pub slot: u16,
     /// Its partition.
     pub partition: u16,
-    /// In the order of preference.
+    /// The owners' replicas, in the order of preference.
     pub replicas: Vec<Replica>,
 }
 
 /// One owner's copy of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Replica {
     /// The owner.
     pub node: String,
-    /// Where peers reach it.
+    /// The owner's peer address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// `missing`, `held` or `unknown`.
+    /// Whether the owner holds the key.
+    #[cfg_attr(test, schemars(extend("enum" = ["missing", "held", "unknown"])))]
     pub state: String,
-    /// Why it is unknown.
+    /// Why the state is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// What this copy covers, for clients.
+    /// The causal context of this replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
-    /// What this copy covers, for people: the newest counter of each `node-epoch`, or the time.
+    /// The context in readable form: the newest counter of each `node-epoch`, or the time.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clock: BTreeMap<String, String>,
     /// Its versions, deleted and expired ones included.
@@ -75,14 +80,16 @@ pub struct Replica {
 
 /// A version as one owner holds it, without the value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplicaVersion {
-    /// Names the write.
+    /// Identifies the write.
     pub dot: String,
-    /// 64 bits of hybrid time, in decimal.
+    /// A 64-bit hybrid timestamp, in decimal.
     pub version: String,
-    /// `value`, `deleted` or `expired`.
+    /// Whether the version is a value, a deletion or an expired value.
+    #[cfg_attr(test, schemars(extend("enum" = ["value", "deleted", "expired"])))]
     pub state: String,
-    /// When the key came into being, in Unix milliseconds.
+    /// When the key was created, in Unix milliseconds.
     pub created_ms: u64,
     /// When it was written, in Unix milliseconds.
     pub written_ms: u64,

@@ -1,26 +1,28 @@
-//! Documents for changes of the ring: their plans, progress and cancellation.
+//! Documents about ring changes.
 
 use serde::{Deserialize, Serialize};
 
 /// The change of the ring that is running or queued, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RingChange {
     /// The version of the cluster record, which counts changes.
     pub version: u64,
     /// `moving` while copies move to other owners, otherwise `rests`.
+    #[cfg_attr(test, schemars(extend("enum" = ["moving", "rests"])))]
     pub stage: String,
-    /// Members by the ring in force.
+    /// The number of members in the current ring.
     pub members_before: u64,
-    /// Members by the ring that the change leads to; the same if none is under way.
+    /// The number of members after the change.
     pub members_after: u64,
     /// The number of partitions with at least one new owner.
     pub partitions: u64,
     /// The partition copies that have yet to arrive, as reported by the members.
     pub copies_left: u64,
-    /// All copies of partitions that move, as far as members have said.
+    /// All partition replicas that move, as reported by the members.
     pub copies: u64,
-    /// How far each member is that has a part in it.
+    /// The progress of each member that takes part.
     pub nodes: Vec<MovingNode>,
     /// The changes that are queued on the answering node, such as `leave 00000000000000a1`.
     pub asked: Vec<String>,
@@ -37,6 +39,7 @@ pub struct RingChange {
 
 /// The result of `POST /v1/ring/change/cancel`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Cancellation {
     /// The changes that were cancelled, such as `leave 00000000000000a1`.
@@ -49,6 +52,7 @@ pub struct Cancellation {
 
 /// The result of `PUT /v1/namespaces/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ChangedNamespace {
     /// The namespace as it is now.
     #[serde(flatten)]
@@ -62,6 +66,7 @@ pub struct ChangedNamespace {
 /// answering node read it, an empty string if it did not come from a file, or absent if the cluster
 /// does not use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Credentials {
     /// The password for clients.
@@ -72,37 +77,41 @@ pub struct Credentials {
     pub peer_secret_file: Option<String>,
 }
 
-/// A member's part in a change of the ring.
+/// The progress of one member in a ring change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MovingNode {
-    /// Which node.
+    /// The member's id.
     pub node: String,
-    /// What becomes of it: `joins`, `leaves` or `stays`.
+    /// What the change does with the member.
+    #[cfg_attr(test, schemars(extend("enum" = ["joins", "leaves", "stays"])))]
     pub role: String,
     /// Whether it has reported its progress.
     pub heard: bool,
-    /// Copies of partitions that have not arrived; of a node that leaves, objects that others lack.
+    /// Partition replicas that have not arrived yet. For a leaving node, the objects that it has
+    /// yet to hand over.
     pub left: u64,
-    /// The same when the change began.
+    /// The value of `left` when the change started.
     pub total: u64,
 }
 
 /// What a change would move, and its risks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RingPlan {
     /// All nodes of the affected server. Empty for a join or a namespace.
     pub nodes: Vec<String>,
-    /// Copies of partitions that come to nodes which do not have them.
+    /// Partition replicas that would move.
     pub copies_moved: u64,
-    /// All copies of all partitions.
+    /// All replicas of all partitions.
     pub copies: u64,
     /// The estimated size of the copies that move.
     pub bytes: u64,
-    /// Members now.
+    /// The number of members now.
     pub members_before: u64,
-    /// Members afterwards.
+    /// The number of members after the change.
     pub members_after: u64,
     /// The ways in which the change lowers safety or falls short of the request. With `force`, also
     /// the reasons for which it would have been refused.
@@ -124,10 +133,12 @@ pub struct RingPlan {
     pub credentials: Option<Credentials>,
 }
 
-/// What `POST /v1/nodes/{id}/weight` takes.
+/// The body of `POST /v1/nodes/{id}/weight`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Weight {
     /// The capacity of the node's server relative to the others.
+    #[cfg_attr(test, schemars(range(min = 1)))]
     pub weight: u32,
 }

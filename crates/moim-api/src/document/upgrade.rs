@@ -4,28 +4,30 @@ use serde::{Deserialize, Serialize};
 
 /// The feature level, and whether it can be raised.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Upgrade {
-    /// The level in force.
+    /// The current feature level.
     pub level: u8,
     /// The highest level that the answering node supports.
     pub latest_level: u8,
     /// Whether there is a higher level and every node supports it.
     pub can_finish: bool,
-    /// The nodes that keep the cluster from the latest level.
+    /// The nodes that block raising the level.
     pub blockers: Vec<Blocker>,
 }
 
-/// A node that keeps the level from being raised.
+/// A node that blocks raising the feature level.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Blocker {
     /// Its id.
     pub node: String,
     /// Its peer address.
     pub peer: String,
-    /// The older peer protocol that it speaks; none if it is not connected.
+    /// The node's older peer protocol; null if it is not connected.
     pub protocol: Option<String>,
-    /// What is wrong, and what to do.
+    /// The cause, and a remedy.
     pub reason: String,
 }

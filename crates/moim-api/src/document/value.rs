@@ -1,4 +1,4 @@
-//! Keys and values.
+//! Documents about keys and values.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,23 +6,25 @@ use super::Problem;
 
 /// Several versions of one key (status 300).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Siblings {
-    /// Covers them all: send it with the write that resolves them.
+    /// A context that covers all siblings. Send it with the write that resolves them.
     pub context: String,
-    /// In the order of their dots.
+    /// The siblings, in the order of their dots.
     pub siblings: Vec<Sibling>,
 }
 
 /// One version of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Sibling {
     /// The value in base64.
     pub value: String,
-    /// Names the write.
+    /// Identifies the write.
     pub dot: String,
-    /// 64 bits of hybrid time, in decimal.
+    /// A 64-bit hybrid timestamp, in decimal.
     pub version: String,
-    /// When the key came into being, in Unix milliseconds.
+    /// When the key was created, in Unix milliseconds.
     pub created_ms: u64,
     /// When this version was written, in Unix milliseconds.
     pub written_ms: u64,
@@ -32,36 +34,40 @@ pub struct Sibling {
 
 /// A page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KeysPage {
-    /// Keys that are UTF-8 texts.
+    /// The keys that are UTF-8.
     pub keys: Vec<String>,
-    /// Keys that are not, in base64.
+    /// The other keys, in base64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys_base64: Vec<String>,
-    /// Where the next page begins; absent after the last. A page may hold fewer keys than asked for, or none, and
-    /// still have a next one: with a prefix, keys that do not match are looked through.
+    /// The cursor of the next page; absent on the last page. With a prefix, a page can be short or
+    /// empty and still have a next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
 /// Many operations in one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Batch {
-    /// Where operations happen that do not say; `0` unless told otherwise.
+    /// The namespace of operations that name none. The default is `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// They are independent of each other: no order, no transaction.
+    /// At most 1,000 operations. They run independently and in any order.
+    #[cfg_attr(test, schemars(length(max = 1_000)))]
     pub operations: Vec<Operation>,
 }
 
 /// One operation of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Operation {
-    /// `get`, `put` or `delete`.
+    /// The kind of operation.
     pub op: Verb,
-    /// Where the key lives.
+    /// The key's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// The key, if it is UTF-8.
@@ -76,42 +82,45 @@ pub struct Operation {
     /// The value of a put, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_text: Option<String>,
-    /// What a put or delete replaces.
+    /// The context of the versions that a put or delete replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
-    /// Life of a put's value, as `30m`.
+    /// The time to live of a put's value, such as `30m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// Read level.
+    /// The read level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub r: Option<String>,
-    /// Write level.
+    /// The write level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub w: Option<String>,
 }
 
-/// What an operation of a batch does.
+/// The kind of an operation in a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
-    /// Reads.
+    /// Reads the key.
     #[default]
     Get,
-    /// Writes.
+    /// Writes a value.
     Put,
-    /// Deletes.
+    /// Deletes the key.
     Delete,
 }
 
-/// The answer to a batch: one result an operation, in the same order.
+/// The response to a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BatchResults {
-    /// The results.
+    /// One result for each operation, in the same order.
     pub results: Vec<OperationResult>,
 }
 
-/// How one operation of a batch ended.
+/// The result of one operation of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Eq)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationResult {
     /// The status that the operation would have had as a request of its own.
     pub status: u16,
@@ -121,7 +130,7 @@ pub struct OperationResult {
     /// The version written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// What a get found: one version with status 200, several with 300.
+    /// The versions that a get found: one with status 200, several with 300.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub siblings: Vec<Sibling>,
     /// Why it failed.

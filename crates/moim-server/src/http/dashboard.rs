@@ -42,7 +42,7 @@ pub(super) fn script() -> HttpReply {
 /// The description of the HTTP API.
 pub(super) fn openapi() -> HttpReply {
     let mut reply = Response::new(http_body_util::Full::default());
-    *reply.body_mut() = include_str!("assets/openapi.json").into();
+    *reply.body_mut() = super::openapi::text().into();
     reply::set(&mut reply, header::CONTENT_TYPE, "application/json");
     reply::set(&mut reply, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     reply

@@ -9,6 +9,7 @@
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade` | the cluster's state |
 //! | `neighbours` | requests to the other nodes of this server |
 //! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the status page |
+//! | `openapi` | the description of this API |
 //! | `problem`, `failure` | error responses (RFC 9457) |
 //! | `query`, `body`, `reply`, `patience`, `site`, [`Settings`] | parts that all handlers use |
 //!
@@ -33,6 +34,7 @@ mod keys;
 mod listen;
 mod namespaces;
 mod neighbours;
+mod openapi;
 mod operation;
 mod patience;
 mod problem;

@@ -9,7 +9,8 @@ const INTRODUCTION: &str = "\
 A server reads `moim.toml`, or the file that `--config` names. Environment variables override the \
 file, and the flags of `moim server` override both; `--set node.zone=a` sets any key. In a variable \
 or flag, a list is separated by commas. `moim server --print-config` prints the values in effect. \
-The variable `MOIM_LOG` sets the log level, for example to `debug`.
+If nothing else sets the password, the server takes it from `MOIM_PASSWORD_FILE` or \
+`MOIM_PASSWORD`. The variable `MOIM_LOG` sets the log level, for example to `debug`.
 
 A range applies while all other settings have their defaults. Some settings limit each other, as \
 their descriptions say.";

@@ -9,8 +9,7 @@ use super::routes::ROUTES;
 
 #[test]
 fn the_description_names_every_path_and_method_and_no_other() {
-    let description: serde_json::Value =
-        serde_json::from_str(include_str!("../assets/openapi.json")).unwrap();
+    let description: serde_json::Value = serde_json::from_str(super::openapi::text()).unwrap();
     let mut described = Vec::new();
     for (path, item) in description["paths"].as_object().unwrap() {
         let methods = item.as_object().unwrap().keys().filter(|name| *name != "parameters");
@@ -29,7 +28,7 @@ fn the_description_names_every_path_and_method_and_no_other() {
 
 #[test]
 fn the_description_is_of_this_version_and_has_no_loose_ends() {
-    let text = include_str!("../assets/openapi.json");
+    let text = super::openapi::text();
     let description: serde_json::Value = serde_json::from_str(text).unwrap();
     assert_eq!(description["info"]["version"], env!("CARGO_PKG_VERSION"));
     for reference in text.split("\"$ref\": \"#").skip(1) {
