@@ -97,6 +97,21 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
 
 #[test]
 #[ignore = "long"]
+fn the_doctor_reports_a_join_that_waits_for_a_dead_server() -> Result<()> {
+    let cluster = start_cluster(|_| {})?;
+    let written = Writer::fill(&cluster, &[1, 2], Workload::default())?;
+    cluster.kill(&[3])?;
+    cluster.launch(4)?;
+    let waiting = ["warning node-down 3", "warning copies", "warning ring-change"];
+    await_findings(&cluster, &[], 1, &waiting)?;
+    cluster.restart(&[3])?;
+    cluster.await_stable_ring(&[1, 2, 3, 4], 4)?;
+    await_findings(&cluster, &[], 0, &[])?;
+    written.verify(&cluster, &[3, 4])
+}
+
+#[test]
+#[ignore = "long"]
 fn the_doctor_reports_settings_and_limits_that_do_not_fit() -> Result<()> {
     needs::program("prlimit")?;
     let cluster = start_cluster(|server| match server.number {

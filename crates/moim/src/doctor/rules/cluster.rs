@@ -56,19 +56,18 @@ pub(super) fn ring_change(survey: &Survey) -> Vec<Finding> {
         } else {
             format!("A ring change was requested ({}) and has not begun", list(&change.asked))
         };
-        match &change.waits_for {
-            Some(reason) => Finding::warning(
-                Check::RingChange,
-                format!("{state}. It waits: {reason}."),
-                "Remove the cause, or cancel the change with `moim node cancel` \
-                 (docs/runbooks/stuck-change.md).",
-            ),
-            None => Finding::note(
-                Check::RingChange,
-                format!("{state}."),
-                "Wait. `moim status` shows its progress.",
-            ),
+        if !change.stalled && change.waits_for.is_none() {
+            let remedy = "Wait. `moim status` shows its progress.";
+            return Finding::note(Check::RingChange, format!("{state}."), remedy);
         }
+        let verb = if change.stalled { "is stuck" } else { "waits" };
+        let reason = change.waits_for.as_deref().unwrap_or("it makes no progress");
+        Finding::warning(
+            Check::RingChange,
+            format!("{state}. It {verb}: {reason}."),
+            "Remove the cause, or cancel the change with `moim node cancel` \
+             (docs/runbooks/stuck-change.md).",
+        )
     };
     // Only the node that was asked knows of a change that has not begun, and each node sees its own
     // reason to wait.

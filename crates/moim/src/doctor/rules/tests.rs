@@ -398,7 +398,9 @@ fn a_ring_change_is_a_warning_only_while_it_waits() {
     assert_findings(&survey, &[(Note, Check::RingChange, "30 of 90 copies")]);
     let waits_for = Some("node n1 has no room".to_owned());
     answer(&mut survey, 2).status.ring_change = Some(RingChange { waits_for, ..change });
-    assert_findings(&survey, &[(Warning, Check::RingChange, "node n1 has no room")]);
+    assert_findings(&survey, &[(Warning, Check::RingChange, "waits: node n1 has no room")]);
+    answer(&mut survey, 2).status.ring_change.as_mut().unwrap().stalled = true;
+    assert_findings(&survey, &[(Warning, Check::RingChange, "is stuck: node n1 has no room")]);
 }
 
 #[test]
