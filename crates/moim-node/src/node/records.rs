@@ -35,7 +35,8 @@ impl Node {
     /// Whether all members that are connected act by the record that this node has.
     pub fn is_record_everywhere(&self) -> bool {
         let version = self.turn.placement.version();
-        let mut connected = self.turn.peers.connected().into_iter();
+        let is_member = |peer: &NodeId| self.record().is_some_and(|it| !it.excludes(*peer));
+        let mut connected = self.turn.peers.connected().into_iter().filter(is_member);
         connected.all(|peer| self.turn.peers.record_of(peer) >= version)
     }
 

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::NodeId;
 use moim_core::ring::Member;
 
+use super::plan::layout_copies;
 use crate::membership::{Damage, MemberInfo, Record};
 use crate::namespace::{Agreed, Namespace, Namespaces};
 use crate::recovery::{NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
@@ -92,7 +93,8 @@ impl Survey {
                 |agreed: &Agreed| matches!(agreed, Agreed::Defined(it) if it.next_n.is_some());
             record.namespaces.values().any(changes_copies).then(|| record.ring.clone())
         } else {
-            let ring = record.ring.with_members(version, members, namespaces.copies_max());
+            let copies = layout_copies(namespaces, &members);
+            let ring = record.ring.with_members(version, members, copies);
             // Only more than MEMBERS_MAX survivors make no ring. Then the running change goes on as
             // it was.
             ring.ok().or_else(|| record.next.clone())

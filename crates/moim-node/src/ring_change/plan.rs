@@ -282,7 +282,7 @@ fn next_ring(
 /// A layout for N copies gives no machine more than 1/N of the ring. If weights differ, namespaces
 /// that the layout cannot affect are therefore ignored: those with a copy on every machine, and
 /// those that use the rings of data centres.
-fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
+pub(super) fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
     let mut machines = BTreeMap::<_, u64>::new();
     for member in members {
         *machines.entry(member.machine).or_default() += u64::from(member.weight);

@@ -104,11 +104,13 @@ impl fmt::Display for Obstacle {
             ),
             Self::Undecided => f.write_str(
                 "the members have not agreed on the change, and a member with a new or full disk cannot vote: run `moim \
-                 doctor`, or withdraw the change with `moim node cancel`",
+                 doctor`, or withdraw the change with `moim node cancel`. If half of the members or more have lost their \
+                 disks, run `moim cluster recover`",
             ),
             Self::NoProgress(unfinished) if unfinished.is_empty() => f.write_str(
                 "all data has moved, but the members have not agreed to end the change, and a member with a new or full \
-                 disk cannot vote: run `moim doctor`",
+                 disk cannot vote: run `moim doctor`. If half of the members or more have lost their disks, run `moim \
+                 cluster recover`",
             ),
             Self::NoProgress(unfinished) => write!(
                 f,
@@ -177,9 +179,9 @@ pub(super) fn no_majority(
     record: &Record,
     is_missing: impl Fn(NodeId) -> bool,
 ) -> Option<Obstacle> {
-    let voters = record.ring.members().len();
-    let missing = record.ring.members().iter().filter(|member| is_missing(member.node));
-    let missing: Vec<_> = missing.filter_map(|it| record.member(it.node).cloned()).collect();
+    let all = record.voters();
+    let (voters, missing) = (all.len(), all.into_iter().filter(|&node| is_missing(node)));
+    let missing: Vec<_> = missing.filter_map(|node| record.member(node).cloned()).collect();
     (voters - missing.len() <= voters / 2).then_some(Obstacle::NoMajority { voters, missing })
 }
 
