@@ -1,7 +1,16 @@
-//! Who is in the cluster: members and their addresses, the record that keeps them, and how founding members agree on
-//! the first one.
+//! The members of a cluster and their addresses, the cluster record that lists them, and the hello
+//! that nodes exchange.
 //!
-//! Left out: who lives (`gossip`, and `peers` for what this node sees by itself), and changes of the record (`ring_change`).
+//! | file | contents |
+//! |---|---|
+//! | `founding` | how the founders agree on the first record |
+//! | `level` | the feature level |
+//! | `lineage` | how a forced recovery shows in the record |
+//! | `loss` | partitions whose only copies are on removed nodes |
+//! | `settings` | the settings that all members must share |
+//!
+//! `gossip` and `peers` track which members are alive and reachable, and `ring_change` changes the
+//! record.
 
 mod founding;
 mod level;
@@ -24,25 +33,25 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::namespace::{Agreed, Namespace, only_slot};
 
-/// Version of the peer protocol. Peers with another major part (the upper byte) are refused.
+/// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0106;
 
-/// The version from which on peers take short messages in bundles (`wire::bundle`).
+/// The version from which peers accept short messages in bundles (`wire::bundle`).
 pub(crate) const BUNDLES_SINCE: u16 = 0x0101;
 
-/// Since this version nodes read revisions (kinds 4 to 6 of an object) and take programs.
+/// The version from which nodes read revisions (kinds 4 to 6 of an object) and run programs.
 pub(crate) const REVISIONS_SINCE: u16 = 0x0102;
 
-/// Since this version nodes take part in changes of the ring.
+/// The version from which nodes take part in ring changes.
 pub const RING_CHANGES_SINCE: u16 = 0x0103;
 
-/// Since this version nodes pass writes on within their data centre.
+/// The version from which nodes relay writes within their data centre.
 pub(crate) const RELAYS_SINCE: u16 = 0x0104;
 
-/// Since this version nodes prove to each other that they know the cluster's secret.
+/// The version from which nodes prove to each other that they know the cluster's secret.
 pub const PROOFS_SINCE: u16 = 0x0105;
 
-/// Since this version nodes take part in a forced recovery.
+/// The version from which nodes take part in a forced recovery.
 pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
 
 /// The version from which nodes send each other their cluster settings.
@@ -74,16 +83,17 @@ const _: () = {
     ];
     let mut at = 0;
     while at < since.len() {
-        assert!(since[at] <= PROTOCOL, "this version can do what it asks others for");
+        assert!(since[at] <= PROTOCOL, "this version supports every feature that it requires");
         assert!(since[at] >> 8 == PROTOCOL >> 8, "peers of another major version are refused");
         at += 1;
     }
 };
 
-/// A member, and where it listens. Addresses are texts (`host:port`): names are resolved by whoever dials.
+/// A member and its addresses. Addresses have the form `host:port`, and the dialing side resolves
+/// the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// What placement knows.
+    /// The attributes that placement uses.
     pub member: Member,
     /// Where peers reach it.
     pub peer_address: String,
@@ -96,7 +106,8 @@ pub struct MemberInfo {
 }
 
 impl MemberInfo {
-    /// Takes over where another description says that the member listens; answers whether that changed anything.
+    /// Copies the addresses from another description of the member. Returns whether any of them
+    /// changed.
     pub(crate) fn take_addresses(&mut self, other: &Self) -> bool {
         let before = self.clone();
         self.peer_address.clone_from(&other.peer_address);
@@ -112,23 +123,24 @@ impl MemberInfo {
 pub struct Record {
     /// The cluster's identity: a hash of the founding members.
     pub cluster: u64,
-    /// Counts changes; the first is 1.
+    /// The version, which starts at 1 and grows with each change. See also [`recoveries`].
     pub version: u64,
-    /// Who owns what.
+    /// The ring in force.
     pub ring: Ring,
-    /// Who will, as soon as what moves has moved.
+    /// The ring that takes over when all data has moved, if a change is running.
     pub next: Option<Ring>,
-    /// The members of both, in the order of their ids, with addresses.
+    /// The members of both rings with their addresses, sorted by id.
     pub members: Vec<MemberInfo>,
-    /// The disks that members vote with, by random names, where it is not the first that they had.
+    /// The random name of the disk that a member votes with, unless that is its first disk.
     pub disks: BTreeMap<NodeId, u64>,
-    /// Members that are away for good, and are removed: nobody waits for them.
+    /// Members that were removed while they were down. The running change does not wait for them.
     pub gone: BTreeSet<NodeId>,
-    /// Namespaces that are not as the configuration has them.
+    /// Namespaces that differ from the configuration.
     pub namespaces: BTreeMap<NamespaceId, Agreed>,
     /// Which formats and messages the members may use.
     pub level: FeatureLevel,
-    /// Namespaces whose keys share one slot. Only this decides it: a configuration can ask for it, but not undo it.
+    /// Namespaces whose keys share one slot. A configuration can ask for one slot, but cannot undo
+    /// it.
     pub one_slot: BTreeSet<NamespaceId>,
     /// Namespaces that get one slot if all members find them empty. They take no writes meanwhile.
     pub switching: BTreeSet<NamespaceId>,
@@ -137,7 +149,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The first of a cluster, at the lowest feature level.
+    /// Returns the first record of a cluster, at the lowest feature level.
     pub fn new(cluster: u64, ring: Ring, members: Vec<MemberInfo>) -> Self {
         let version = ring.version();
         Self {
@@ -170,79 +182,84 @@ impl Record {
         }
     }
 
-    /// Whether a member owns something now, and not only soon.
+    /// Whether a member is in the ring in force, and not only in the next ring.
     pub(crate) fn is_in_force(&self, node: NodeId) -> bool {
         self.ring.member(node).is_some()
     }
 }
 
-/// A change of the cluster record that somebody asks for.
+/// A requested change of the cluster record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node comes.
+    /// Adds a node.
     Join(Box<MemberInfo>),
-    /// A member hands over what it has, and goes.
+    /// Lets a member hand over its data and leave.
     Leave(NodeId),
-    /// A member is gone for good: others fill its place from the copies that are left.
+    /// Removes a member that is gone for good. The new owners copy from the remaining replicas.
     Remove(NodeId),
-    /// A member is to have virtual nodes in proportion to this.
+    /// Gives a member virtual nodes in proportion to this weight.
     Weight(NodeId, u32),
-    /// A member has lost its disk, and with it what it had voted: from now on it votes with another, of this name.
+    /// Names the new disk of a member that has lost its disk and its votes, so that it can vote
+    /// again.
     Disk(NodeId, u64),
-    /// A namespace is to be like this: one that comes, or one that there is, with other copies and levels.
+    /// Creates a namespace, or changes the copies and levels of an existing one.
     Define(Box<Namespace>),
-    /// A namespace goes, with all that it holds.
+    /// Deletes a namespace and its keys.
     Delete(NamespaceId),
-    /// A namespace gets one slot, if it is empty.
+    /// Gives a namespace one slot, if it is empty.
     OneSlot(NamespaceId),
-    /// The cluster goes to this feature level.
+    /// Raises the feature level.
     Raise(FeatureLevel),
-    /// Cancels the running change and all queued ones. It holds the record's version at the time of the request.
+    /// Cancels the running change and all queued ones. It holds the record's version at the time of
+    /// the request.
     Cancel(u64),
 }
 
-/// The first thing said on a connection between nodes, by both sides.
+/// The first message that each side sends on a connection between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// [`PROTOCOL`] of the speaker.
+    /// The sender's [`PROTOCOL`].
     pub protocol: u16,
-    /// The cluster it belongs to, if it has adopted a record.
+    /// The sender's cluster, if it has adopted a record.
     pub cluster: Option<u64>,
-    /// Hash of the settings that the first version wants to be the same on every node.
+    /// A hash of the settings that release 1 requires to be equal on every node.
     pub settings: u64,
-    /// Hash of those that must be; `None` from the first version. Limits that are changed node by node are not in it.
+    /// A hash of the settings that must be equal, without the limits that can change node by node.
+    /// Release 1 does not send it.
     pub agreed: Option<u64>,
-    /// Drawn at random when the process started: two live processes with one node id are told apart by it.
+    /// A random number drawn when the process started. It tells apart two processes with one node
+    /// id.
     pub run: u64,
-    /// Who speaks, and where it listens.
+    /// The sender's identity and addresses.
     pub info: MemberInfo,
-    /// The version of its cluster record; 0 if it has none, and 1 if it does not say so.
+    /// The version of the sender's record. It is 0 without a record, and 1 if the sender is too old
+    /// to send it.
     pub record: u64,
-    /// It has no cluster, and asks to join this one.
+    /// Whether the sender has no cluster and wants to join this one.
     pub joins: bool,
-    /// Drawn at random for this connection, if the other side is to prove that it knows the cluster's secret. Whoever makes
-    /// the connection sets it.
+    /// Random bytes for this connection, if the other side must prove that it knows the cluster's
+    /// secret. The server sets them.
     pub challenge: Option<[u8; 32]>,
-    /// While the speaker founds a cluster, the namespaces that its configuration gives one slot.
+    /// While the sender founds a cluster, the namespaces that its configuration gives one slot.
     pub one_slot: BTreeSet<NamespaceId>,
 }
 
-/// What the other side of a connection is told when its hello has a challenge.
+/// The answer to a hello with a challenge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// A code that only who knows the secret can make of the two hellos.
+    /// A code computed from the secret and the two hellos.
     Code([u8; 32]),
     /// The sender's shares of a key exchange, one for each of its secrets.
     Shares(Vec<[u8; 32]>),
     /// The codes that follow from a key exchange, one for each of the receiver's shares.
     Codes(Vec<[u8; 32]>),
-    /// The speaker has no secret.
+    /// The sender has no secret.
     NoSecret,
     /// The other side's own proof was made with another secret.
     OtherSecret,
 }
 
-/// Why a peer is not let in. The text goes to the log on both sides.
+/// The reason that a peer is refused. Both sides log its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloRefused {
     /// It speaks another major version.
@@ -267,7 +284,7 @@ impl std::fmt::Display for HelloRefused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Protocol(theirs) => {
-                write!(f, "it speaks protocol {theirs:#06x}, this node {PROTOCOL:#06x}: upgrade the older one")
+                write!(f, "it speaks peer protocol {theirs:#06x} and this node speaks {PROTOCOL:#06x}: upgrade the older one")
             }
             Self::Level(theirs, level) => write!(
                 f,

@@ -1,4 +1,7 @@
-//! What follows when the cluster record changes: every part acts by the new one from the same moment.
+//! Adopts later versions of the cluster record, and handles peers that have another version.
+//!
+//! A record is adopted only when it is durable, and all parts of the node switch to it in the same
+//! step.
 
 use bytes::Bytes;
 use moim_core::NodeId;
@@ -17,22 +20,22 @@ use crate::ring_change::{RingChange, Unfinished};
 use crate::turn::KeptRecord;
 use crate::wire;
 
-/// Requests of peers that know a later record, kept until this node has it as well: it is on its way.
+/// The most requests from peers with a later record that are kept until that record arrives.
 const EARLY_MAX: usize = 4_096;
 
 impl Node {
-    /// Whether this node was a member and is none any more. It ends what it has begun, and should be stopped: its peers part from it
-    /// after some seconds.
+    /// Whether this node has left its cluster, or was removed or fenced. The server should stop it
+    /// once it has delivered its hints and finished its [hand-over](Self::removal).
     pub fn has_left(&self) -> bool {
         self.turn.has_left()
     }
 
-    /// Copies that it keeps for others, or `None` while it does not know them all yet.
+    /// Returns the number of hints, or `None` until all of them have been read from disk.
     pub fn hints(&self) -> Option<u64> {
         self.replica.hints_known()
     }
 
-    /// Whether all members that are connected act by the record that this node has.
+    /// Whether all connected members have adopted this node's record.
     pub fn is_record_everywhere(&self) -> bool {
         let version = self.turn.placement.version();
         let is_member = |peer: &NodeId| self.record().is_some_and(|it| !it.excludes(*peer));
@@ -40,12 +43,12 @@ impl Node {
         connected.all(|peer| self.turn.peers.record_of(peer) >= version)
     }
 
-    /// Why a change of the ring cannot be, if it cannot.
+    /// Returns the reason if a change is invalid.
     pub fn check_change(&self, change: &Change) -> Result<(), String> {
         RingChange::check(change, &self.turn)
     }
 
-    /// A later record is known: it counts once it is durable.
+    /// Stores a later record. The node adopts it when it is durable.
     pub(super) fn keep_later_record(&mut self, mut record: Record) {
         if record.version <= self.kept_record || !self.may_adopt(&record) {
             return;
@@ -60,13 +63,16 @@ impl Node {
         self.turn.when_kept(batch, KeptRecord::Later(Box::new(record)));
     }
 
-    /// A later record is durable.
+    /// Adopts a later record that has become durable.
     pub(super) fn adopt_record(&mut self, record: Record) {
         let before = self.turn.placement.version();
         if record.version <= before {
             return;
         }
-        debug_assert!(record.version <= self.kept_record, "the disk knows the record first");
+        debug_assert!(
+            record.version <= self.kept_record,
+            "a record is stored before it is adopted"
+        );
         debug_assert!(record.level >= self.feature_level(), "the feature level never goes down");
         debug_assert!(record.level <= self.stored_level(), "the directory is marked first");
         let ring_before = self.turn.placement.ring().map(Ring::version);
@@ -100,7 +106,7 @@ impl Node {
         self.take_early();
     }
 
-    /// Does what peers have asked that had this node's record before it had.
+    /// Handles the requests that peers sent before this node had their record.
     pub(super) fn take_early(&mut self) {
         for (from, message) in std::mem::take(&mut self.early) {
             self.on_peer(from, message);
@@ -114,13 +120,13 @@ impl Node {
         }
     }
 
-    /// A peer says by which record it acts.
+    /// Notes the version of the record that a peer has adopted.
     pub(super) fn on_adopted(&mut self, from: NodeId, version: u64) {
         self.turn.peers.has_adopted(from, version);
         self.compare_records(from);
     }
 
-    /// Brings the later of two records to the one that lacks it.
+    /// Sends this node's record to a peer with an older one, or asks a peer for its newer one.
     pub(super) fn compare_records(&mut self, peer: NodeId) {
         let (own, theirs) = (self.turn.placement.version(), self.turn.peers.record_of(peer));
         if theirs > own && self.turn.founding.is_none() {
@@ -131,16 +137,17 @@ impl Node {
         }
     }
 
-    /// The version of the record by which this node acts; 0 if there is none.
+    /// Returns the version of the adopted record, or 0 if there is none.
     pub(super) fn own_record(&self) -> u64 {
         if self.turn.adopted { self.turn.placement.version() } else { 0 }
     }
 
-    /// Whether what a peer asks about a key is to be answered, which goes by another record: not if that is older, and the key has had
-    /// other owners since; and not yet, if it is later. Gives back what is to be done.
+    /// Filters a message from a peer with another record, and returns it if it can be handled now.
+    /// A request under an older record is refused if its key has changed owners since. A request
+    /// under a later record waits for that record.
     pub(super) fn fence(&mut self, from: NodeId, message: Message) -> Option<Message> {
         let (own, theirs) = (self.own_record(), self.turn.peers.record_of(from));
-        debug_assert_ne!(own, theirs, "who goes by the same record is answered");
+        debug_assert_ne!(own, theirs, "a peer with the same record needs no fence");
         if self.turn.record().is_some_and(|record| record.is_fenced(from)) {
             return None;
         }
@@ -159,7 +166,7 @@ impl Node {
             return Some(message);
         }
         self.compare_records(from);
-        // Reads and writes begin anew with the later record.
+        // The coordinator restarts reads and writes under the later record.
         let refusal = match message {
             Message::Keys { op, .. } => Message::KeysReply { op, result: Err(Why::NotReady) },
             Message::Count { op, .. } => Message::CountReply { op, result: Err(Why::NotReady) },
@@ -169,7 +176,8 @@ impl Node {
         None
     }
 
-    /// Whether those who go by this older record are right about who owns what a message asks about.
+    /// Whether the partitions in a message still have the owners that they had in this older
+    /// version.
     fn is_asked_rightly(&self, message: &Message, version: u64) -> bool {
         let placement = &self.turn.placement;
         let Some(ring) = placement.ring() else { return true };
@@ -203,8 +211,8 @@ impl Node {
         }
     }
 
-    /// Continues a switch to one slot without waiting for the next tick, because the namespace takes no writes meanwhile. Called
-    /// when a turn ends.
+    /// Continues a switch to one slot without waiting for the next tick, because the namespace
+    /// takes no writes meanwhile. Called when a turn ends.
     pub(super) fn continue_changes(&mut self) {
         if self.ring_change.take_urgency(&self.turn) {
             self.check_switches();
@@ -228,7 +236,8 @@ impl Node {
         self.replica.continue_removal(&mut self.turn);
         self.decide_recovery();
         self.recovery.ask_again(&mut self.turn);
-        // Nobody has counted on a write retry, so a leaving node does not wait until a full owner accepts one.
+        // No acknowledgement depends on a write retry, so a leaving node does not wait until a full
+        // owner accepts one.
         let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
         let owed = self.replica.owed() - blocked;
         self.check_switches();
@@ -239,7 +248,7 @@ impl Node {
     }
 }
 
-/// Whether what a peer asks is answered by who owns what.
+/// Whether the answer to a message depends on the owners of a partition.
 fn depends_on_owners(message: &Message) -> bool {
     matches!(
         message,
