@@ -4,6 +4,7 @@ Each is a primary with two replicas. All three processes sync their logs, and ev
 That matches Moim's N=3 and W=2. Reads differ: these stores ask the primary alone, and Moim asks two replicas.
 """
 import os
+from typing import ClassVar
 
 import report
 from processes import Processes, until
@@ -48,7 +49,7 @@ class Replicated(Server):
 class Valkey(Replicated):
     """Valkey with `appendfsync always`. Its log is never rewritten, because a rewrite would slow down only some rounds."""
 
-    programs = {"valkey-server": "conda-forge::valkey-server"}
+    programs: ClassVar = {"valkey-server": "conda-forge::valkey-server"}
     log = "always"
 
     def command(self, port: int, directory: str) -> list[str]:
@@ -60,7 +61,7 @@ class Valkey(Replicated):
 class Kvrocks(Replicated):
     """Kvrocks with synced writes. Its replicas sync once before each acknowledgement, not once for each write."""
 
-    programs = {"kvrocks": "conda-forge::kvrocks"}
+    programs: ClassVar = {"kvrocks": "conda-forge::kvrocks"}
 
     def command(self, port: int, directory: str) -> list[str]:
         return ["kvrocks", "--port", str(port), "--bind", "127.0.0.1", "--dir", directory,

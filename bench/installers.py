@@ -17,7 +17,7 @@ DIRECTORY = os.path.join(os.environ.get("CARGO_TARGET_DIR") or os.path.join(ROOT
 
 def run(command: list[str]) -> None:
     print(f"bench: {' '.join(command)}", file=sys.stderr)
-    ended = subprocess.run(command, stdout=subprocess.DEVNULL)
+    ended = subprocess.run(command, stdout=subprocess.DEVNULL, check=False)
     if ended.returncode:
         raise Trouble(f"{' '.join(command)} failed with exit code {ended.returncode}")
 

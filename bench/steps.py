@@ -34,7 +34,8 @@ RATIOS = {
 def run(program: str, server: Server, arguments: list[str]) -> str:
     """Runs one of Redis's tools against the server's first address, and returns its output."""
     host, port = server.addresses[0].rsplit(":", 1)
-    ended = subprocess.run([program, "-h", host, "-p", port, *arguments], capture_output=True, text=True, timeout=600)
+    command = [program, "-h", host, "-p", port, *arguments]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     if ended.returncode:
         raise Trouble(f"{program} {' '.join(arguments)} failed on {server.label}:\n{ended.stderr[-2000:]}")
     return ended.stdout
@@ -49,7 +50,8 @@ def rate(server: Server, load: list[str]) -> float:
 def measure(options: Namespace) -> str:
     """Returns a table of the median rates and of their ratios."""
     provide({"redis-server": "redis-server", "redis-benchmark": "redis-tools"})
-    servers = [Moim("moim", "Moim, 3 nodes, sync", options.binary), Redis("always", "Redis, AOF always", "always")]
+    servers: list[Moim | Redis] = [Moim("moim", "Moim, 3 nodes, sync", options.binary),
+                                   Redis("always", "Redis, AOF always", "always")]
     rates: dict[tuple[str, str], list[float]] = {(server.key, name): [] for server in servers for name in LOADS}
     with Processes(options.directory) as processes:
         for server in servers:
