@@ -7,7 +7,7 @@
 //! | the other owners | the node |
 //! |---|---|
 //! | enough are still members to have every acknowledged write | has nothing to do |
-//! | none is, and the cluster lists the tree as lost | sends every object, tombstones included, to all current owners |
+//! | too few are, and the cluster lists the tree as lost | sends every object, tombstones included, to all current owners |
 //! | otherwise | keeps the tree on disk, and reports it |
 //!
 //! Only a tree that is listed as lost may be handed over. In any other tree the cluster may have
@@ -118,7 +118,7 @@ impl Removal {
             let damage = self.damage(place, now, own);
             let is_defined = turn.placement.policy(place.namespace).is_some();
             let mut trees = turn.store.trees().places(place.partition..=place.partition);
-            if damage == Damage::Total && is_defined && is_awaited(place) {
+            if damage > Damage::None && is_defined && is_awaited(place) {
                 lost.insert(place);
             } else if damage > Damage::None && trees.any(|held| held == place) {
                 let worst = kept.entry(place.partition).or_insert(damage);
