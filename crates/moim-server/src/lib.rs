@@ -29,6 +29,7 @@
 //! | [`context_text`] | the causal context as text for clients |
 //! | `allowance` | the memory and CPU time that the system allows this process |
 //! | `accept` | accepts connections |
+//! | `log_limit` | limits how often a lasting condition is logged |
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |

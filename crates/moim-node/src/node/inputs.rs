@@ -177,21 +177,17 @@ impl Node {
             }
             Message::Handover { op } => self.coordinator.on_handover(from, op),
             Message::HandedOver { op } => self.coordinator.on_handed_over(from, op, turn),
-            Message::Founding { digest } => self.on_founding(from, digest),
-            Message::Record(record) => self.on_record(from, *record),
-            Message::Settings(settings) => self.on_settings(from, *settings),
-            Message::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
-            Message::Join => self.ring_change.on_join(from, turn),
-            Message::Withdraw => self.on_withdraw(),
-            Message::Adopted { version } => self.on_adopted(from, version),
-            Message::Moving { version, progress } => {
-                self.ring_change.on_moving(from, version, progress, turn);
-            }
-            Message::Checked { version, namespace, is_empty } => {
-                self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
-            }
-            Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
-            Message::Recovery(message) => self.on_recovery(from, *message),
+            Message::Founding { .. }
+            | Message::Record(_)
+            | Message::Settings(_)
+            | Message::Duplicate { .. }
+            | Message::Join
+            | Message::Withdraw
+            | Message::Adopted { .. }
+            | Message::Moving { .. }
+            | Message::Checked { .. }
+            | Message::Vote { .. }
+            | Message::Recovery(_) => self.on_membership(from, message),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
@@ -208,6 +204,29 @@ impl Node {
     fn on_write_group_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {
         for (op, result) in results {
             self.on_write_reply(from, op, result);
+        }
+    }
+
+    /// Dispatches the messages about the cluster's members and its record.
+    fn on_membership(&mut self, from: NodeId, message: Message) {
+        let turn = &mut self.turn;
+        match message {
+            Message::Founding { digest } => self.on_founding(from, digest),
+            Message::Record(record) => self.on_record(from, *record),
+            Message::Settings(settings) => self.on_settings(from, *settings),
+            Message::Duplicate { peer_address, .. } => self.on_duplicate(peer_address),
+            Message::Join => self.ring_change.on_join(from, turn),
+            Message::Withdraw => self.on_withdraw(),
+            Message::Adopted { version } => self.on_adopted(from, version),
+            Message::Moving { version, progress } => {
+                self.ring_change.on_moving(from, version, progress, turn);
+            }
+            Message::Checked { version, namespace, is_empty } => {
+                self.ring_change.on_checked(from, (version, namespace), is_empty, turn);
+            }
+            Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
+            Message::Recovery(message) => self.on_recovery(from, *message),
+            _ => unreachable!("on_message handles all other messages"),
         }
     }
 

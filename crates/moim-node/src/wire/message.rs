@@ -58,15 +58,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             put_head(out, kind::HEAT_REPLY, *op);
             heat::put(out, report);
         }
-        Message::Exchange { op, terms, ask } => {
-            put_head(out, kind::EXCHANGE, *op);
-            exchange::put_terms(out, terms);
-            exchange::put_ask(out, ask);
-        }
-        Message::ExchangeReply { op, result } => {
-            put_head(out, kind::EXCHANGE_REPLY, *op);
-            put_exchange_result(out, result);
-        }
+        Message::Exchange { .. } | Message::ExchangeReply { .. } => put_exchange(out, message),
         Message::Ping
         | Message::Pong
         | Message::Draining
@@ -91,6 +83,22 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::HandedOver { .. }
         | Message::Unsupported { .. }
         | Message::Unknown { .. } => put_bare(out, message),
+    }
+}
+
+/// Encodes a question or an answer of anti-entropy.
+fn put_exchange(out: &mut Vec<u8>, message: &Message) {
+    match message {
+        Message::Exchange { op, terms, ask } => {
+            put_head(out, kind::EXCHANGE, *op);
+            exchange::put_terms(out, terms);
+            exchange::put_ask(out, ask);
+        }
+        Message::ExchangeReply { op, result } => {
+            put_head(out, kind::EXCHANGE_REPLY, *op);
+            put_exchange_result(out, result);
+        }
+        _ => unreachable!("put_message encodes all other messages"),
     }
 }
 

@@ -141,6 +141,13 @@ fn write_back(op: OpId) -> Message {
     Message::WriteBack { op, write: Box::new(write) }
 }
 
+/// Returns the messages that open, maintain and end a connection.
+fn of_connections() -> [Message; 7] {
+    let duplicate = Message::Duplicate { peer_address: "a:1".to_owned(), known_ms: 7 };
+    let (join, draining) = (Message::Join, Message::Draining);
+    [settings(), duplicate, join, Message::Ping, Message::Pong, draining, Message::DrainHeard]
+}
+
 fn settings() -> Message {
     use crate::namespace::{Namespace, Namespaces};
     let carts = Namespace { ttl_ms: Some(7), n: 2.into(), ..Namespace::new("carts") };
@@ -254,13 +261,6 @@ pub(super) fn messages() -> Vec<Message> {
     let cell = Cell { sum: u64::MAX, count: 300 };
     let sums = vec![(partition, Slice::of_life(1, 90_000), cell), (partition, Slice::NEVER, cell)];
     let mut all = vec![
-        Message::Ping,
-        Message::Pong,
-        Message::Draining,
-        Message::DrainHeard,
-        Message::Join,
-        settings(),
-        Message::Duplicate { peer_address: "a:1".to_owned(), known_ms: 7 },
         Message::Checked { version: 3, namespace, is_empty: true },
         Message::Write { op, namespace, key: key.clone(), object: object.clone(), budget_ms: 1 },
         hint(op),
@@ -296,6 +296,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::HandedOver { op },
         Message::Unsupported { op },
     ];
+    all.extend(of_connections());
     all.extend(recovery(op));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,
@@ -638,7 +639,8 @@ fn a_hello_round_trips_and_differs_from_other_frames() {
 
 #[test]
 fn proofs_round_trip_and_differ_from_other_frames() {
-    for proof in [Proof::Code([7; 32]), Proof::NoSecret, Proof::OtherSecret] {
+    let (shares, codes) = (Proof::Shares(vec![[1; 32], [2; 32]]), Proof::Codes(vec![[3; 32]]));
+    for proof in [Proof::Code([7; 32]), Proof::NoSecret, Proof::OtherSecret, shares, codes] {
         let mut frame = Vec::new();
         encode_proof(&proof, &mut frame);
         assert_eq!(decode_proof(&body(&frame)), Ok(proof));
