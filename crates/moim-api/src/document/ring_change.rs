@@ -1,4 +1,4 @@
-//! Documents about ring changes.
+//! Documents about ring changes: their plans, progress and cancellation.
 
 use serde::{Deserialize, Serialize};
 

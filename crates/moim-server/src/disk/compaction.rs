@@ -117,7 +117,7 @@ impl CompactionLimiter {
     pub(crate) fn metric(&self) -> Metric {
         Metric::gauge(
             "moim_compaction_rate_bytes",
-            "Bytes a second that a compaction may go through now.",
+            "Current rate limit of compactions, in bytes per second.",
             count(self.rate()),
         )
     }

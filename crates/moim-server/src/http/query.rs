@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn what_is_not_understood_is_refused() {
         let refusal = |raw| Query::parse(Some(raw), &["r", "w"]).unwrap_err().detail;
-        assert_eq!(refusal("W=1"), "query parameter 'W' is not known here; known: r, w");
+        assert_eq!(refusal("W=1"), "unknown query parameter 'W'; this route accepts: r, w");
         assert!(refusal("r=1&r=2").contains("twice"));
         assert!(refusal("r=%f").contains("hexadecimal"));
         let query =

@@ -429,7 +429,7 @@ mod tests {
         }
         failing.policy.add = vec!["/nonexistent".to_owned()];
         let trouble = failing.add(&observer(), &sample(3)).unwrap_err();
-        assert!(trouble.words().contains("'/nonexistent' cannot be run"), "{trouble}");
+        assert!(trouble.words().contains("failed to run '/nonexistent'"), "{trouble}");
         let waits = [1, 2, 3, 6, 40].map(|failures| retry_after(failures).as_secs());
         assert_eq!(waits, [30, 60, 120, 900, 900]);
     }

@@ -302,6 +302,6 @@ mod tests {
     fn a_port_alone_is_one_on_loopback() {
         assert_eq!(listener("9600").unwrap().to_string(), "127.0.0.1:9600");
         assert_eq!(listener("0.0.0.0:9600").unwrap().to_string(), "0.0.0.0:9600");
-        assert!(listener("host:1").unwrap_err().contains("a port is expected"));
+        assert!(listener("host:1").unwrap_err().contains("expected a port"));
     }
 }

@@ -13,7 +13,7 @@ const INTRODUCTION: &str = "\
 start at 0 with the process.
 
 If a server runs several nodes (`node.shards`), the metrics of each node also have the labels \
-`shard` and `node`. The label `peer` is a node's id, and `command` is the name of a Redis command \
+`shard` and `node`. The label `peer` is a node's id, `namespace` is a namespace's name, and `command` is the name of a Redis command \
 that has been called. The values of `le` are the upper bounds of a histogram's buckets.";
 
 #[derive(Default)]

@@ -6,12 +6,23 @@ use moim_server::resp::CommandReference;
 
 use super::{Page, code_list, sentence};
 
+/// The syntax of Moim's own commands, which Redis's documentation does not cover.
+const OWN_SYNTAX: &str = "\
+MOIM.DEL key [CONTEXT context] [W level]
+MOIM.GET key [R level]
+MOIM.INFO
+MOIM.LEVEL [READ level|DEFAULT] [WRITE level|DEFAULT]
+MOIM.NODES
+MOIM.PUT key value [CONTEXT context] [PX milliseconds] [W level]
+MOIM.RING [key]";
+
 pub(super) fn page() -> Page {
     let mut page = Page::new("Redis commands");
     page.add(
-        "Moim has the commands below. A command of Redis takes the same arguments as in Redis; the \
-         `MOIM.` commands are Moim's own. Some other commands are [rejected with a \
-         reason](#rejected-commands), and the rest get `ERR unknown command`.\n\n\
+        "Moim has the commands below. Some others are [rejected with a reason](#rejected-commands), \
+         and the rest get `ERR unknown command`. Except for [Moim's own commands](#moim), Redis's \
+         documentation describes the arguments; [Redis compatibility](../redis-compatibility.md) \
+         lists the differences.\n\n\
          *Arguments* counts the words after the command's name. The flags are those that `COMMAND \
          INFO` returns.",
     );
@@ -23,11 +34,17 @@ pub(super) fn page() -> Page {
         commands.sort_by_key(|command| display_name(command.name));
         page.add(format!("## {}", title(group)));
         page.table(["Command", "Arguments", "Description", "Flags"], commands.iter().map(row));
+        if group == "moim" {
+            let described = OWN_SYNTAX.lines().map(|line| line.split(' ').next().unwrap());
+            let served = commands.iter().map(|command| display_name(command.name));
+            assert!(described.eq(served), "OWN_SYNTAX needs one line for each MOIM command");
+            page.add(format!("```text\n{OWN_SYNTAX}\n```"));
+        }
     }
     page.add("## Rejected commands");
     page.add("The error reply to each of these commands gives the reason.");
     let rejected = CommandReference::rejected().iter().map(|(names, reason)| {
-        [code_list(names.iter().copied().map(display_name)), sentence(reason)]
+        [code_list(names.iter().copied().map(display_name)), sentence(&capitalized(reason))]
     });
     page.table(["Commands", "Reason"], rejected);
     page
@@ -57,6 +74,12 @@ fn title(group: &str) -> String {
     match group {
         "generic" => "Keys".to_owned(),
         "hyperloglog" => "HyperLogLog".to_owned(),
-        _ => group[..1].to_ascii_uppercase() + &group[1..],
+        _ => capitalized(group),
     }
+}
+
+fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().map(|letter| letter.to_ascii_uppercase());
+    first.into_iter().chain(letters).collect()
 }

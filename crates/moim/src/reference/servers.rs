@@ -11,9 +11,15 @@ use moim_server::server::{Listeners, Server, Stop};
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 
-/// These metrics have samples, and so labels, only after a peer and a Redis command were seen.
-const AWAITED: [&str; 4] =
-    ["moim_ready 1", "moim_peer_up{", "moim_member_phi{", "moim_redis_command_errors_total{"];
+/// These metrics have samples, and so labels, only once the cluster is founded and has seen a Redis
+/// command.
+const AWAITED: [&str; 5] = [
+    "moim_ready 1",
+    "moim_partitions{",
+    "moim_peer_up{",
+    "moim_member_phi{",
+    "moim_redis_command_errors_total{",
+];
 
 pub(super) struct Served {
     pub(super) metrics: String,

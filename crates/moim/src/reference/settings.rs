@@ -16,7 +16,11 @@ A range applies while all other settings have their defaults. Some settings limi
 their descriptions say.";
 
 const TABLES: [(&str, &str, &str); 3] = [
-    ("cluster", "cluster", "These settings must be the same on every node."),
+    (
+        "cluster",
+        "cluster",
+        "These settings must be the same on every node, unless their description says otherwise.",
+    ),
     ("node", "node", "These settings may differ between servers."),
     (
         "namespace",

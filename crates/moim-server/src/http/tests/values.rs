@@ -235,7 +235,7 @@ fn each_operation_of_a_batch_has_its_own_outcome() {
             .collect();
         assert_eq!(statuses, [204, 204, 204, 204, 413, 400, 400, 400, 404, 400]);
         let wrong = reply["results"][9]["problem"]["detail"].as_str().unwrap();
-        assert!(wrong.ends_with("text goes into 'value_text'"), "{wrong}");
+        assert!(wrong.ends_with("send plain text in 'value_text'"), "{wrong}");
         assert!(reply["results"][0]["version"].is_string());
         assert_eq!(reply["results"][4]["problem"]["limit_bytes"], 10_240);
 
