@@ -204,6 +204,19 @@ fn break_and_correct_clock(
     Ok(runbook)
 }
 
+/// Follows the runbook from its sixth step to its end.
+fn repair_and_confirm(cluster: &Cluster, mut runbook: Runbook) -> Result<()> {
+    runbook.run_next(cluster)?;
+    let confirm = runbook.take_next()?;
+    eventually("the runbook confirms the result", || {
+        let output = cluster.shell(1, &confirm)?.successful()?.stdout;
+        let is_healthy = output.contains("No problems found") && output.contains(" 0 lack a copy");
+        ensure!(is_healthy, "{output}");
+        Ok(())
+    })?;
+    runbook.finish()
+}
+
 #[test]
 #[ignore = "long"]
 fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
@@ -229,8 +242,7 @@ fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
     runbook.run_next(&cluster)?;
     runbook.launch_next(&cluster, 3)?;
     cluster.await_ready(3)?;
-    await_findings(&cluster, &[], 0, &[])?;
-    runbook.run_rest(&cluster)?;
+    repair_and_confirm(&cluster, runbook)?;
 
     // The rejected write is gone from every replica, and the ring can change.
     let owners = cluster.json(1, "/v1/ring/key/0/rejected")?;
@@ -254,7 +266,7 @@ fn runbook_for_a_clock_that_is_behind() -> Result<()> {
     for _ in 0..3 {
         runbook.take_next()?;
     }
-    runbook.run_rest(&cluster)?;
+    repair_and_confirm(&cluster, runbook)?;
     cluster.kill(&[1, 2])?;
     written.verify_at(&cluster, &[3], "ONE")
 }

@@ -148,21 +148,24 @@ pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports a member that keeps the cluster from reclaiming deleted keys.
+///
+/// A member that is up is never blamed. It has only just returned, or the lag is due to a clock
+/// that was corrected, and both pass without any action.
 pub(super) fn deletions(survey: &Survey) -> Vec<Finding> {
     let locals = survey.answers().flat_map(|(_, answer)| locals(answer));
     let held = locals
         .filter_map(|local| Some((local.settled_lag_ms, local.settled_held_back_by.as_ref()?)));
-    let longest = held.max().filter(|&(lag_ms, _)| lag_ms > DELETIONS_KEPT_MS_MAX);
-    let finding = |(lag_ms, node)| {
-        Finding::warning(
-            Check::Deletions,
-            format!(
-                "Deleted keys have not been reclaimed for {}, because node {node} has not \
-                 confirmed the deletions.",
-                print_ms(lag_ms)
-            ),
-            format!("Bring that node back. If it is gone for good, run `moim node remove {node}`."),
-        )
+    let is_away = |id: &String| {
+        survey.best.nodes.iter().any(|node| node.node == *id && node.state == "unreachable")
     };
-    longest.map(finding).into_iter().collect()
+    let overdue = held.filter(|&(lag_ms, node)| lag_ms > DELETIONS_KEPT_MS_MAX && is_away(node));
+    let finding = |(lag_ms, node)| {
+        let problem = format!(
+            "Deleted keys have not been reclaimed for {}, because node {node} is away.",
+            print_ms(lag_ms)
+        );
+        let remedy = "Bring that node back, or remove it if it is gone for good.";
+        Finding::warning(Check::Deletions, problem, remedy)
+    };
+    overdue.max().map(finding).into_iter().collect()
 }

@@ -404,7 +404,7 @@ fn a_ring_change_is_a_warning_only_while_it_waits() {
 }
 
 #[test]
-fn a_stalled_refill_and_old_deletions_are_reported() {
+fn a_stalled_refill_is_reported() {
     let mut survey = healthy(3);
     answer(&mut survey, 1).status.ready = false;
     let refill = Transfer {
@@ -415,14 +415,21 @@ fn a_stalled_refill_and_old_deletions_are_reported() {
         ..Default::default()
     };
     local(&mut survey, 1).transfers.push(refill);
-    let other = local(&mut survey, 2);
-    (other.settled_lag_ms, other.settled_held_back_by) = (3_600_000, Some("n1".to_owned()));
     let expected = [
         (Warning, Check::NotReady, "until the refill ends"),
         (Warning, Check::Transfer, "no progress for 1m 1s, with 8 partitions left"),
-        (Warning, Check::Deletions, "for 1h, because node n1"),
     ];
     assert_findings(&survey, &expected);
+}
+
+#[test]
+fn old_deletions_are_blamed_only_on_a_node_that_is_away() {
+    let mut survey = healthy(3);
+    let other = local(&mut survey, 2);
+    (other.settled_lag_ms, other.settled_held_back_by) = (3_600_000, Some("n1".to_owned()));
+    assert_findings(&survey, &[]);
+    "unreachable".clone_into(&mut survey.best.nodes[1].state);
+    assert_findings(&survey, &[(Warning, Check::Deletions, "for 1h, because node n1")]);
 }
 
 #[test]
