@@ -125,13 +125,19 @@ fn a_leave_that_does_not_fit_is_refused_and_can_be_cancelled() -> Result<()> {
     let disks = start_on_small_disks(&cluster)?;
     let filled = Writer::fill(&cluster, &[1, 2, 3, 4], large_values())?;
     let id = cluster.node_id(4)?;
-    for disk in &disks {
-        disk.fill_to_percent(85)?;
+    // A compaction that ends frees space, so the ballast is topped up before each step.
+    let fill = || disks.iter().try_for_each(|disk| disk.fill_to_percent(85));
+    let (dry_run, real) = (["node", "leave", &id, "--dry-run"], ["node", "leave", &id]);
+    eventually("the leave is refused", || {
+        fill()?;
+        says(cluster.moim(&dry_run)?.exited_with(1)?, "the limit is 90 %")
+    })?;
+    for words in [&real[..], &["namespace", "set", "0", "n=4"]] {
+        fill()?;
+        says(says(cluster.moim(words)?.exited_with(1)?, "the limit is 90 %")?, "--force")?;
     }
-    await_output(&cluster, &["node", "leave", &id, "--dry-run"], 1, "the limit is 90 %")?;
-    says(cluster.moim(&["node", "leave", &id])?.exited_with(1)?, "--force")?;
-    says(cluster.moim(&["namespace", "set", "0", "n=4"])?.exited_with(1)?, "the limit is 90 %")?;
 
+    fill()?;
     let writer = Writer::start(
         &cluster,
         &[1, 2, 3],
