@@ -56,7 +56,9 @@ pub(super) fn check(site: &Site) -> Result<(), Refusal> {
     let mut refusal = match (handle.readiness(), handle.view(Node::outage)) {
         (Ok(()), None) => return Ok(()),
         (Ok(()), Some(outage @ Outage::TooFewMembers { .. })) => {
-            Kind::Unavailable.because(outage.to_string())
+            let remedy = "start them or check the network, or if they have moved, put their new \
+                          addresses into node.found";
+            Kind::Unavailable.because(format!("{outage}; {remedy}"))
         }
         (Ok(()), Some(outage))
         | (Err(Failure::NotReady(NotReady::Stopping)), Some(outage @ Outage::Removed)) => {

@@ -96,8 +96,8 @@ impl Nodes {
 fn members(asked: &Node, own: &document::Status) -> Result<Vec<Member>, Trouble> {
     let document::Nodes { nodes } = asked.get("/v1/nodes")?;
     let others = nodes.iter().filter(|node| shard_of(own, &node.node).is_none());
-    let addresses =
-        Vec::from_iter(others.map(|node| &node.addresses.http).collect::<BTreeSet<_>>());
+    let addresses: BTreeSet<_> = others.map(|node| &node.addresses.http).collect();
+    let addresses: Vec<_> = addresses.into_iter().collect();
     let statuses = parallel(&addresses, |&address| {
         asked.beside(address.clone(), SERVER_TIMEOUT).get::<document::Status>("/v1/status").ok()
     });

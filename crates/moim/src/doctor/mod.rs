@@ -89,8 +89,9 @@ impl Doctor {
             let healthy = is_healthy(findings);
             print::json(&Report { healthy, servers, servers_answered, findings })?;
         } else {
-            let text: String = findings.iter().map(|finding| format!("{finding}\n")).collect();
-            print::raw(text.as_bytes())?;
+            for finding in findings {
+                print::line(&finding.to_string())?;
+            }
             print::line(&summary(findings, servers, servers_answered))?;
         }
         Ok(())

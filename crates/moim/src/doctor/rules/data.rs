@@ -104,8 +104,10 @@ pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
         if usize::from(n).min(machines) < 3 || zones.len() >= 3 {
             return None;
         }
-        let servers =
-            dc.map_or("The servers".to_owned(), |dc| format!("The servers of data centre {dc}"));
+        let servers = dc.map_or_else(
+            || "The servers".to_owned(),
+            |dc| format!("The servers of data centre {dc}"),
+        );
         let remedy =
             "Place the servers in three or more zones, and name each server's zone with node.zone.";
         if zones.len() == 1 {
