@@ -142,7 +142,10 @@ fn corrupted_files_are_set_aside_and_never_returned() -> Result<()> {
     cluster.kill(&[3])?;
     cluster.restart(&[3])?;
     cluster.await_all_up(&ALL)?;
+    // The pause keeps the server from moving its files away before all are corrupted.
+    cluster.pause(3)?;
     corrupt(&data.join("tables"), ".table")?;
+    cluster.resume(3)?;
     written.verify(&cluster, &ALL)?;
     await_recovery(1)?;
 
