@@ -245,3 +245,15 @@ fn what_was_found_stays_fixed() {
         );
     }
 }
+
+/// In these runs, refused attempts at a forced recovery kept holding the survivors, so that two
+/// survivors that took turns as the leader blocked each other forever.
+#[test]
+fn forced_recoveries_that_once_failed_succeed() {
+    for seed in [1, 2, 10, 31] {
+        let settings = Settings { operations: 60, recovery: Some(true), ..Settings::of_seed(seed) };
+        let report = run(settings);
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+        assert_eq!(report.faults.get("forced recoveries"), Some(&1), "{}", report.reproduce());
+    }
+}
