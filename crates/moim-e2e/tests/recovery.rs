@@ -117,7 +117,8 @@ fn an_old_majority_with_a_newer_record_stops_when_it_meets_the_survivor() -> Res
     cluster.call(1, &["SET", "contested", "survivor"])?;
     cluster.call(2, &["SET", "contested", "old majority"])?;
 
-    cluster.heal()?;
+    // Only server 1 is asked, because the others may exit at once.
+    ensure!(cluster.post(1, "/v1/dev/heal")?.status < 300, "server 1 is still cut off");
     for server in [2, 3] {
         cluster.await_exit(server)?;
         ensure!(cluster.log(server).contains("was fenced"), "{}", cluster.log(server));
