@@ -252,7 +252,7 @@ impl Node {
                 self.coordinator.on_heat(from, op, self.ring_change.fitness(turn), turn);
             }
             Message::HeatReply { report, .. } if turn.joins() => {
-                self.ring_change.on_report(from, report)
+                self.ring_change.on_report(from, report);
             }
             Message::HeatReply { op, report } => {
                 self.coordinator.on_heat_reply(from, op, Ok(report), turn);

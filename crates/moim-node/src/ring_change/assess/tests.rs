@@ -70,7 +70,9 @@ impl Cluster {
 
     fn edit(mut self, edit: impl Fn(u64, &mut HeatReport)) -> Self {
         for (node, report) in &mut self.survey.reports {
-            report.iter_mut().for_each(|report| edit(node.0, report));
+            if let Ok(report) = report {
+                edit(node.0, report);
+            }
         }
         self
     }
@@ -202,7 +204,7 @@ fn a_leave_that_makes_a_level_unreachable_is_refused() {
 fn data_that_does_not_fit_is_refused() {
     let with_free = |mib: u64| {
         let free = move |node, it: &mut HeatReport| {
-            it.usage.disk_available_bytes = if node == 1 { mib } else { 100 } * MIB
+            it.usage.disk_available_bytes = if node == 1 { mib } else { 100 } * MIB;
         };
         Cluster::new("a a a a", Vec::new()).edit(free)
     };
