@@ -964,8 +964,9 @@ fn every_script_says_what_was_recorded() {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
-    let wanted = std::env::var("MOIM_SCRIPT").unwrap_or_default();
-    paths.retain(|path| path.file_name().unwrap().to_string_lossy().contains(&wanted));
+    let wanted = std::env::var_os("MOIM_SCRIPT").unwrap_or_default();
+    let wanted = wanted.to_string_lossy();
+    paths.retain(|path| path.file_name().unwrap().to_string_lossy().contains(&*wanted));
     assert!(!paths.is_empty(), "no scripts were found");
     let record = std::env::var_os("MOIM_RECORD").is_some();
     for path in paths {

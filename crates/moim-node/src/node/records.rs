@@ -97,8 +97,8 @@ impl Node {
         if turn.placement.ring().map(Ring::version) != ring_before {
             self.coordinator.claim_keys_again(turn);
         }
-        turn.effects.push(Effect::Adopted(Box::new(record.clone())));
-        self.disconnect_fenced(&record);
+        turn.effects.push(Effect::Adopted(Box::new(record)));
+        self.disconnect_fenced();
         self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
         self.members_moved(&moved);

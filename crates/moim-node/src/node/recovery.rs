@@ -72,17 +72,17 @@ impl Node {
     }
 
     /// Sends the record to connected peers that it fences, and disconnects them.
-    pub(super) fn disconnect_fenced(&mut self, record: &Record) {
+    pub(super) fn disconnect_fenced(&mut self) {
+        let has_fenced = |record: &&Record| record.gone.iter().any(|&node| record.is_fenced(node));
+        let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
         for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
             self.turn.send_plain(node, Message::Record(Box::new(record.clone())));
             self.turn.effects.push(Effect::Disconnect(node, HelloRefused::Fenced.to_string()));
             self.on_peer_down(node);
         }
-        if record.gone.iter().any(|&node| record.is_fenced(node)) {
-            // A lost member that ran release 1 must not keep the survivors from ending the ring
-            // change.
-            self.turn.peers.forget_older(RING_CHANGES_SINCE);
-        }
+        // A lost member that ran release 1 must not keep the survivors from ending the ring
+        // change.
+        self.turn.peers.forget_older(RING_CHANGES_SINCE);
     }
 
     /// Whether this node is a survivor in a forced record, but has meanwhile adopted another ring

@@ -278,7 +278,7 @@ impl Replica {
         match result {
             WriteResult::Stored | WriteResult::Superseded { .. } => removal.end_page(turn),
             WriteResult::Refused(why) => {
-                removal.retry(RemovalWait::Owner(owner, why.clone()), turn)
+                removal.retry(RemovalWait::Owner(owner, why.clone()), turn);
             }
         }
     }

@@ -103,7 +103,7 @@ impl Survey {
         let gone = in_force.filter(|&node| !survives(node)).collect();
         let disks = self.standings.iter().filter(|&(&node, it)| survives(node) && it.disk != 0);
         let disks = disks.map(|(&node, standing)| (node, standing.disk)).collect();
-        let mut forced = Record { version, next, gone, disks, ..record.clone() };
+        let mut forced = Record { version, next, disks, gone, ..record.clone() };
         let is_next = |node| forced.next.as_ref().is_some_and(|ring| ring.member(node).is_some());
         let is_listed =
             |info: &&MemberInfo| record.is_in_force(info.member.node) || is_next(info.member.node);

@@ -1,7 +1,7 @@
 //! The client of a disaster: it writes one request at a time, and reads every key in the end.
 
-use moim_core::clock::Hlc;
-use moim_core::object::{Object, Version};
+use moim_core::clock::{Hlc, VersionVector};
+use moim_core::object::{Context, Object, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry};
 use moim_node::membership::Record;
@@ -47,7 +47,7 @@ impl Disaster<'_> {
                 }
                 _ if key.usage == Use::Register => (Some(value), put(Expiry::Default)),
                 _ => {
-                    let context = Some(moim_core::object::Context::Siblings(Default::default()));
+                    let context = Some(Context::Siblings(VersionVector::new()));
                     let (bytes, expiry) = (value.bytes().into(), Expiry::Default);
                     (Some(value), Action::Put { value: bytes, expiry, context })
                 }
@@ -80,7 +80,7 @@ impl Disaster<'_> {
         let held = self.world.servers[node].disk.get_synced(Family::Data, &data_key);
         match held.and_then(|held| Object::decode(held).ok()) {
             Some(Object::Lww(held)) => {
-                self.ledger.protect(key, |_, version| version == held.written)
+                self.ledger.protect(key, |_, version| version == held.written);
             }
             Some(Object::Siblings(held)) => {
                 let values: Vec<_> = held.versions().iter().map(value_of).collect();

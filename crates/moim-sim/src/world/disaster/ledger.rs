@@ -42,7 +42,7 @@ impl Ledger {
         for entry in self.0.get_mut(key).into_iter().flatten() {
             match entry.fate {
                 Fate::Acknowledged(at) if is_held(entry.value, at) => {
-                    entry.fate = Fate::Protected(at)
+                    entry.fate = Fate::Protected(at);
                 }
                 _ => {}
             }

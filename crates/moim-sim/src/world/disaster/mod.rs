@@ -213,7 +213,7 @@ impl Disaster<'_> {
             // The lost members return while the survivors are still moving partitions.
             return Ok(());
         }
-        let (survivors, old) = (self.survivors(), Vec::from_iter(self.struck.iter().copied()));
+        let (survivors, old) = (self.survivors(), self.struck.iter().copied().collect::<Vec<_>>());
         if self.kind == Kind::CutOff {
             let weight = *self.random.pick(&[50, 200]);
             let change = Change::Weight(self.world.servers[old[0]].id(), weight);
