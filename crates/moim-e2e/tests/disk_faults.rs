@@ -56,10 +56,11 @@ fn with_one_disk_low(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
 }
 
 fn with_one_disk_exhausted(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
-    disk.fill(0)?;
     // Deletions with long keys use up the space that the commit log has reserved.
     let (mut connection, mut number) = (cluster.redis(1)?, 0);
     wait_until("server 2 has no room for its commit log", || {
+        // The server releases its reserve and frees what it can. The other files take that too.
+        disk.fill(0)?;
         for _ in 0..100 {
             number += 1;
             let key = format!("{number:4096}");

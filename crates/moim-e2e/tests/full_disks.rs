@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use moim_e2e::redis::command;
 use moim_e2e::{
     Cluster, Reply, Runbook, SmallDisk, Workload, Writer, Written, eventually, wait_until,
 };
@@ -57,8 +58,13 @@ fn await_room(cluster: &Cluster, servers: &[u16]) -> Result<()> {
 /// Reads every key once, without the retries of [`Written::verify`].
 fn ensure_readable(cluster: &Cluster, server: u16, written: &Written) -> Result<()> {
     let mut connection = cluster.redis(server)?;
-    for key in written.keys() {
-        ensure!(connection.expect(&["GET", &key])?.bytes().is_some(), "{key} is missing");
+    for keys in written.keys().chunks(32) {
+        let commands: Vec<u8> = keys.iter().flat_map(|key| command(&["GET", key])).collect();
+        connection.send(&commands)?;
+        for key in keys {
+            let reply = connection.receive()?;
+            ensure!(reply.bytes().is_some(), "GET {key}: {reply}");
+        }
     }
     Ok(())
 }
