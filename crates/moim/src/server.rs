@@ -57,7 +57,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "ENGINE")]
     engine: Option<String>,
     /// A file with the password that clients must send. It is also the secret between nodes, unless
-    /// node.peer_secret_file is set.
+    /// a separate one is configured.
     #[arg(long, value_name = "FILE")]
     password_file: Option<String>,
     /// Set any other key of the configuration, such as `node.durability=interval`. May be repeated.

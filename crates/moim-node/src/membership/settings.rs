@@ -95,7 +95,7 @@ impl Settings {
                 .or_else(|| specific(policy, usual))
                 .or(usual_limit);
             let slots = local.map_or(Slots::ByKey, |local| local.slots);
-            Namespace { max_pair_bytes, slots, ..policy.clone() }
+            Namespace { slots, max_pair_bytes, ..policy.clone() }
         };
         let is_defined = |policy: &&Namespace| {
             let mut defined = self.namespaces.defined().chain(own.defined());

@@ -383,9 +383,10 @@ impl Config {
         self.explicit.contains(path)
     }
 
-    /// Returns the configuration of one node of the server.
-    pub(crate) fn of_shard(&self, shard: u32) -> Self {
-        Self { node: self.node.of_shard(shard), ..self.clone() }
+    /// Returns the configuration of each node of the server.
+    pub(crate) fn into_shards(self) -> impl Iterator<Item = Self> {
+        (0..self.node.shards)
+            .map(move |shard| Self { node: self.node.of_shard(shard), ..self.clone() })
     }
 }
 

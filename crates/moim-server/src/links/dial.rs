@@ -93,7 +93,7 @@ impl Links {
                 Attempt::Reported => {}
                 Attempt::Own if expected.is_none() => tokio::time::sleep(OWN_WAIT).await,
                 Attempt::Own => {
-                    self.log_failure(&address, "the address leads to this server itself")
+                    self.log_failure(&address, "the address leads to this server itself");
                 }
                 Attempt::Failed(why) => self.log_failure(&address, &why),
                 Attempt::Met(node) if expected.is_some_and(|expected| expected != node) => {

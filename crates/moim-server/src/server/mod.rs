@@ -207,10 +207,10 @@ impl Server {
         let home = Home::open(&config.node)?;
         let (mut shared, own, addresses) = listeners.into_parts();
         let mut nodes = Vec::new();
-        for ((directory, own), (shard, addresses)) in
-            home.directories.into_iter().zip(own).zip((0..).zip(addresses))
+        let configs = config.into_shards();
+        for ((directory, own), (config, addresses)) in
+            home.directories.into_iter().zip(own).zip(configs.zip(addresses))
         {
-            let config = config.of_shard(shard);
             nodes.push(ShardServer::open(config, directory, (shared.take(), own), addresses)?);
         }
         Ok(Self { nodes, _home: home.lock })
