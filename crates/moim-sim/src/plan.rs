@@ -261,6 +261,11 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
     rests.then(|| Lull { made: operations / 2, lasts_us: rivals.between(LULL_US.0, LULL_US.1) })
 }
 
+/// Whether a profile is about ring changes, so that every run of it has some.
+fn needs_changes(profile: Profile) -> bool {
+    matches!(profile, Profile::LostMembers | Profile::FullDisks | Profile::Cancellations)
+}
+
 impl Plan {
     /// Draws a plan.
     pub fn draw(settings: &Settings, random: &mut Random) -> Self {
@@ -282,9 +287,7 @@ impl Plan {
         nemesis.faults.extend(upgrades.then_some((12, Fault::Upgrade)));
         let changes = &mut random.fork("ring changes");
         let drawn = changes.chance(RING_CHANGES);
-        let is_needed =
-            matches!(profile, Profile::LostMembers | Profile::FullDisks | Profile::Cancellations);
-        let has_changes = settings.ring_changes.unwrap_or(drawn || is_needed);
+        let has_changes = settings.ring_changes.unwrap_or(drawn || needs_changes(profile));
         let spares = if has_changes { usize::from(*changes.pick(&[1_u8, 2, 3])) } else { 0 };
         if has_changes {
             add_changes(&mut nemesis, (profile, &shape), random);

@@ -500,7 +500,7 @@ impl AntiEntropy {
             (Ok(Answer::Done), None) => self.on_done(peer, turn),
             (Ok(Answer::Bulk { objects, next }), None) => self.on_bulk(peer, objects, next, turn),
             (Ok(_), _) => {
-                self.end_exchange(peer, Some("its answer does not match the question"), turn)
+                self.end_exchange(peer, Some("its answer does not match the question"), turn);
             }
         }
     }
