@@ -10,14 +10,14 @@ use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::wire::{self, StoredVotes};
 
-/// Everything a node needs to begin: identity, randomness, and what the disk kept.
+/// Everything that a node needs to start: its identity, random numbers and persisted state.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// Who this node is and where it listens.
+    /// This node's identity and addresses.
     pub info: MemberInfo,
-    /// 64 random bits, fresh at every start: names the epochs of this run (INV-3).
+    /// 64 random bits, drawn at every start. They identify the epochs of this run (INV-3).
     pub run: u64,
-    /// Seeds everything else that is random: retry jitter, hash maps.
+    /// The seed for all other randomness, such as retry jitter and hash maps.
     pub seed: u64,
     /// The value of [`crate::keyspace::META_RECORD`] on disk.
     pub stored_record: Option<Bytes>,
@@ -39,23 +39,25 @@ pub struct Boot {
     pub stored_leftovers: Option<Bytes>,
     /// The value of [`crate::keyspace::META_FORMER_RECORD`] on disk.
     pub stored_former_record: Option<Bytes>,
-    /// How many members found the cluster, this one included, when there is no record; 0 to join one that exists.
+    /// Without a stored record, the number of founders including this node, or 0 to join an
+    /// existing cluster.
     pub founding_members: usize,
-    /// Partitions of a cluster to be founded.
+    /// The number of partitions to use if this node founds a cluster.
     pub partitions: PartitionCount,
-    /// Policies.
+    /// The configured namespace policies.
     pub namespaces: Namespaces,
-    /// Limits.
+    /// The node's settings.
     pub options: Options,
 }
 
-/// Why a node cannot begin with what its disk kept.
+/// Why a node cannot start from its persisted state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BootError(pub String);
 
 impl Boot {
-    /// A node that begins for the first time and founds a cluster of its own. The caller draws other numbers than 1.
+    /// The inputs for a new node that founds a cluster alone. The caller should replace `run` and
+    /// `seed`, which are 1, with random numbers.
     pub fn on_empty_disk(info: MemberInfo) -> Self {
         Self {
             info,
@@ -78,14 +80,14 @@ impl Boot {
         }
     }
 
-    /// The cluster that this node was adopted into.
+    /// The stored cluster record, if there is one.
     pub(crate) fn record(&self) -> Result<Option<Record>, BootError> {
         let Some(bytes) = self.stored_record.clone() else { return Ok(None) };
         let record = wire::decode_record(bytes).map_err(|error| {
             BootError(format!("the stored cluster record cannot be read: {error}"))
         })?;
         let own = self.info.member.node;
-        // Of a later one it may have been a member, and have left.
+        // A later record may omit this node because it has left the cluster.
         if record.member(own).is_none() && record.version == 1 {
             return Err(BootError(format!(
                 "node {own} is not a member in the stored cluster record: the data directory and the identity file belong to different nodes"
@@ -109,7 +111,7 @@ impl Boot {
         (*stored != self.info.peer_address).then(|| stored.clone())
     }
 
-    /// What this node has voted.
+    /// The stored votes.
     pub(crate) fn votes(&self) -> Result<StoredVotes, BootError> {
         let votes = self.stored_votes.clone().map(StoredVotes::decode).transpose();
         let votes = votes
@@ -117,7 +119,7 @@ impl Boot {
         Ok(votes.unwrap_or_default())
     }
 
-    /// How far this node's clock may have run, in Unix milliseconds; 0 if it never did.
+    /// The stored upper bound of the node's clock in Unix milliseconds, or 0 if there is none.
     pub(crate) fn clock_bound_ms(&self) -> Result<u64, BootError> {
         stored_number(self.stored_clock_bound.as_ref(), "clock bound")
     }
@@ -127,12 +129,12 @@ impl Boot {
         stored_number(self.stored_generation.as_ref(), "generation")
     }
 
-    /// The version of the record by which nothing was left over, 0 if that was never noted.
+    /// The version of the last record for which no leftovers remained, or 0 if none was stored.
     pub(crate) fn leftovers(&self) -> Result<u64, BootError> {
         stored_number(self.stored_leftovers.as_ref(), "version without leftovers")
     }
 
-    /// The last batch that the disk kept.
+    /// The number of the last batch on disk.
     pub(crate) fn batch(&self) -> Result<BatchId, BootError> {
         stored_number(self.stored_batch.as_ref(), "batch number").map(BatchId)
     }

@@ -959,7 +959,7 @@ fn run(script: &str) -> String {
 }
 
 #[test]
-fn every_script_says_what_was_recorded() {
+fn every_script_matches_its_recorded_output() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -118,7 +118,7 @@ impl Coordinator {
         let written = turn.stamp();
         debug_assert!(written > version.written, "the new timestamp is not later");
         debug_assert!(op.intent == Intent::Write, "a write-back must not be restamped");
-        // A deletion that found nothing now deletes the version that outranked it.
+        // A deletion that found nothing now deletes the version that superseded it.
         let created_ms = version.creation_ms();
         let object = Object::Lww(Version { written, created_ms, ..version });
         op.context = object.context();

@@ -14,22 +14,24 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::{FeatureLevel, Hello, MemberInfo, Record};
 
-/// A node on its way to the first record.
+/// A founder's progress towards the first record.
 #[derive(Clone, Debug)]
 pub struct Founding {
     own: NodeId,
     expected: usize,
     partitions: PartitionCount,
-    /// Copies that placement spreads: the largest N of any namespace.
+    /// The number of replicas that the ring must spread over machines: the largest N of any
+    /// namespace.
     copies: u8,
     met: BTreeMap<NodeId, MemberInfo>,
     terms: BTreeMap<NodeId, Terms>,
     digests: BTreeMap<NodeId, u64>,
-    /// What those that have met make; computing it takes milliseconds.
+    /// The record computed from the founders met so far. It is cached because computing it takes
+    /// milliseconds.
     record: Option<Record>,
 }
 
-/// What a founder supports, and what it asks for.
+/// The feature level that a founder supports, and the namespaces for which it requests one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Terms {
     /// The cluster starts at the lowest level of all founders.
@@ -38,47 +40,48 @@ struct Terms {
     one_slot: BTreeSet<NamespaceId>,
 }
 
-/// What a founding member does next.
+/// A founder's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingStep {
-    /// Wait: not all have met.
+    /// Wait, because not all founders have connected.
     Wait,
-    /// Tell all others this digest: all have met.
+    /// All founders have connected. Announce this digest to them.
     Announce(u64),
-    /// All agree.
+    /// All founders agree, so adopt this record.
     Adopt(Box<Record>),
-    /// The members' own words make no ring.
+    /// The founders' descriptions do not form a valid ring.
     Impossible(RingError),
 }
 
 impl Founding {
-    /// Alone so far, with `expected` members to meet (this one included).
+    /// Starts founding a cluster of `expected` members, including this node.
     pub fn new(own: MemberInfo, expected: usize, partitions: PartitionCount, copies: u8) -> Self {
-        assert!(expected > 0, "a cluster is founded by somebody");
+        assert!(expected > 0, "a cluster needs at least one founder");
         let id = own.member.node;
         let met = BTreeMap::from([(id, own)]);
         let (terms, digests) = (BTreeMap::new(), BTreeMap::new());
         Self { own: id, expected, partitions, copies, met, terms, digests, record: None }
     }
 
-    /// This node's configuration gives these namespaces one slot.
+    /// Sets the namespaces to which this node's configuration gives one slot.
     #[must_use]
     pub fn with_one_slot(mut self, one_slot: BTreeSet<NamespaceId>) -> Self {
         self.terms.insert(self.own, Terms { level: FeatureLevel::LATEST, one_slot });
         self
     }
 
-    /// How many have met, this one included.
+    /// The number of founders met so far, including this node.
     pub fn met(&self) -> usize {
         self.met.len()
     }
 
-    /// How many found the cluster.
+    /// The total number of founders.
     pub fn expected(&self) -> usize {
         self.expected
     }
 
-    /// A member was met (again, perhaps at other addresses or with another version).
+    /// Records a founder's hello. A founder may connect again with other addresses or another
+    /// version.
     pub fn meet(&mut self, hello: &Hello) -> FoundingStep {
         let (info, level) = (&hello.info, FeatureLevel::of_protocol(hello.protocol));
         let terms = Terms { level, one_slot: hello.one_slot.clone() };
@@ -90,7 +93,8 @@ impl Founding {
         self.step()
     }
 
-    /// Forgets members that are gone for good: not connected, while another one is that listens at the same address.
+    /// Forgets the founders that were replaced: they are not connected, and a connected node has
+    /// the same address.
     pub fn forget_replaced(&mut self, is_connected: impl Fn(NodeId) -> bool) {
         let connected = self.met.values().filter(|info| is_connected(info.member.node));
         let taken: BTreeSet<_> = connected.map(|info| info.peer_address.clone()).collect();
@@ -105,14 +109,15 @@ impl Founding {
         }
     }
 
-    /// What was computed of other members counts no more.
+    /// Discards the computed record, because the founders have changed.
     fn begin_anew(&mut self) {
         self.digests.remove(&self.own);
         self.record = None;
     }
 
-    /// A member says what it computed. Never answered with an announcement: while one member is missing, the others
-    /// would answer each other without end, each to all. Meeting and the timer announce.
+    /// Records another founder's digest. This never triggers an announcement, because while one
+    /// founder is missing, the others would answer each other endlessly. Only a new connection and
+    /// the timer trigger announcements.
     pub fn announced(&mut self, from: NodeId, digest: u64) -> FoundingStep {
         self.digests.insert(from, digest);
         match self.step() {
@@ -121,7 +126,8 @@ impl Founding {
         }
     }
 
-    /// What to do with what is known. Called again after every change and on a timer: announcing twice is harmless.
+    /// Decides the next step. Called after every change and on a timer, since announcing twice is
+    /// harmless.
     pub fn step(&mut self) -> FoundingStep {
         if self.met.len() < self.expected {
             return FoundingStep::Wait;
@@ -160,7 +166,7 @@ impl Founding {
         }
         let cluster = moim_core::fingerprint(text.as_bytes());
         let record = Record { level, one_slot, ..Record::new(cluster, ring, members) };
-        debug_assert!(record.is_in_force(self.own), "a founder is a member of what it founds");
+        debug_assert!(record.is_in_force(self.own), "the founder is missing from its own ring");
         self.record = Some(record.clone());
         Ok(record)
     }
@@ -226,16 +232,16 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_replaced_is_forgotten() {
+    fn only_replaced_founders_are_forgotten() {
         let mut founding = Founding::new(info(1, "a"), 3, PartitionCount::DEFAULT, 3);
         for (node, address) in [(2, "b"), (3, "c"), (4, "b")] {
             founding.meet(&hello(node, address));
         }
         let met = |founding: &Founding| founding.met.keys().map(|id| id.0).collect::<Vec<_>>();
         founding.forget_replaced(|_| true);
-        assert_eq!(met(&founding), [1, 2, 3, 4], "both at one address are heard");
+        assert_eq!(met(&founding), [1, 2, 3, 4], "both nodes at the address are connected");
         founding.forget_replaced(|_| false);
-        assert_eq!(met(&founding), [1, 2, 3, 4], "links flap; nobody knows who is still there");
+        assert_eq!(met(&founding), [1, 2, 3, 4], "a lost connection alone proves nothing");
         founding.forget_replaced(|node| node == NodeId(4));
         assert_eq!(met(&founding), [1, 3, 4]);
     }

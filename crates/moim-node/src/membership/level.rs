@@ -7,14 +7,15 @@ use std::fmt;
 
 use super::PROTOCOL;
 
-/// See the module's documentation.
+/// A feature level, which determines the formats and messages that a cluster's members may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u8);
 
-/// The oldest peer protocol that can do what a level allows, for each level from the first on.
+/// The oldest peer protocol that supports each level, starting with the first.
 const PROTOCOLS: [u16; 2] = [0x0100, 0x0106];
 
-const _: () = assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "this version has every level");
+const _: () =
+    assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
 
 impl FeatureLevel {
     /// Releases 1 and 2 can read every byte on disk and on the wire.
@@ -31,7 +32,7 @@ impl FeatureLevel {
         (Self::BASE.0..=Self::LATEST.0).contains(&number).then_some(Self(number))
     }
 
-    /// Its number, as operators see it.
+    /// The level's number, as operators see it.
     pub fn get(self) -> u8 {
         self.0
     }

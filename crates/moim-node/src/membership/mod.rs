@@ -84,7 +84,7 @@ const _: () = {
     let mut at = 0;
     while at < since.len() {
         assert!(since[at] <= PROTOCOL, "this version supports every feature that it requires");
-        assert!(since[at] >> 8 == PROTOCOL >> 8, "peers of another major version are refused");
+        assert!(since[at] >> 8 == PROTOCOL >> 8, "a feature has another major version");
         at += 1;
     }
 };
@@ -95,13 +95,13 @@ const _: () = {
 pub struct MemberInfo {
     /// The attributes that placement uses.
     pub member: Member,
-    /// Where peers reach it.
+    /// The address for peers.
     pub peer_address: String,
-    /// Where Redis clients reach it.
+    /// The address for Redis clients.
     pub redis_address: String,
-    /// Where Redis Cluster clients reach it.
+    /// The address for Redis Cluster clients.
     pub cluster_address: String,
-    /// Where HTTP clients reach it.
+    /// The address for HTTP clients.
     pub http_address: String,
 }
 
@@ -142,7 +142,8 @@ pub struct Record {
     /// Namespaces whose keys share one slot. A configuration can ask for one slot, but cannot undo
     /// it.
     pub one_slot: BTreeSet<NamespaceId>,
-    /// Namespaces that get one slot if all members find them empty. They take no writes meanwhile.
+    /// The namespaces that get one slot if all members find them empty. They reject writes
+    /// meanwhile.
     pub switching: BTreeSet<NamespaceId>,
     /// Partitions whose only copies are on removed nodes, oldest first.
     pub losses: Vec<Loss>,
@@ -255,24 +256,24 @@ pub enum Proof {
     Codes(Vec<[u8; 32]>),
     /// The sender has no secret.
     NoSecret,
-    /// The other side's own proof was made with another secret.
+    /// The other side's proof was made with a different secret.
     OtherSecret,
 }
 
 /// The reason that a peer is refused. Both sides log its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloRefused {
-    /// It speaks another major version.
+    /// The peer speaks a different major version.
     Protocol(u16),
-    /// It speaks this version, which is too old for the cluster's feature level.
+    /// The peer speaks this version, which is too old for the cluster's feature level.
     Level(u16, FeatureLevel),
-    /// It belongs to another cluster.
+    /// The peer belongs to another cluster.
     Cluster(u64),
     /// Its cluster settings differ. The list is empty if the peer is too old to send them.
     Settings(Vec<Difference>),
-    /// It has this node's own id.
+    /// The peer has this node's own id.
     Duplicate,
-    /// It is no member of the cluster.
+    /// The peer is not a member of the cluster.
     Stranger,
     /// A forced recovery has left it out.
     Fenced,

@@ -30,7 +30,7 @@ impl Node {
             if matches!(refused, HelloRefused::Stranger | HelloRefused::Fenced)
                 && hello.cluster.is_some()
             {
-                // It was a member, and was away when the others went on without it.
+                // The peer was removed while it was away. Send it the record, so that it finds out.
                 let record = self.record().cloned();
                 let record = record.map(|record| Message::Record(Box::new(record)));
                 self.turn.effects.extend(record.map(|record| Effect::Send(node, record)));
@@ -39,7 +39,7 @@ impl Node {
             return;
         }
         if self.turn.peers.is_connected(node) {
-            // What was asked on the connection that this one replaces may never be answered.
+            // Requests sent on the connection that this one replaces may never be answered.
             self.give_up_on(node);
         }
         self.stability.forget_completeness_of(node, &mut self.turn);
@@ -95,8 +95,8 @@ impl Node {
                 Err(HelloRefused::Cluster(theirs))
             }
             _ if !self.accepts_settings_of(hello) => Err(HelloRefused::Settings(Vec::new())),
-            // By a later record than this node has it may have joined. By the same it has left, and may yet have to hand over what
-            // it took before it knew.
+            // A peer with a newer record may have joined. A peer with the same record has left, but
+            // may still have to hand over writes that it accepted before it knew.
             (Some(ours), _)
                 if ours.member(node).is_none() && !hello.joins && hello.record < ours.version =>
             {
@@ -114,7 +114,7 @@ impl Node {
         self.give_up_on(node);
     }
 
-    /// Nothing more will come from `node`: what waits for it must not.
+    /// Stops all operations from waiting for `node`, which will send no more replies.
     fn give_up_on(&mut self, node: NodeId) {
         let turn = &mut self.turn;
         self.coordinator.give_up_on(node, turn);
@@ -151,7 +151,7 @@ impl Node {
             let step = founding.announced(from, digest);
             return self.founding_step(step);
         }
-        // It has not heard that all agree.
+        // The peer has not learnt yet that all founders agree.
         let record = self.turn.placement.record().filter(|record| record.member(from).is_some());
         if let Some(record) = record.cloned() {
             self.turn.send_plain(from, Message::Record(Box::new(record)));
@@ -167,7 +167,8 @@ impl Node {
                 }
             }
             FoundingStep::Adopt(record) => {
-                // The others may not have heard us yet, and from now on we answer with the record.
+                // The others may have missed this node's announcement, and from now on it replies
+                // with the record.
                 for node in self.turn.peers.connected() {
                     self.turn.send_plain(node, Message::Founding { digest: record.cluster });
                 }
@@ -198,18 +199,19 @@ impl Node {
         if record.version > version {
             self.keep_later_record(record);
         } else if self.turn.record().is_some() {
-            // What was said about it got lost, perhaps.
+            // The peer may have missed this node's announcement of its version.
             self.turn.send_plain(from, Message::Adopted { version });
         }
     }
 
-    /// Takes a record; it counts once it is durable.
+    /// Stores the node's first record, which takes effect once it is durable.
     fn keep_record(&mut self, record: Record) {
-        assert!(self.turn.placement.record().is_none(), "later records are adopted part by part");
+        assert!(self.turn.placement.record().is_none(), "the node already has a record");
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
-        // A peer was already a member when this node had no record: it was one before, and its disk is lost.
+        // This node had no record, but the running cluster lists it as an owner. It has lost its
+        // disk.
         let was_member =
             record.is_in_force(self.turn.own()) && self.turn.peers.has_member_of(record.cluster);
         (self.kept_record, self.kept_level) = (record.version, record.level);
@@ -246,25 +248,30 @@ impl Node {
         gossip.set_members(&record.members, mono_ms);
     }
 
-    /// The disk was lost, all of it or what was written last: everything that this node owns is to be filled.
+    /// Starts refilling all partitions of this node, because it has lost all or the latest part of
+    /// its data.
     fn begin_refill(&mut self) {
         let begun = self.turn.copies.begin_refill(&self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 
-    /// Others remember batches of this node that its disk does not have: it was lost, or is an old copy. It says *not
-    /// ready* from now on until it is filled. What it holds stays: it may have taken writes before it heard, and they
-    /// were acknowledged; and what was deleted meanwhile, even where the deletion is forgotten, the others say when they
-    /// compare (`stability`). That it was being filled when the copy was made says nothing of what has been written since:
-    /// all of it begins anew. Called when a turn begins.
+    /// Detects that peers remember durable batches of this node that its disk does not have, which
+    /// means that the disk was lost or is an old copy. The node then answers *not ready* until it
+    /// is refilled. Called at the start of each turn.
+    ///
+    /// The node keeps its data, because it may have accepted and acknowledged writes before it
+    /// found out. Anti-entropy removes the values that were deleted in the meantime, even if the
+    /// deletions are forgotten (`stability`). If the copy was made during a refill, all partitions
+    /// are refilled again, because even the finished ones lack later writes.
     pub(super) fn notice_lost_batches(&mut self) {
         let heard = self.turn.gossip.heard_durable(self.turn.own());
         let Some(heard) = heard.filter(|&heard| heard > self.turn.store.last_batch()) else {
             return;
         };
         self.turn.store.continue_above(heard);
-        debug_assert!(self.turn.store.last_batch() >= heard, "it would be noticed again and again");
-        // Without a record the node is on its way into the cluster, and will be filled if it was a member.
+        debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
+        // Without a record, the node is still joining, and will be refilled if it turns out to be a
+        // member.
         let is_filling = self.turn.copies.refill.as_ref().is_some_and(|refill| !refill.is_stored());
         if self.turn.placement.record().is_none() || is_filling {
             return;
@@ -275,15 +282,15 @@ impl Node {
         self.turn.stats.fillings += u64::from(begun);
     }
 
-    /// Ends the wait for what members remember of this node, when all have spoken or its time is over. Called when a turn
-    /// begins, after lost batches have been noticed.
+    /// Ends the rejoin check once all peers have reported or it has timed out. Called at the start
+    /// of each turn, after the check for lost batches.
     pub(super) fn end_rejoin_check(&mut self) {
         let mono_ms = self.turn.now.mono_ms;
         self.turn.copies.rejoin_check.take_if(|check| check.is_over(mono_ms));
     }
 
-    /// Tells peers that this node drains, once there is nothing left that others must not do in parallel. Called when a turn
-    /// ends.
+    /// Tells peers that this node is draining, once it has finished the updates that no other node
+    /// may run concurrently. Called at the end of each turn.
     pub(super) fn announce_drain(&mut self) {
         if !self.turn.drain.is_unsaid() || self.coordinator.has_updates() {
             return;
@@ -295,14 +302,14 @@ impl Node {
         self.turn.drain.said_to(peers);
     }
 
-    /// Members are at other addresses than the record says. The record keeps the latest that is known: addresses are no
-    /// part of what its version decides, and a restart needs to know where to find the others.
+    /// Records new addresses of members. The stored record is updated without a new version,
+    /// because addresses are not voted on and a restarted node needs them to find its peers.
     pub(crate) fn members_moved(&mut self, moved: &[MemberInfo]) {
         for info in moved {
             self.turn.peers.moved(info);
         }
         if self.kept_record > self.turn.placement.version() {
-            // It must not be replaced by the one before it.
+            // A newer record is being written, and must not be overwritten with the current one.
             self.moved_early.extend_from_slice(moved);
             return;
         }

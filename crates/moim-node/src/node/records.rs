@@ -74,7 +74,7 @@ impl Node {
             "a record is stored before it is adopted"
         );
         debug_assert!(record.level >= self.feature_level(), "the feature level never goes down");
-        debug_assert!(record.level <= self.stored_level(), "the directory is marked first");
+        debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);
         let Moved { gained, dropped } = self.turn.placement.set_record(record.clone());
@@ -152,7 +152,7 @@ impl Node {
             return None;
         }
         if theirs > own {
-            // Its record is on its way.
+            // This node will receive the peer's record soon.
             if !depends_on_owners(&message) {
                 return Some(message);
             }

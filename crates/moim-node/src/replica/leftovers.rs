@@ -23,16 +23,16 @@ use crate::turn::Turn;
 /// The most trees that one turn removes, because clients wait for the same disk.
 const REMOVED_PER_TURN: usize = 512;
 
-/// Trees to be removed.
+/// The trees that are waiting to be removed.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     places: BTreeSet<Place>,
     /// Whether to remove trees when this turn ends. Removing them earlier would also hide the
     /// turn's later writes to them.
     is_due: bool,
-    /// Whether the trees of an earlier run have been looked through.
+    /// Whether the trees left by an earlier run have been added.
     is_complete: bool,
-    /// The version of the record by which nothing was left over, as the disk has it.
+    /// The persisted version of the last record for which no leftovers remained.
     none_at: u64,
 }
 

@@ -11,14 +11,14 @@ use crate::membership::FeatureLevel;
 use crate::status::{LevelBlocker, LevelView};
 use crate::turn::Turn;
 
-/// The level in force, and the nodes that keep the cluster from the latest one.
+/// The current level, and the nodes that keep the cluster from reaching the latest one.
 pub(crate) fn level_view(turn: &Turn) -> LevelView {
     let (level, latest) = (turn.feature_level(), FeatureLevel::LATEST);
     let blockers = if level < latest { blockers(latest, turn) } else { Vec::new() };
     LevelView { level, latest, blockers }
 }
 
-/// Refuses a level that some node may not support.
+/// Rejects a level that some node may not support.
 pub(super) fn check(level: FeatureLevel, turn: &Turn) -> Result<(), String> {
     let blockers: Vec<_> = blockers(level, turn).iter().map(ToString::to_string).collect();
     if blockers.is_empty() {
@@ -27,7 +27,8 @@ pub(super) fn check(level: FeatureLevel, turn: &Turn) -> Result<(), String> {
     Err(format!("the feature level cannot be raised to {level} yet: {}", blockers.join("; ")))
 }
 
-/// Members that are not connected, and connected nodes that are too old. A node that is about to join counts as well.
+/// The members that are not connected, and the connected nodes that are too old. A node that is
+/// about to join counts too.
 fn blockers(level: FeatureLevel, turn: &Turn) -> Vec<LevelBlocker> {
     let is_awaited = |node: NodeId| {
         turn.record().is_some_and(|record| record.member(node).is_some())

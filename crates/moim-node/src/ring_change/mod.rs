@@ -74,7 +74,7 @@ const TICK_MS: u64 = 250;
 /// Requests are collected for this long, so that nodes that start together join in one change.
 const COLLECT_MS: u64 = 1_000;
 
-const _: () = assert!(TICK_MS < COLLECT_MS, "what comes in one tick is one change");
+const _: () = assert!(TICK_MS < COLLECT_MS, "requests of one tick must be combined");
 
 /// A namespace change or cancellation is dropped if it is not decided within this time. By the time
 /// a majority is back, the operator may want something else.
@@ -83,7 +83,7 @@ const POLICY_MS: u64 = 10_000;
 /// Each member waits this much longer than the previous one before it proposes the end of a change.
 const RANK_MS: u64 = 500;
 
-const _: () = assert!(TICK_MS < RANK_MS, "the first has proposed when the next looks");
+const _: () = assert!(TICK_MS < RANK_MS, "each rank needs at least one tick");
 
 /// A joining node is removed if it is down for this long before it has its share.
 const JOINER_DOWN_MS: u64 = 30_000;
@@ -98,11 +98,11 @@ const ASKED_MAX: usize = 256;
 /// This node's state for changes of the cluster record.
 #[derive(Debug)]
 pub(crate) struct RingChange {
-    /// The cluster that this node joins, if it has none.
+    /// The cluster that this node is joining, if it has none yet.
     joining: Option<Joining>,
     votes: StoredVotes,
     attempt: Option<Attempt>,
-    /// The highest round that was heard of.
+    /// The highest ballot round that this node has seen.
     round: u64,
     /// The queued changes: requested from this node, but not in the record yet.
     asked: Vec<Change>,
@@ -111,14 +111,14 @@ pub(crate) struct RingChange {
     policy_mono_ms: u64,
     /// The progress that each member has reported.
     progress: BTreeMap<NodeId, MoveProgress>,
-    /// Since when the end of a change could be proposed.
+    /// When it first became possible to propose the end of the current change.
     due_mono_ms: Option<u64>,
     /// When this node may propose again.
     free_mono_ms: u64,
     /// The highest level of a record that this node has accepted in a vote.
     voted_level: FeatureLevel,
     switches: Switches,
-    /// Whether a switch can go on when this turn ends.
+    /// Whether a switch to one slot can continue at the end of this turn.
     is_urgent: bool,
     watch: Watch,
     /// The nodes that were joining recently, and when the record last named each as joining.
@@ -173,12 +173,12 @@ impl RingChange {
         self.voted_level
     }
 
-    /// Whether a switch can go on before the next tick. Returns true once for each occasion.
+    /// Whether a switch can continue before the next tick. Returns true once for each occasion.
     pub(crate) fn take_urgency(&mut self, turn: &Turn) -> bool {
         std::mem::take(&mut self.is_urgent) || self.switches.has_synced(turn)
     }
 
-    /// A member has checked a namespace that is being switched.
+    /// Handles a member's report on a namespace that is being switched.
     pub(crate) fn on_checked(
         &mut self,
         from: NodeId,
@@ -199,7 +199,7 @@ impl RingChange {
         self.switches.awaits_page(id)
     }
 
-    /// A page has been read for this node's check of a namespace.
+    /// Handles a page that was read for this node's check of a namespace.
     pub(crate) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
         self.switches.on_page(id, page, turn);
         self.is_urgent = true;
@@ -221,7 +221,7 @@ impl RingChange {
         }
     }
 
-    /// The change that is under way, if one is.
+    /// The ring change in progress, if any.
     pub(crate) fn view(&self, turn: &Turn) -> Option<RingChangeView> {
         let record = turn.record()?;
         let next = record.next.as_ref()?;
@@ -413,7 +413,7 @@ impl RingChange {
         self.free_mono_ms = turn.now.mono_ms;
     }
 
-    /// A node that has no cluster asks to join this one.
+    /// Handles a request to join from a node that has no cluster.
     pub(crate) fn on_join(&mut self, from: NodeId, turn: &Turn) {
         let is_new = !self.joiners.contains_key(&from);
         let Some(info) = turn.peers.info_of(from).filter(|_| is_new) else { return };

@@ -1,17 +1,22 @@
-//! Switching an empty namespace to one slot while the cluster serves. It takes two versions of the cluster record.
+//! Switches an empty namespace to one slot while the cluster keeps serving. This takes two versions
+//! of the cluster record.
 //!
-//! 1. The first lists the namespace as *switching*. A node that has adopted it stores nothing more in the namespace: its
-//!    coordinator rejects writes, and its replica rejects objects.
-//! 2. Each member waits for the work that it had begun before. Then it checks that it holds no live value of the namespace and owes
-//!    none to another node, and tells the others.
-//! 3. If all members report it empty, the second version gives the namespace one slot. Otherwise the second version cancels the
-//!    switch. Both proposals are for the same version, so only one is chosen.
+//! 1. The first version lists the namespace as *switching*. A node that has adopted it stores
+//!    nothing more in the namespace: its coordinator rejects writes, and its replica rejects
+//!    objects.
+//! 2. Each member finishes the work that it had already begun. It then checks that it holds no live
+//!    value of the namespace and has none to deliver to another node, and reports the result.
+//! 3. If all members report that the namespace is empty, the second version gives it one slot.
+//!    Otherwise the second version cancels the switch. Both proposals are for the same version, so
+//!    only one is chosen.
 //!
-//! No acknowledged write is lost: some member stored it before that member adopted the first version, so that member reports it.
+//! No acknowledged write is lost. Some member stored it before adopting the first version, so that
+//! member reports it.
 //!
-//! No deleted key comes back. After the switch a namespace has owners only in the partition of its slot
-//! ([`crate::placement`]). Every node drops what it holds of the other partitions, also a node that returns with an old disk, and
-//! messages sent under an earlier record are not answered. The one partition keeps its owners, keys and tombstones.
+//! No deleted key comes back. After the switch, the namespace has owners only in the partition of
+//! its slot ([`crate::placement`]). Every node drops its data in the other partitions, including a
+//! node that returns with an old disk. Messages sent under an earlier record are not answered. The
+//! remaining partition keeps its owners, keys and tombstones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,18 +33,19 @@ use crate::membership::Record;
 use crate::message::Message;
 use crate::turn::Turn;
 
-/// A switch that is not decided after so many milliseconds is cancelled, because the namespace takes no writes meanwhile.
+/// A switch that is not decided within this many milliseconds is cancelled, because the namespace
+/// rejects writes meanwhile.
 const SWITCH_MS: u64 = 10_000;
 
-/// Keys that are read at once where the trees cannot tell whether values have expired.
+/// The number of keys read at once if the trees cannot tell whether all values have expired.
 const PAGE_KEYS: usize = 1_024;
 
-/// What the other parts of the node still have to do.
+/// The pending work in the other parts of the node, which a check has to wait for.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
-    /// When the oldest request or disk read began that is still under way.
+    /// The start time of the oldest request or disk read in progress.
     pub(crate) oldest: Option<Hlc>,
-    /// Switching namespaces of which requests still wait for a step.
+    /// The switching namespaces that still have queued updates.
     pub(crate) queued: BTreeSet<NamespaceId>,
     /// Switching namespaces of which this node has hints or write retries. `None` until the hints on disk have been read.
     pub(crate) owed: Option<BTreeSet<NamespaceId>>,
@@ -53,25 +59,25 @@ pub(crate) struct Switches(BTreeMap<NamespaceId, Switch>);
 struct Switch {
     cancel_mono_ms: u64,
     check: Check,
-    /// Whether the namespace is empty, by member.
+    /// Each member's report on whether the namespace is empty.
     reports: BTreeMap<NodeId, bool>,
 }
 
-/// How far this node's own check is.
+/// The progress of this node's own check.
 #[derive(Debug)]
 enum Check {
-    /// It waits for work that began before this time.
+    /// Waiting for the work that began before this time.
     Draining(Hlc),
-    /// It waits until this batch is durable, so that reads see all of it.
+    /// Waiting until this batch is durable, so that reads see all of it.
     Syncing(BatchId),
-    /// It reads these ranges of persisted keys, from the last to the first.
+    /// Reading these ranges of persisted keys, from the last to the first.
     Reading(Vec<(Bytes, Bytes)>, Option<ReadId>),
-    /// Whether the namespace is empty here.
+    /// Finished. The value says whether the namespace is empty on this node.
     Done(bool),
 }
 
-/// What the Merkle trees say of a namespace on this node.
-enum Counted {
+/// The state of a namespace on this node, according to its Merkle trees.
+enum TreeState {
     Live,
     /// Only these trees count values, and all of those may have expired.
     Expiring(Vec<Place>),
@@ -82,7 +88,8 @@ impl Switches {
         self.0.clear();
     }
 
-    /// Continues this node's checks, and repeats their results: a peer may have missed them.
+    /// Continues this node's checks. Finished results are sent again, because a peer may have
+    /// missed them.
     pub(super) fn check(&mut self, unfinished: &Unfinished, turn: &mut Turn) {
         let Some(record) = turn.record() else { return };
         let (version, switching) = (record.version, record.switching.clone());
@@ -105,7 +112,7 @@ impl Switches {
         })
     }
 
-    /// A member has checked a namespace under this version of the record. Returns whether that is news.
+    /// Records a member's report for this version of the record. Returns whether the report is new.
     pub(super) fn on_checked(
         &mut self,
         from: NodeId,
@@ -130,7 +137,7 @@ impl Switches {
         self.0.values().any(|switch| switch.check.awaits_page(id))
     }
 
-    /// A page for a check has been read.
+    /// Handles a page that was read for a check.
     pub(super) fn on_page(&mut self, id: ReadId, page: &Result<ListedPage, String>, turn: &Turn) {
         let mut checks = self.0.values_mut().map(|switch| &mut switch.check);
         let Some(check) = checks.find(|check| check.awaits_page(id)) else { return };
@@ -157,7 +164,7 @@ impl Switches {
         }
         debug_assert!(
             self.0.keys().all(|id| record.switching.contains(id)),
-            "reports are of this record"
+            "a report belongs to another record"
         );
         let members = plan::awaited(record);
         let mut next = Record { version: record.version + 1, ..record.clone() };
@@ -184,10 +191,7 @@ impl Check {
     }
 
     fn advance(&mut self, namespace: NamespaceId, unfinished: &Unfinished, turn: &mut Turn) {
-        debug_assert!(
-            turn.placement.is_switching(namespace),
-            "it could be written after the check"
-        );
+        debug_assert!(turn.placement.is_switching(namespace), "the namespace still accepts writes");
         if let Self::Draining(since) = *self
             && unfinished.oldest.is_none_or(|oldest| oldest >= since)
             && !unfinished.queued.contains(&namespace)
@@ -199,10 +203,10 @@ impl Check {
             && let Some(owed) = unfinished.owed.as_ref().filter(|_| turn.durable() >= batch)
         {
             *self = match counted(namespace, turn) {
-                Counted::Expiring(places) if !owed.contains(&namespace) => {
+                TreeState::Expiring(places) if !owed.contains(&namespace) => {
                     Self::Reading(keyspace::data_ranges(places.into_iter()), None)
                 }
-                Counted::Expiring(_) | Counted::Live => Self::Done(false),
+                TreeState::Expiring(_) | TreeState::Live => Self::Done(false),
             };
         }
         if let Self::Reading(ranges, read @ None) = self {
@@ -215,7 +219,7 @@ impl Check {
     }
 }
 
-fn counted(namespace: NamespaceId, turn: &Turn) -> Counted {
+fn counted(namespace: NamespaceId, turn: &Turn) -> TreeState {
     let (trees, wall_ms) = (turn.store.trees(), turn.now.wall_ms);
     let mut expiring = Vec::new();
     for partition in turn.placement.ring().into_iter().flat_map(|ring| ring.partitions().all()) {
@@ -223,21 +227,22 @@ fn counted(namespace: NamespaceId, turn: &Turn) -> Counted {
         let slices = trees.slices(place, wall_ms).filter(|(_, cell)| cell.count > 0);
         match slices.map(|(slice, _)| slice.begin_ms()).max() {
             Some(_) if !turn.placement.owns_place(place) => {}
-            Some(begin_ms) if begin_ms > wall_ms => return Counted::Live,
+            Some(begin_ms) if begin_ms > wall_ms => return TreeState::Live,
             Some(_) => expiring.push(place),
             None => {}
         }
     }
-    Counted::Expiring(expiring)
+    TreeState::Expiring(expiring)
 }
 
-/// Refuses a switch that this node knows would be cancelled, so that the namespace goes on taking writes.
+/// Rejects a switch that this node knows would be cancelled, so that the namespace keeps accepting
+/// writes.
 pub(super) fn check(namespace: NamespaceId, turn: &Turn) -> Result<(), String> {
     let (Some(record), Some(policy)) = (turn.record(), turn.placement.policy(namespace)) else {
         return Ok(());
     };
     let name = &policy.name;
-    if matches!(counted(namespace, turn), Counted::Live) {
+    if matches!(counted(namespace, turn), TreeState::Live) {
         return Err(holds_keys(name));
     }
     let away = plan::awaited(record).into_iter().filter(|&member| !turn.can_ask(member));
@@ -252,7 +257,7 @@ pub(super) fn check(namespace: NamespaceId, turn: &Turn) -> Result<(), String> {
     ))
 }
 
-/// Why a namespace that is not empty keeps its slots, and what to do.
+/// The error for a namespace that is not empty, with the remedies.
 pub fn holds_keys(name: &str) -> String {
     format!(
         "namespace '{name}' holds keys, and only an empty one can be given one slot. Stop its clients, delete the keys (SELECT \

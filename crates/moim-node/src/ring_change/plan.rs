@@ -15,7 +15,8 @@ fn wanted_members(record: &Record) -> Vec<Member> {
     record.next.as_ref().unwrap_or(&record.ring).members().to_vec()
 }
 
-/// Whether a change would change anything. Namespaces are `configured` unless the record has them.
+/// Whether a requested change would have any effect. A namespace that the record does not list is
+/// taken from `configured`.
 pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Change) -> bool {
     let members = wanted_members(record);
     let find = |node: NodeId| members.iter().find(|member| member.node == node);
@@ -29,7 +30,7 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
             let is_deleted =
                 matches!(record.namespaces.get(&policy.id()), Some(Agreed::Deleted(_)));
             let known = namespace(record, configured, policy.id());
-            // Another definition leaves the slots as they are.
+            // Redefining a namespace does not change its slots.
             let differs =
                 |known: &Namespace| Namespace { slots: policy.slots, ..known.wanted() } != **policy;
             !is_deleted
@@ -227,7 +228,8 @@ pub(super) fn begun(
             Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {
                 let known = namespace(record, configured, *id);
-                // If the configuration names it as well, that is not to take its place.
+                // If the configuration defines the same name, delete that too, or it would take
+                // over.
                 let named = known.and_then(|known| configured.by_name(&known.name));
                 let all = [Some(*id), named.map(Namespace::id)].into_iter().flatten();
                 next.namespaces.extend(all.map(|id| (id, Agreed::Deleted(version))));
@@ -313,7 +315,7 @@ fn define(
         }
         _ => Namespace { next_n: None, ..policy.clone() },
     };
-    // The record keeps the slots apart from the definitions.
+    // The record stores the slots separately from the definitions.
     namespaces.insert(policy.id(), Agreed::Defined(Namespace { slots: Slots::ByKey, ..defined }));
 }
 
@@ -375,8 +377,8 @@ fn only_members(mut record: Record) -> Record {
     record.gone = gone;
     record.members.sort_by_key(|info| info.member.node);
     let has_all = |ring: &Ring| ring.members().iter().all(|it| record.member(it.node).is_some());
-    assert!(has_all(&record.ring), "who owns something has no address");
-    assert!(record.next.as_ref().is_none_or(has_all), "who is to own something has no address");
+    assert!(has_all(&record.ring), "an owner has no address");
+    assert!(record.next.as_ref().is_none_or(has_all), "a next owner has no address");
     record
 }
 
@@ -438,9 +440,9 @@ mod tests {
         assert_eq!(ended(&last, &moved), None);
     }
 
-    /// All four have all of one namespace, and yet the others are to move.
+    /// All four nodes hold all of one namespace, but the other namespaces still move.
     #[test]
-    fn what_moves_is_counted_in_each_namespace() {
+    fn moves_are_counted_in_each_namespace() {
         let (wide, four) = (Namespace { n: 4.into(), ..Namespace::new("wide") }, record(1..=4));
         let configured = Namespaces::new(&Namespace::new("0"), vec![wide]).unwrap();
         let leaving = super::begun(&four, &configured, &[Change::Leave(NodeId(4))]).unwrap();
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_who_is_gone_and_who_leaves_stays_until_the_end() {
+    fn a_change_waits_for_leaving_members_but_not_for_removed_ones() {
         let changes = [Change::Remove(NodeId(4)), Change::Leave(NodeId(5))];
         let moving = begun(&record(1..=5), &changes).unwrap();
         assert_eq!(ids(&moving), [1, 2, 3, 4, 5]);
@@ -459,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_lost_while_it_leaves_is_not_waited_for() {
+    fn a_member_removed_while_leaving_is_not_waited_for() {
         let leaving = begun(&record(1..=4), &[Change::Leave(NodeId(4))]).unwrap();
         let lost = [Change::Remove(NodeId(4))];
         assert_eq!(check(&leaving, &lost[0]), Ok(()));
@@ -471,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_on_top_of_another_begins_from_the_ring_in_force() {
+    fn a_change_during_another_starts_from_the_current_ring() {
         let moving = begun(&record(1..=3), &[Change::Join(Box::new(info(4)))]).unwrap();
         let taken_back = begun(&moving, &[Change::Remove(NodeId(4))]).unwrap();
         assert_eq!((taken_back.next, taken_back.members.len()), (None, 3));
@@ -529,27 +531,23 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_comes_and_goes_in_a_version_each_and_never_comes_back() {
+    fn creating_and_deleting_a_namespace_take_one_version_each() {
         let first = record(1..=3);
         let define = Change::Define(Box::new(carts(2)));
         assert_eq!(check(&first, &define), Ok(()));
         let made = begun(&first, slice::from_ref(&define)).unwrap();
         assert_eq!((made.version, made.next.is_none(), made.namespaces.len()), (2, true, 1));
-        assert_eq!(begun(&made, slice::from_ref(&define)), None, "there it is");
+        assert_eq!(begun(&made, slice::from_ref(&define)), None, "it already exists");
         let gone = begun(&made, &[Change::Delete(carts(2).id())]).unwrap();
         assert_eq!(gone.namespaces[&carts(2).id()], Agreed::Deleted(3));
-        assert_eq!(
-            begun(&gone, &[define]),
-            None,
-            "what was asked for before it was deleted is over"
-        );
+        assert_eq!(begun(&gone, &[define]), None, "an earlier request cannot recreate it");
         let again = begun(&gone, &[Change::Define(Box::new(carts(4)))]).unwrap();
         assert_ne!(carts(2).id(), carts(4).id());
         assert_eq!(again.namespaces.len(), 2);
     }
 
     #[test]
-    fn what_is_configured_later_under_its_name_is_the_same_namespace() {
+    fn configuring_a_created_namespace_later_keeps_its_identity() {
         let made = begun(&record(1..=3), &[Change::Define(Box::new(carts(2)))]).unwrap();
         let configured = Namespaces::new(&Namespace::new("0"), vec![carts(0)]).unwrap();
         let all = configured.with(&made.namespaces);
@@ -560,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn other_copies_take_two_versions_and_other_levels_one() {
+    fn changing_copies_takes_two_versions_and_changing_levels_one() {
         let first = record(1..=5);
         let policy = |n: u8, sloppy| Namespace { n: n.into(), sloppy, ..Namespace::new("7") };
         let moving = begun(&first, &[Change::Define(Box::new(policy(5, false)))]).unwrap();
@@ -575,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_namespace_cannot_be_is_said() {
+    fn invalid_namespace_changes_are_rejected_with_a_reason() {
         let first = record(1..=3);
         let refused = |policy| check(&first, &Change::Define(Box::new(policy))).unwrap_err();
         let siblings = Namespace { conflict: Conflict::Siblings, ..Namespace::new("0") };

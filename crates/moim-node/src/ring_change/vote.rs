@@ -30,7 +30,7 @@ pub(super) struct Attempt {
     version: u64,
     proposer: Proposer<Bytes>,
     until_mono_ms: u64,
-    /// Whether it must complete a record that an acceptor has accepted before.
+    /// Whether the attempt must complete a record that an acceptor has accepted before.
     is_bound: bool,
 }
 
@@ -43,13 +43,13 @@ impl Attempt {
 impl RingChange {
     /// Proposes the record that comes after `current`.
     pub(super) fn propose(&mut self, next: &Record, current: &Record, turn: &mut Turn) {
-        assert_eq!(next.version, current.version + 1, "versions are decided one after the other");
+        assert_eq!(next.version, current.version + 1, "versions must be decided in order");
         assert!(self.attempt.is_none(), "a node proposes one record at a time");
         self.round += 1;
         let ballot = Ballot { round: self.round, node: turn.own(), run: turn.run };
         let record = wire::encode_record(next);
         let read = || wire::decode_record(record.clone());
-        debug_assert_eq!(read().as_ref(), Ok(next), "members would adopt another record");
+        debug_assert_eq!(read().as_ref(), Ok(next), "the record does not round-trip");
         let proposer = Proposer::new(ballot, current.voters(), record);
         let until_mono_ms = turn.now.mono_ms + ATTEMPT_MS;
         self.free_mono_ms = until_mono_ms + back_off_ms(ballot);
@@ -89,7 +89,7 @@ impl RingChange {
                     && level > turn.feature_level()
                     && level::check(level, turn).is_err()
                 {
-                    // A member has gone away since the attempt began, and no acceptor has stored
+                    // A member has disconnected since the attempt began, and no acceptor has stored
                     // the raise yet.
                     self.attempt = None;
                     return None;
@@ -192,7 +192,7 @@ impl RingChange {
     }
 }
 
-/// The level of the record that these votes have accepted last.
+/// The feature level of the last record that these votes accepted.
 pub(super) fn accepted_level(votes: &wire::StoredVotes) -> FeatureLevel {
     votes.acceptor.accepted.as_ref().map_or(FeatureLevel::BASE, |(_, record)| level_of(record))
 }

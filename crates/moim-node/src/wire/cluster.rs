@@ -16,8 +16,8 @@ const RECORD_FORMAT: u8 = 1;
 /// The format of a record that has changed, or that describes a change.
 const RECORD_FORMAT_CHANGED: u8 = 2;
 
-/// A record above the lowest feature level. The level follows the format byte, and releases 1 and 2
-/// cannot read it.
+/// The format of a record above the lowest feature level. The level follows the format byte.
+/// Releases 1 and 2 cannot read this format.
 const RECORD_FORMAT_LEVELLED: u8 = 3;
 
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
@@ -43,10 +43,10 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let cluster = reader.u64("cluster")?;
     let (settings, run) = (reader.u64("settings")?, reader.u64("run")?);
     let info = member(reader)?;
-    // The first version ends here.
+    // Hellos from release 1 end here.
     let agreed = (reader.remaining() > 0).then(|| reader.u64("agreed settings")).transpose()?;
     let cluster = has_cluster.then_some(cluster);
-    // Versions up to 0x0102 end here, and know the first record only.
+    // Hellos of versions up to 0x0102 end here. Those versions know only the first record.
     let says_more = reader.remaining() > 0;
     let record = if says_more { reader.u64("record")? } else { u64::from(has_cluster) };
     let joins = says_more && reader.u8("joins")? != 0;
@@ -208,7 +208,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     Ok(record)
 }
 
-/// A ring, and those of its data centres.
+/// Decodes a ring and the rings of its data centres.
 fn ring(
     reader: &mut Reader,
     partitions: PartitionCount,

@@ -11,9 +11,9 @@ use crate::status::MoveProgress;
 /// A member's promise and accepted record, and the disk with which it votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredVotes {
-    /// The name of its disk: 0 for the first that it had.
+    /// The id of the member's disk, which is 0 for its first one.
     pub(crate) disk: u64,
-    /// The version of the record that was voted on last.
+    /// The record version of the latest vote.
     pub(crate) version: u64,
     pub(crate) acceptor: Acceptor<Bytes>,
 }
@@ -29,7 +29,7 @@ impl StoredVotes {
         debug_assert_eq!(
             Self::decode(bytes.clone()).as_ref(),
             Ok(self),
-            "a restart votes otherwise"
+            "the votes do not round-trip"
         );
         bytes
     }
