@@ -36,7 +36,6 @@
 mod admitted;
 mod anti_entropy;
 pub mod api;
-pub mod availability;
 mod boot;
 mod cache;
 mod coordinator;
@@ -59,7 +58,6 @@ mod placement;
 pub mod program;
 pub mod rate_limiter;
 pub mod recovery;
-pub mod redundancy;
 mod replica;
 mod ring_change;
 mod stability;
@@ -73,5 +71,5 @@ pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
-pub use node::Node;
+pub use node::{Node, availability, redundancy};
 pub use ring_change::{Assessment, Obstacle, Survey, Waiting, holds_keys};

@@ -287,7 +287,7 @@ impl Plan {
         nemesis.faults.extend(upgrades.then_some((12, Fault::Upgrade)));
         let changes = &mut random.fork("ring changes");
         let drawn = changes.chance(RING_CHANGES);
-        let has_changes = settings.ring_changes.unwrap_or(drawn || needs_changes(profile));
+        let has_changes = settings.ring_changes.unwrap_or_else(|| drawn || needs_changes(profile));
         let spares = if has_changes { usize::from(*changes.pick(&[1_u8, 2, 3])) } else { 0 };
         if has_changes {
             add_changes(&mut nemesis, (profile, &shape), random);

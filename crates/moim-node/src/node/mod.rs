@@ -18,13 +18,16 @@
 //! | `gossip` | sending heartbeats and acting on gossip |
 //! | `transfers` | tracking the progress of data transfers |
 //! | `status` | read-only views of the node's state |
+//! | `redundancy`, `availability` | how many copies are live, and whether the node can serve |
 
+pub mod availability;
 mod changes;
 mod gossip;
 mod inputs;
 mod meeting;
 mod records;
 mod recovery;
+pub mod redundancy;
 mod settings;
 mod status;
 mod transfers;

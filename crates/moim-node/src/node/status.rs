@@ -6,16 +6,16 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 use super::Node;
+use super::availability::{self, Outage};
+use super::redundancy::{self, CopyCounts};
 use crate::anti_entropy::tree_roots;
 use crate::api::DiskRoom;
-use crate::availability::{self, Outage};
 use crate::copies::Refill;
 use crate::membership::Change;
 use crate::namespace::Namespaces;
 use crate::options::Options;
 use crate::peers::Peer;
 use crate::rate_limiter::RateLimiterView;
-use crate::redundancy::{self, CopyCounts};
 use crate::ring_change::level_view;
 use crate::status::{
     ExchangeView, LevelView, NodeStats, PeerView, RepairView, RingChangeView, StabilityView,

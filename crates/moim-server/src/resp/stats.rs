@@ -81,11 +81,29 @@ impl RespStats {
 }
 
 impl RespStats {
-    /// The same for Prometheus.
+    /// Returns these figures as Prometheus metrics.
     pub fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = self.totals();
+        metrics.push(Metric {
+            name: "moim_redis_command_seconds",
+            help: "Time from a command's arrival until its reply could be sent.",
+            kind: MetricKind::Histogram,
+            samples: self.commands.iter().map(CommandStats::latency).collect(),
+        });
+        metrics.push(Metric {
+            name: "moim_redis_command_errors_total",
+            help: "Commands that returned an error.",
+            kind: MetricKind::Counter,
+            samples: self.commands.iter().map(CommandStats::errors).collect(),
+        });
+        metrics
+    }
+
+    /// The metrics that are not broken down by command.
+    fn totals(&self) -> Vec<Metric> {
         let counter = Metric::counter;
         let gauge = |name, help, value| Metric::gauge(name, help, count(value));
-        let mut metrics = vec![
+        vec![
             gauge("moim_redis_connections", "Open connections of Redis clients.", self.connections),
             counter(
                 "moim_redis_connections_total",
@@ -146,20 +164,7 @@ impl RespStats {
             counter("moim_redis_errors_total", "Replies that were errors.", self.errors),
             counter("moim_redis_hits_total", "Reads that found a value.", self.hits),
             counter("moim_redis_misses_total", "Reads that found no value.", self.misses),
-        ];
-        metrics.push(Metric {
-            name: "moim_redis_command_seconds",
-            help: "Time from a command's arrival until its reply could be sent.",
-            kind: MetricKind::Histogram,
-            samples: self.commands.iter().map(CommandStats::latency).collect(),
-        });
-        metrics.push(Metric {
-            name: "moim_redis_command_errors_total",
-            help: "Commands that returned an error.",
-            kind: MetricKind::Counter,
-            samples: self.commands.iter().map(CommandStats::errors).collect(),
-        });
-        metrics
+        ]
     }
 }
 

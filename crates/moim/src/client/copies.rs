@@ -17,7 +17,7 @@ pub(crate) fn namespaces_of(namespaces: &[String]) -> String {
             runs.last_mut(),
         ) {
             (Some(number), Some((_, last))) if number.checked_sub(1) == Some(*last) => {
-                *last = number
+                *last = number;
             }
             (Some(number), _) => runs.push((number, number)),
             (None, _) => names.push(print::visible(name.as_bytes())),

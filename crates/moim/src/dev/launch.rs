@@ -114,7 +114,7 @@ pub(super) fn wait_until_ready(
                 Answer::Ready => {}
                 Answer::CutOff(_) if are_nodes_missing(home)? => {}
                 Answer::CutOff(reason) | Answer::Waits(reason) => {
-                    waiting.push((node.number, reason))
+                    waiting.push((node.number, reason));
                 }
                 Answer::Silent => waiting.push((node.number, "does not answer yet".to_owned())),
             }

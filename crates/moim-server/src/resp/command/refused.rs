@@ -134,7 +134,9 @@ fn explain(name: &str) -> Option<String> {
 /// Says why Moim does not support this command or subcommand, if it is one of the listed ones.
 pub(super) fn explanation(arguments: Arguments<'_>) -> Option<String> {
     let name = lower_case(arguments.get(0));
-    let subcommand = || explain(&format!("{name}|{}", lower_case(arguments.skip(1).next()?)));
+    let subcommand = || {
+        explain(&format!("{name}|{}", lower_case((arguments.len() > 1).then(|| arguments.get(1))?)))
+    };
     explain(&name).or_else(subcommand)
 }
 

@@ -25,10 +25,10 @@ use std::fmt;
 use moim_core::NodeId;
 use moim_core::ring::Partition;
 
+use super::redundancy::partitions_of;
 use crate::api::Intent;
 use crate::membership::Record;
 use crate::namespace::Namespace;
-use crate::redundancy::partitions_of;
 use crate::turn::Turn;
 
 /// The number of unreachable addresses that a message names.
