@@ -10,15 +10,15 @@ use moim_core::object::{Content, Stamp};
 use moim_core::quorum::Level;
 use smallvec::SmallVec;
 
-use crate::api::{Failure, Intent, Outcome, Why};
+use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::namespace::Conflict;
 use crate::owners::{Centres, OwnerSets, Owners, Voters};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 
 /// An admitted request: its key, owners, policy, levels and deadline.
 #[derive(Clone, Debug)]
-pub(crate) struct Admitted {
+pub(crate) struct AdmittedRequest {
     pub(crate) target: Target,
     /// The version of the cluster record that the owners were taken from.
     pub(crate) record: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Admitted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupId(pub(crate) NonZeroU64);
 
-impl Admitted {
+impl AdmittedRequest {
     /// The number of owners that must answer a read.
     pub(crate) fn needs_r(&self) -> u8 {
         self.needs(self.r)
@@ -153,7 +153,7 @@ impl NewVersion {
 #[derive(Debug)]
 pub(crate) struct OwnWrite {
     pub(crate) target: Target,
-    pub(crate) stored: Stored,
+    pub(crate) stored: StoredObject,
     /// Whether the write passed admission. The replica then does not reject it as overload, even if
     /// the disk has fallen behind since, because the next update of the key builds on this node's
     /// copy.
@@ -165,7 +165,7 @@ pub(crate) fn unavailable(
     intent: Intent,
     level: Level,
     (needed, got): (u8, u8),
-    missing: impl Iterator<Item = (NodeId, Why)>,
+    missing: impl Iterator<Item = (NodeId, ReplicaError)>,
 ) -> Outcome {
     Outcome::Failed(Failure::Unavailable { intent, level, needed, got, missing: missing.collect() })
 }

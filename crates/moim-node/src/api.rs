@@ -181,7 +181,7 @@ pub enum Outcome {
 }
 
 /// A member's load report, or the reason why it is missing.
-pub type HeatAnswer = Result<Box<HeatReport>, Why>;
+pub type HeatAnswer = Result<Box<HeatReport>, ReplicaError>;
 
 /// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -245,12 +245,12 @@ pub enum ReplicaCopy {
     /// The owner's context and versions, with the values emptied.
     Held(Context, Vec<Version>),
     /// The owner gave no result, for this reason.
-    Unknown(Why),
+    Unknown(ReplicaError),
 }
 
 /// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum ReplicaError {
     /// There is no open connection to the replica.
     Unreachable,
     /// The replica did not answer within this many milliseconds.
@@ -279,7 +279,7 @@ pub enum Why {
     TooLarge,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for ReplicaError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable => f.write_str("unreachable"),
@@ -325,7 +325,7 @@ pub enum Failure {
         /// The number of replicas that answered.
         got: u8,
         /// The replicas that failed, with the reasons.
-        missing: Vec<(NodeId, Why)>,
+        missing: Vec<(NodeId, ReplicaError)>,
     },
     /// The node that serialises the key did not answer in time. It may or may not have run the
     /// request (`-TIMEOUT`, 504).
@@ -390,7 +390,7 @@ impl Failure {
         match self {
             Self::DiskFull { .. } => true,
             Self::Unavailable { intent: Intent::Write, needed, got, missing, .. } => {
-                let full = missing.iter().filter(|(_, why)| *why == Why::DiskFull).count();
+                let full = missing.iter().filter(|(_, why)| *why == ReplicaError::DiskFull).count();
                 let is_only_cause = full == missing.len();
                 full > 0 && (is_only_cause || usize::from(*got) + full >= usize::from(*needed))
             }
@@ -472,7 +472,7 @@ pub enum DiskRoom {
     #[default]
     Enough,
     /// The free space is below the reserve for compactions, so this replica rejects new values
-    /// ([`Why::DiskFull`]). The node still stores deletions and its own records, and still
+    /// ([`ReplicaError::DiskFull`]). The node still stores deletions and its own records, and still
     /// coordinates writes to other replicas.
     Low,
     /// A batch did not fit. It is kept and retried, and nothing is acknowledged meanwhile. The node

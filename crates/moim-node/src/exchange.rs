@@ -111,7 +111,7 @@ impl BulkPage {
 
 /// A question or request in an exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum ExchangeQuestion {
     /// Starts a comparison and asks for the peer's clock.
     Begin,
     /// Asks which of these spans differ.
@@ -138,7 +138,7 @@ pub enum Ask {
     Bulk(BulkPage),
 }
 
-/// An answer to [`Ask`].
+/// An answer to [`ExchangeQuestion`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The time on the answering node's clock.
@@ -160,7 +160,7 @@ pub enum Answer {
     },
     /// The joined object, if it has more than the one that was sent.
     Object(Option<Bytes>),
-    /// Acknowledges [`Ask::Done`].
+    /// Acknowledges [`ExchangeQuestion::Done`].
     Done,
     /// One page of a bulk transfer.
     Bulk {
@@ -190,7 +190,7 @@ pub(crate) enum Step {
     Bulk,
 }
 
-impl Ask {
+impl ExchangeQuestion {
     pub(crate) fn step(&self) -> Step {
         match self {
             Self::Begin => Step::Begin,

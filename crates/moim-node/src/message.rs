@@ -11,8 +11,8 @@ use moim_core::register::Ballot;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
-use crate::api::{Outcome, Request, Why};
-use crate::exchange::{Answer, Ask, Terms};
+use crate::api::{Outcome, ReplicaError, Request};
+use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
 use crate::membership::{Record, Settings};
@@ -152,7 +152,7 @@ pub enum Message {
         /// The key.
         key: Bytes,
         /// Which part of the object to return.
-        want: Want,
+        want: ReadPart,
         /// Whether the read counts as a client's use of the key.
         is_use: bool,
         /// The time left until the sender's deadline, in milliseconds.
@@ -207,7 +207,7 @@ pub enum Message {
         /// The request's id.
         op: OpId,
         /// The page.
-        result: Result<KeyEntries, Why>,
+        result: Result<KeyEntries, ReplicaError>,
     },
     /// Asks a replica how many values it holds.
     Count {
@@ -225,7 +225,7 @@ pub enum Message {
         /// The request's id.
         op: OpId,
         /// The page.
-        result: Result<ValueSums, Why>,
+        result: Result<ValueSums, ReplicaError>,
     },
     /// Asks a node for its load and its hottest keys.
     Heat {
@@ -246,14 +246,14 @@ pub enum Message {
         /// The parameters of the comparison.
         terms: Terms,
         /// The question.
-        ask: Box<Ask>,
+        ask: Box<ExchangeQuestion>,
     },
     /// The answer to a [`Message::Exchange`].
     ExchangeReply {
         /// The question's id.
         op: OpId,
         /// The answer.
-        result: Result<Answer, Why>,
+        result: Result<Answer, ReplicaError>,
     },
     /// Announces that the sender has started and will serialise updates again. The receiver must
     /// now forward the updates of keys for which the sender precedes it among the owners.
@@ -385,7 +385,7 @@ pub enum WriteResult {
         held_ms: u32,
     },
     /// The replica rejected the write.
-    Refused(Why),
+    Refused(ReplicaError),
 }
 
 /// The steps of the vote by which members agree on a version of the cluster record
@@ -406,7 +406,7 @@ pub enum Vote {
 
 /// The part of an object that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum ReadPart {
     /// The whole object.
     Object,
     /// Only the [`moim_core::object::Object::digest`].
@@ -430,7 +430,7 @@ pub enum ReadResult {
         seconds: u32,
     },
     /// The replica rejected the read.
-    Refused(Why),
+    Refused(ReplicaError),
 }
 
 /// A page of one replica's keys, in hash order.

@@ -2,7 +2,7 @@
 //!
 //! Policies have two sources. The configuration must be the same on every node, and nodes compare
 //! its [`Namespaces::fingerprint`] when they connect. Commands can change namespaces at run time.
-//! Those changes are stored in the cluster record ([`Agreed`]) and override the configuration.
+//! Those changes are stored in the cluster record ([`NamespaceEntry`]) and override the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -87,7 +87,7 @@ pub struct Namespace {
 
 /// The cluster record's entry for a namespace, which overrides the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Agreed {
+pub enum NamespaceEntry {
     /// The namespace has this policy.
     Defined(Namespace),
     /// The namespace was deleted in this version of the record.
@@ -99,13 +99,16 @@ pub enum Agreed {
 pub(crate) const DELETED_MAX: usize = 1_000;
 
 /// Forgets the oldest deletions above the limit, except those of configured namespaces.
-pub(crate) fn forget_deleted(agreed: &mut BTreeMap<NamespaceId, Agreed>, configured: &Namespaces) {
+pub(crate) fn forget_deleted(
+    agreed: &mut BTreeMap<NamespaceId, NamespaceEntry>,
+    configured: &Namespaces,
+) {
     let mut deleted: Vec<_> = agreed
         .iter()
         .filter(|(id, _)| configured.get(**id).is_none())
         .filter_map(|(&id, one)| match one {
-            Agreed::Deleted(since) => Some((*since, id)),
-            Agreed::Defined(_) => None,
+            NamespaceEntry::Deleted(since) => Some((*since, id)),
+            NamespaceEntry::Defined(_) => None,
         })
         .collect();
     deleted.sort_unstable();
@@ -353,11 +356,11 @@ impl Namespaces {
 
     /// Applies the changes in the cluster record. If the configuration later defines a name that a
     /// command has created, the namespace from the command wins, because it has the data.
-    pub(crate) fn with(&self, agreed: &BTreeMap<NamespaceId, Agreed>) -> Self {
+    pub(crate) fn with(&self, agreed: &BTreeMap<NamespaceId, NamespaceEntry>) -> Self {
         let mut all = self.clone();
         for (&id, one) in agreed {
             all.by_id.remove(&id);
-            if let Agreed::Defined(policy) = one {
+            if let NamespaceEntry::Defined(policy) = one {
                 if let Some(configured) = self.by_name.get(&policy.name) {
                     all.by_id.remove(configured);
                 }

@@ -52,11 +52,11 @@ pub(crate) struct Peer {
 /// The peers that this node has sent messages to in the current turn. Only the first few are
 /// recorded.
 #[derive(Debug, Default)]
-pub(crate) struct Addressed(SmallVec<[NodeId; ADDRESSED_MAX]>);
+pub(crate) struct Recipients(SmallVec<[NodeId; ADDRESSED_MAX]>);
 
 const ADDRESSED_MAX: usize = 16;
 
-impl Addressed {
+impl Recipients {
     pub(crate) fn note(&mut self, peer: NodeId) {
         if self.0.len() < ADDRESSED_MAX && !self.has(peer) {
             self.0.push(peer);

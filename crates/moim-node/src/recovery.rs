@@ -7,7 +7,7 @@ use std::fmt;
 
 use moim_core::NodeId;
 
-use crate::api::Why;
+use crate::api::ReplicaError;
 use crate::membership::MemberInfo;
 use crate::message::OpId;
 
@@ -199,7 +199,7 @@ pub enum RemovalWait {
     /// The survivors are still moving partitions after a recovery.
     Recovery,
     /// An owner has not stored what it was sent.
-    Owner(NodeId, Why),
+    Owner(NodeId, ReplicaError),
     /// This node's disk could not be read.
     Disk(String),
 }

@@ -20,12 +20,12 @@ use moim_core::object::Header;
 use moim_storage::{Batch, Family, Write};
 
 use crate::api::{BatchId, Effect, ReadId};
-use crate::cache::{At, Cache, CacheEntry, CachedObject};
+use crate::cache::{Cache, CacheEntry, CachePosition, CachedObject};
 use crate::keyspace::{self, META_BATCH};
 use crate::options::Options;
 use crate::status::NodeStats;
-use crate::stored::Stored;
-use crate::target::Prefetched;
+use crate::stored::StoredObject;
+use crate::target::PrefetchedKey;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
@@ -36,23 +36,23 @@ const READ_TICK_MS: u64 = 100;
 
 /// The result of looking up a key in memory.
 #[derive(Debug)]
-pub(crate) enum Looked {
+pub(crate) enum CacheLookup {
     /// The object, and the batch that must be durable before a reply reveals it.
-    Ready(Option<Stored>, BatchId),
+    Ready(Option<StoredObject>, BatchId),
     /// The object, or its value, must be read from disk first.
     Absent,
 }
 
 /// Trees that this node no longer holds, but whose keys may still be cached.
 #[derive(Debug)]
-struct Dropped {
+struct DroppedTrees {
     /// For each tree, cache entries from this batch or an earlier one are invalid.
     places: BTreeMap<Place, BatchId>,
     /// The chunk of the cache to purge next.
     chunk: usize,
 }
 
-impl Dropped {
+impl DroppedTrees {
     fn is_stale(&self, key: &[u8], batch: BatchId) -> bool {
         let place = keyspace::place_of(key).map(|(place, ..)| place);
         let dropped = place.and_then(|place| self.places.get(&place));
@@ -75,17 +75,17 @@ pub(crate) struct Store {
     /// The size of the largest object that was written or loaded since this was last taken.
     largest_object_bytes: Cell<usize>,
     next_batch: BatchId,
-    unsynced: VecDeque<Unsynced>,
+    unsynced: VecDeque<UnsyncedBatch>,
     unsynced_bytes: u64,
     trees: Trees,
-    dropped: Option<Dropped>,
+    dropped: Option<DroppedTrees>,
     /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
     pinned: BTreeMap<Bytes, u32>,
 }
 
 /// A batch that is not durable yet.
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedBatch {
     id: BatchId,
     bytes: u64,
     since_mono_ms: u64,
@@ -121,7 +121,7 @@ impl Store {
         }
         let mut all = self.dropped.take().map(|dropped| dropped.places).unwrap_or_default();
         all.extend(places.into_iter().map(|place| (place, self.next_batch)));
-        self.dropped = Some(Dropped { places: all, chunk: 0 });
+        self.dropped = Some(DroppedTrees { places: all, chunk: 0 });
     }
 
     /// Continues purging dropped trees from the cache. Called at the end of each turn.
@@ -137,9 +137,9 @@ impl Store {
     }
 
     /// The position of a key in the cache, unless it is missing or belongs to a dropped tree.
-    fn find(&mut self, key: &Bytes) -> Option<At> {
+    fn find(&mut self, key: &Bytes) -> Option<CachePosition> {
         let at = self.cache.find(key)?;
-        let is_stale = |dropped: &Dropped| dropped.is_stale(key, self.cache.get(at).batch);
+        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, self.cache.get(at).batch);
         if self.dropped.as_ref().is_some_and(is_stale) {
             self.cache.remove(at);
             return None;
@@ -148,28 +148,28 @@ impl Store {
     }
 
     /// Like [`Self::find`], but faster if the key is the one that was used last.
-    fn find_again(&mut self, key: &Bytes) -> Option<At> {
+    fn find_again(&mut self, key: &Bytes) -> Option<CachePosition> {
         if self.dropped.is_none() { self.cache.find_again(key) } else { self.find(key) }
     }
 
     /// The cache entry of a key, without changing anything.
     fn peek_at(&self, key: &Bytes) -> Option<&CacheEntry> {
         let entry = self.cache.get(self.cache.find(key)?);
-        let is_stale = |dropped: &Dropped| dropped.is_stale(key, entry.batch);
+        let is_stale = |dropped: &DroppedTrees| dropped.is_stale(key, entry.batch);
         if self.dropped.as_ref().is_some_and(is_stale) { None } else { Some(entry) }
     }
 
     /// Looks up the object of `key` in memory. The result is also `Absent` while the key is being
     /// read.
-    pub(crate) fn look(&mut self, key: &Bytes, stats: &mut NodeStats) -> Looked {
-        let Some(at) = self.find(key) else { return Looked::Absent };
+    pub(crate) fn look(&mut self, key: &Bytes, stats: &mut NodeStats) -> CacheLookup {
+        let Some(at) = self.find(key) else { return CacheLookup::Absent };
         if self.cache.get(at).object.is_header() {
-            return Looked::Absent;
+            return CacheLookup::Absent;
         }
         stats.cache_hits += 1;
         self.cache.note_use(at);
         let entry = self.cache.get(at);
-        Looked::Ready(entry.object.stored(), entry.batch)
+        CacheLookup::Ready(entry.object.stored(), entry.batch)
     }
 
     /// Looks up the header of `key` in memory, with the batch that a reply would reveal. Returns
@@ -187,7 +187,7 @@ impl Store {
     }
 
     /// The cached object of a key that was just looked up or written. This does not count as a use.
-    pub(crate) fn peek(&self, key: &Bytes) -> Option<Stored> {
+    pub(crate) fn peek(&self, key: &Bytes) -> Option<StoredObject> {
         self.peek_at(key).and_then(|entry| entry.object.stored())
     }
 
@@ -239,7 +239,7 @@ impl Store {
 
     /// Caches an object that was read from disk and has not been written since. For a large value
     /// only the header is kept, unless the value is `wanted`.
-    pub(crate) fn note_loaded(&mut self, key: &Bytes, stored: Option<Stored>, wanted: bool) {
+    pub(crate) fn note_loaded(&mut self, key: &Bytes, stored: Option<StoredObject>, wanted: bool) {
         if let Some(stored) = &stored {
             self.note_size(stored);
         }
@@ -265,7 +265,7 @@ impl Store {
 
     /// Writes an object to the cache and to this turn's batch, and returns the batch. The key must
     /// have been looked up in this turn.
-    pub(crate) fn put(&mut self, key: Bytes, stored: Stored) -> BatchId {
+    pub(crate) fn put(&mut self, key: Bytes, stored: StoredObject) -> BatchId {
         self.note_size(&stored);
         let value = stored.encoded.clone();
         self.written += 1;
@@ -289,7 +289,7 @@ impl Store {
     }
 
     /// Replaces the cached object of a key, and updates the Merkle trees to match.
-    fn replace(&mut self, key: &Bytes, stored: Option<Stored>) {
+    fn replace(&mut self, key: &Bytes, stored: Option<StoredObject>) {
         let at = self.find_again(key);
         debug_assert!(at.is_some(), "the key was not looked up before the write");
         let held = at.and_then(|at| self.cache.get(at).object.header());
@@ -307,7 +307,7 @@ impl Store {
         }
     }
 
-    fn note_size(&mut self, stored: &Stored) {
+    fn note_size(&mut self, stored: &StoredObject) {
         let largest = self.largest_object_bytes.get_mut();
         *largest = stored.encoded.len().max(*largest);
     }
@@ -355,7 +355,7 @@ impl Store {
         let (id, since_mono_ms) = (self.next_batch, mono_ms);
         let is_later = self.unsynced.back().is_none_or(|last| last.id < id);
         assert!(is_later, "batches must be committed in order");
-        self.unsynced.push_back(Unsynced { id, bytes, since_mono_ms });
+        self.unsynced.push_back(UnsyncedBatch { id, bytes, since_mono_ms });
         self.unsynced_bytes += bytes;
         effects.push(Effect::Commit(self.next_batch, batch));
         stats.commits += 1;
@@ -451,7 +451,7 @@ impl Store {
 
     /// Prefetches the cache entries of keys that are about to be read or written, and the tree
     /// cells of those to be written.
-    pub(crate) fn prefetch<'turn>(&self, keys: impl Iterator<Item = &'turn Prefetched>) {
+    pub(crate) fn prefetch<'turn>(&self, keys: impl Iterator<Item = &'turn PrefetchedKey>) {
         let prefetched: Vec<_> = keys.collect();
         if prefetched.is_empty() {
             return;
@@ -459,7 +459,7 @@ impl Store {
         let keys = prefetched.iter().map(|prefetched| &prefetched.target.data_key);
         let mut written = Vec::new();
         self.cache.prefetch(keys, |number, (written_ms, expires_ms)| {
-            let Prefetched { target, writes } = prefetched[number];
+            let PrefetchedKey { target, writes } = prefetched[number];
             if *writes {
                 written.push((&target.data_key, Slice::of_life(written_ms, expires_ms)));
             }
@@ -507,12 +507,12 @@ mod tests {
     /// Reads a value as a replica does. Returns whether it was cached.
     fn read(store: &mut Store, number: u32) -> bool {
         let (key, stats) = (target(number).data_key, &mut NodeStats::default());
-        if matches!(store.look(&key, stats), Looked::Ready(Some(_), _)) {
+        if matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)) {
             return true;
         }
         store.note_loaded(&key, Some(cost::stored(u64::from(number), false)), true);
         assert!(
-            matches!(store.look(&key, stats), Looked::Ready(Some(_), _)),
+            matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)),
             "the key was just loaded"
         );
         store.end_load(&key);
@@ -571,7 +571,8 @@ mod tests {
             for key in (from..from + 100).map(|number| target(number).data_key) {
                 found.0 +=
                     u32::from(store.header(&key, stats).is_some_and(|(held, _)| held.is_some()));
-                found.1 += u32::from(matches!(store.look(&key, stats), Looked::Ready(Some(_), _)));
+                found.1 +=
+                    u32::from(matches!(store.look(&key, stats), CacheLookup::Ready(Some(_), _)));
             }
             found
         };
@@ -601,10 +602,10 @@ mod cost {
     const PER_TURN: u64 = 32;
     const TTL_MS: u64 = 28 * 60_000;
 
-    pub(super) fn stored(at: u64, expires: bool) -> Stored {
+    pub(super) fn stored(at: u64, expires: bool) -> StoredObject {
         let written_ms = 1_700_000_000_000 + at * 5;
         let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
-        Stored::new(Object::Lww(Version {
+        StoredObject::new(Object::Lww(Version {
             written: Hlc::from_millis(written_ms),
             dot: Dot { actor, counter: at + 1 },
             created_ms: written_ms,

@@ -7,12 +7,12 @@ use moim_core::object::{Header, OBJECT_BYTES_MAX, Object, Version};
 
 /// An object's encoded bytes and its decoded header. Any values in the header share the allocation of the bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StoredObject {
     pub(crate) header: Header,
     pub(crate) encoded: Bytes,
 }
 
-impl Stored {
+impl StoredObject {
     pub(crate) fn new(object: Object) -> Self {
         let encoded = object.encode();
         // Decode the object again, so that its values are slices of the encoded bytes and are
@@ -88,13 +88,13 @@ mod tests {
         let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
         let (written, dot) = (Hlc::from_millis(5), Dot { actor, counter: 1 });
         let object = Object::Lww(Version::of_value(written, dot, Bytes::from(vec![7; 2_048])));
-        let stored = Stored::new(object.clone());
+        let stored = StoredObject::new(object.clone());
         assert_eq!(stored.header.digest(), object.digest());
         assert!(object.covers(&stored.header) && stored.header.covers(&object));
         assert_eq!(stored.whole(), object);
-        assert!(Stored::decode(stored.encoded.slice(..20)).is_err());
+        assert!(StoredObject::decode(stored.encoded.slice(..20)).is_err());
         let mut long = stored.encoded.to_vec();
         long.resize(OBJECT_BYTES_MAX + 1, 7);
-        assert!(Stored::decode(long.into()).is_err(), "the object is too long to decode");
+        assert!(StoredObject::decode(long.into()).is_err(), "the object is too long to decode");
     }
 }

@@ -73,7 +73,7 @@ impl Target {
 
 /// A key that one of a turn's inputs will access.
 #[derive(Debug)]
-pub(crate) struct Prefetched {
+pub(crate) struct PrefetchedKey {
     pub(crate) target: Target,
     /// Whether the input will write the key.
     pub(crate) writes: bool,

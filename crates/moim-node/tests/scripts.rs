@@ -24,7 +24,7 @@ use moim_node::api::{
     Action, BatchId, DiskRoom, Effect, Expiry, Failure, HeatAnswer, Input, NotReady, Outcome,
     ReadId, ReplicaCopy, Request,
 };
-use moim_node::exchange::{Ask, Repair};
+use moim_node::exchange::{ExchangeQuestion, Repair};
 use moim_node::keyspace::{StoredTrees, TREES_END};
 use moim_node::membership::{Hello, MemberInfo};
 use moim_node::message::Message;
@@ -909,7 +909,7 @@ fn name(message: &Message) -> String {
         }
         Message::Read { want, .. } => format!(" {want:?}"),
         Message::Exchange { ask, .. } => match &**ask {
-            Ask::Spans(spans) => format!(" {} spans", spans.len()),
+            ExchangeQuestion::Spans(spans) => format!(" {} spans", spans.len()),
             ask => format!(" {}", format!("{ask:?}").split(['(', ' ']).next().unwrap_or("")),
         },
         _ => String::new(),

@@ -5,7 +5,7 @@
 
 use moim_core::NodeId;
 use moim_core::quorum::Level;
-use moim_node::api::{Failure, Intent, NotReady, Why};
+use moim_node::api::{Failure, Intent, NotReady, ReplicaError};
 use moim_node::namespace::PAIR_BYTES_MAX;
 
 /// A suggested size limit is a multiple of this many bytes.
@@ -102,7 +102,7 @@ fn unavailable(
     level: Level,
     needed: u8,
     got: u8,
-    missing: &[(NodeId, Why)],
+    missing: &[(NodeId, ReplicaError)],
     context: Context<'_>,
 ) -> String {
     // A level can be missed although enough replicas answered.

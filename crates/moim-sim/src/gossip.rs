@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::Member;
 use moim_core::{MachineId, NodeId};
 use moim_node::gossip::entry::{GossipEntry, Heartbeat};
-use moim_node::gossip::{Gossip, GossipMessage, Own, Reach};
+use moim_node::gossip::{Gossip, GossipMessage, OwnState, Reach};
 use moim_node::membership::MemberInfo;
 use moim_node::message::Message;
 use moim_node::options::Options;
@@ -257,7 +257,7 @@ impl<'a> Club<'a> {
                 self.plan(now_ms + u64::from(self.options.gossip_period_ms), node, Event::Beat);
                 let Self { members, dead, options, .. } = self;
                 let reach = |peer| reach(dead, options, now_ms, peer);
-                let messages = members[node].beat(Own::default(), now_ms, reach, options);
+                let messages = members[node].beat(OwnState::default(), now_ms, reach, options);
                 self.post(messages);
             }
         }
@@ -275,7 +275,7 @@ impl<'a> Club<'a> {
             let lost = dead.keys().map(|&dead| id(dead)).filter(|&peer| reach(peer) == Reach::Lost);
             let begun = members[node].judge(*now_ms, lost);
             if begun > 0 {
-                let messages = members[node].report(Own::default(), reach, options);
+                let messages = members[node].report(OwnState::default(), reach, options);
                 self.suspicions += begun;
                 self.note_verdicts(node);
                 self.post(messages);

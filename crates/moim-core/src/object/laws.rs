@@ -24,9 +24,9 @@ pub(super) fn value(text: &'static str) -> Bytes {
 
 pub(super) fn joined(a: &Object, b: &Object) -> Object {
     match a.join(b).expect("one kind") {
-        Joined::Unchanged => a.clone(),
-        Joined::Incoming => b.clone(),
-        Joined::Merged(both) => both,
+        JoinResult::Unchanged => a.clone(),
+        JoinResult::Incoming => b.clone(),
+        JoinResult::Merged(both) => both,
     }
 }
 

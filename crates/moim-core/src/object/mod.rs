@@ -54,7 +54,7 @@ pub type Header = Object<()>;
 
 /// The result of joining an incoming object into the local one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Joined {
+pub enum JoinResult {
     /// The local object already includes the incoming one.
     Unchanged,
     /// The incoming object includes the local one, so it can be stored as received, without encoding it again.
@@ -65,7 +65,7 @@ pub enum Joined {
 
 /// The two objects are of different kinds. One of them must belong to another namespace, which is a peer's mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KindsDiffer;
+pub struct KindMismatch;
 
 /// The space that can be reclaimed from a stored object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,22 +79,22 @@ pub enum Reclaim {
 
 impl<V> Object<V> {
     /// Joins `incoming` into `self`.
-    pub fn join<W>(&self, incoming: &Object<W>) -> Result<Joined, KindsDiffer> {
+    pub fn join<W>(&self, incoming: &Object<W>) -> Result<JoinResult, KindMismatch> {
         match (self, incoming) {
             (Self::Lww(held), Object::Lww(new)) => {
                 Ok(match held.precedence().cmp(&new.precedence()) {
-                    std::cmp::Ordering::Less => Joined::Incoming,
-                    _ => Joined::Unchanged,
+                    std::cmp::Ordering::Less => JoinResult::Incoming,
+                    _ => JoinResult::Unchanged,
                 })
             }
             (Self::Siblings(held), Object::Siblings(new)) => Ok(held.join(new)),
-            _ => Err(KindsDiffer),
+            _ => Err(KindMismatch),
         }
     }
 
     /// Whether everything in `other` is in `self`.
     pub fn covers<W>(&self, other: &Object<W>) -> bool {
-        matches!(self.join(other), Ok(Joined::Unchanged))
+        matches!(self.join(other), Ok(JoinResult::Unchanged))
     }
 
     /// Returns the creation time of the first version that is live at `wall_ms`, in Unix milliseconds.

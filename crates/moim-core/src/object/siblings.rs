@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::encoding::COUNTER_MAX;
-use super::{Content, Joined, Object, Version};
+use super::{Content, JoinResult, Object, Version};
 use crate::NodeId;
 use crate::clock::{Actor, Causality, Dot, Epoch, Hlc, VersionVector};
 
@@ -139,21 +139,21 @@ impl Siblings {
     /// Joins two histories. A version survives if the other side also holds it or has never seen it. The same rule
     /// applies to versions dropped by expiry, whichever history is longer; otherwise the result would depend on the
     /// order of joins.
-    pub(super) fn join(&self, incoming: &Self) -> Joined {
+    pub(super) fn join(&self, incoming: &Self) -> JoinResult {
         let causality = self.context.compare(&incoming.context);
         let known_here = matches!(causality, Causality::Descendant | Causality::Equal);
         if known_here && !self.loses_to(incoming) {
-            return Joined::Unchanged;
+            return JoinResult::Unchanged;
         }
         let known_there = matches!(causality, Causality::Ancestor | Causality::Equal);
         if known_there && !incoming.loses_to(self) {
-            return Joined::Incoming;
+            return JoinResult::Incoming;
         }
         let both = self.merged(incoming);
         debug_assert!(both.is_sound(), "a join produced invalid siblings");
         debug_assert!(both.context.descends(&self.context), "a join lost the local context");
         debug_assert!(both.context.descends(&incoming.context), "a join lost the incoming context");
-        Joined::Merged(Object::Siblings(both))
+        JoinResult::Merged(Object::Siblings(both))
     }
 
     /// Returns the same history without the versions for which `gone` returns true.

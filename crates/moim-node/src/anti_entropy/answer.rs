@@ -10,10 +10,12 @@ use moim_core::{NamespaceId, NodeId};
 use super::entries::{PageEntry, entries_of};
 use super::schedule::keeps_passed_slices;
 use super::{
-    AntiEntropy, Compared, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead, SLICES_MAX, SPANS_MAX,
+    AntiEntropy, Comparison, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead, SLICES_MAX, SPANS_MAX,
 };
-use crate::api::{BatchId, ListedPage, Why};
-use crate::exchange::{Answer, Ask, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
+use crate::api::{BatchId, ListedPage, ReplicaError};
+use crate::exchange::{
+    Answer, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+};
 use crate::keyspace;
 use crate::message::Message;
 use crate::target::Asker;
@@ -22,28 +24,38 @@ use crate::turn::Turn;
 
 impl AntiEntropy {
     /// Handles a question from a peer that is comparing its data with this node's.
-    pub(crate) fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: Ask, turn: &mut Turn) {
+    pub(crate) fn on_exchange(
+        &mut self,
+        asker: Asker,
+        terms: &Terms,
+        ask: ExchangeQuestion,
+        turn: &mut Turn,
+    ) {
         if let Err(why) = check_terms(terms, turn) {
             return Self::answer_exchange(asker, Err(why), NOTHING, turn);
         }
         let passed_ms = turn.store.trees().passed_ms();
         let answer = match ask {
-            Ask::Object { .. } => unreachable!("the replica handles objects"),
-            Ask::Begin => {
+            ExchangeQuestion::Object { .. } => unreachable!("the replica handles objects"),
+            ExchangeQuestion::Begin => {
                 turn.note_clock_lead(asker.node, terms.since);
                 Answer::Begun(Self::comparison_start(turn))
             }
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
-            Ask::Spans(spans) => Self::differing_spans(asker.node, terms, &spans, turn),
-            Ask::Slices(partition, theirs) => {
+            ExchangeQuestion::Spans(spans) => {
+                Self::differing_spans(asker.node, terms, &spans, turn)
+            }
+            ExchangeQuestion::Slices(partition, theirs) => {
                 Self::differing_slices(asker.node, terms, partition, &theirs, turn)
             }
-            Ask::Leaves(place, groups) => {
+            ExchangeQuestion::Leaves(place, groups) => {
                 Self::differing_leaves(asker.node, terms, place, &groups, turn)
             }
-            Ask::Entries(page) => return self.begin_asked_page(asker, terms, page, turn),
-            Ask::Bulk(page) => return self.begin_asked_bulk(asker, terms, page, turn),
-            Ask::Done(partition) => {
+            ExchangeQuestion::Entries(page) => {
+                return self.begin_asked_page(asker, terms, page, turn);
+            }
+            ExchangeQuestion::Bulk(page) => return self.begin_asked_bulk(asker, terms, page, turn),
+            ExchangeQuestion::Done(partition) => {
                 Self::note_equal(&asked_by(asker.node, terms), partition, terms.theirs, turn);
                 Answer::Done
             }
@@ -54,7 +66,7 @@ impl AntiEntropy {
 
     pub(crate) fn answer_exchange(
         to: Asker,
-        result: Result<Answer, Why>,
+        result: Result<Answer, ReplicaError>,
         reveals: BatchId,
         turn: &mut Turn,
     ) {
@@ -130,8 +142,10 @@ impl AntiEntropy {
         turn: &mut Turn,
     ) {
         let refused = match () {
-            () if !turn.may_list() => Some(Why::Overloaded),
-            () if !Self::is_compared(asker.node, terms, page.place, turn) => Some(Why::NotReady),
+            () if !turn.may_list() => Some(ReplicaError::Overloaded),
+            () if !Self::is_compared(asker.node, terms, page.place, turn) => {
+                Some(ReplicaError::NotReady)
+            }
             () => None,
         };
         if let Some(why) = refused {
@@ -155,7 +169,7 @@ impl AntiEntropy {
     ) {
         let result = match page {
             Ok(page) => Ok(compare_page(question, terms.no_room, page)),
-            Err(_) => Err(Why::Disk),
+            Err(_) => Err(ReplicaError::Disk),
         };
         let reveals = turn.store.last_batch();
         Self::answer_exchange(asker, result, reveals, turn);
@@ -187,8 +201,8 @@ impl AntiEntropy {
 
     /// Records that both nodes had the same data in a partition as of `since`, a time on this node's clock. Comparisons
     /// of a single namespace are not recorded.
-    pub(super) fn note_equal(with: &Compared, partition: Partition, since: Hlc, turn: &mut Turn) {
-        let Compared { peer, is_filled, terms } = with;
+    pub(super) fn note_equal(with: &Comparison, partition: Partition, since: Hlc, turn: &mut Turn) {
+        let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
             turn.copies.comparisons.note(*peer, partition, since, terms.horizon_ms);
             Self::filled_from((*peer, *is_filled), partition, turn);
@@ -197,17 +211,17 @@ impl AntiEntropy {
 }
 
 /// Describes the comparison with the asking peer from this node's side.
-fn asked_by(peer: NodeId, terms: &Terms) -> Compared {
-    Compared { peer, is_filled: terms.filled, terms: *terms }
+fn asked_by(peer: NodeId, terms: &Terms) -> Comparison {
+    Comparison { peer, is_filled: terms.filled, terms: *terms }
 }
 
 /// Checks that this node can answer: its disk works, and the peer uses the same version of the ring.
-pub(crate) fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), Why> {
+pub(crate) fn check_terms(terms: &Terms, turn: &Turn) -> Result<(), ReplicaError> {
     if turn.halted.is_some() {
-        return Err(Why::Disk);
+        return Err(ReplicaError::Disk);
     }
-    let record = turn.record().ok_or(Why::NotReady)?;
-    if record.version == terms.ring { Ok(()) } else { Err(Why::NotReady) }
+    let record = turn.record().ok_or(ReplicaError::NotReady)?;
+    if record.version == terms.ring { Ok(()) } else { Err(ReplicaError::NotReady) }
 }
 
 /// Returns the roots of the non-empty trees that this node owns, counting only versions that expire after `horizon_ms`

@@ -23,9 +23,9 @@ use moim_core::ring::Partition;
 
 use super::entries::ObjectTransfer;
 use super::{AntiEntropy, OBJECTS_IN_FLIGHT_FILL_MAX, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead};
-use crate::api::{ListedPage, Why};
+use crate::api::{ListedPage, ReplicaError};
 use crate::copies::Copies;
-use crate::exchange::{Answer, Ask, BulkPage, RUN_PARTITIONS, Terms};
+use crate::exchange::{Answer, BulkPage, ExchangeQuestion, RUN_PARTITIONS, Terms};
 use crate::keyspace;
 use crate::rate_limiter::{Grant, Reason};
 use crate::target::Asker;
@@ -82,7 +82,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(bulk) = &mut exchange.bulk else { return };
         if let Some(page) = bulk.next.clone() {
-            return self.question(peer, Ask::Bulk(page), turn);
+            return self.question(peer, ExchangeQuestion::Bulk(page), turn);
         }
         exchange.bulk = None;
         let ((first, _), lacking) = (exchange.span, exchange.lacking.clone());
@@ -132,7 +132,12 @@ impl AntiEntropy {
             let Some((transfer, object)) = bulk.todo.pop_front() else { break };
             bulk.in_flight += 1;
             let (namespace, key) = transfer.place();
-            self.put_question(peer, Ask::Object { namespace, key, object }, Some(transfer), turn);
+            self.put_question(
+                peer,
+                ExchangeQuestion::Object { namespace, key, object },
+                Some(transfer),
+                turn,
+            );
         }
         if self.bulk(peer).is_some_and(|bulk| bulk.in_flight == 0) {
             self.begin_page(peer, turn);
@@ -156,7 +161,7 @@ impl AntiEntropy {
             return self.read_asked_bulk(asker, terms, page, turn);
         };
         if self.exchanges.bulk_answers.deferred.len() >= DEFERRED_MAX {
-            return Self::answer_exchange(asker, Err(Why::Overloaded), NOTHING, turn);
+            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
         }
         let number = self.exchanges.bulk_answers.next;
         self.exchanges.bulk_answers.next += 1;
@@ -193,7 +198,7 @@ impl AntiEntropy {
             return Self::answer_exchange(asker, Ok(answer), turn.store.last_batch(), turn);
         }
         if !turn.may_list() {
-            return Self::answer_exchange(asker, Err(Why::Overloaded), NOTHING, turn);
+            return Self::answer_exchange(asker, Err(ReplicaError::Overloaded), NOTHING, turn);
         }
         let id = turn.list((from, to), limit);
         self.pages.insert(id, PageRead::Bulk(asker, Box::new((*terms, page))));
@@ -216,7 +221,7 @@ impl AntiEntropy {
     ) {
         let result = match page {
             Ok(page) => Ok(Self::bulk_of(asker.node, question, page, turn)),
-            Err(_) => Err(Why::Disk),
+            Err(_) => Err(ReplicaError::Disk),
         };
         self.exchanges.bulk_answers.unpaid_bytes += result.as_ref().map_or(0, Answer::bytes);
         let reveals = turn.store.last_batch();

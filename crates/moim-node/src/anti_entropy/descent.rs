@@ -11,11 +11,11 @@ use moim_core::{NamespaceId, NodeId};
 use super::bulk::BulkTransfer;
 use super::entries::{HashRange, ObjectTransfer, Page};
 use super::{
-    AntiEntropy, Compared, PARTITIONS_AT_ONCE, Question, SLICES_MAX, SMALL_TREE_ENTRIES,
+    AntiEntropy, Comparison, PARTITIONS_AT_ONCE, Question, SLICES_MAX, SMALL_TREE_ENTRIES,
     SPAN_PARTS, SPANS_MAX,
 };
-use crate::api::Why;
-use crate::exchange::{Answer, Ask, SliceGroups, SliceSum, Span, Terms};
+use crate::api::ReplicaError;
+use crate::exchange::{Answer, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms};
 use crate::keyspace;
 use crate::message::{Message, OpId};
 use crate::status::{ExchangeReason, ExchangeView};
@@ -192,7 +192,9 @@ impl AntiEntropy {
                 self.ask_slices_of(peer, partition, namespace, turn);
             }
             ExchangeStep::Leaves(namespace) => self.ask_leaves(peer, namespace, turn),
-            ExchangeStep::Done(partition) => self.question(peer, Ask::Done(partition), turn),
+            ExchangeStep::Done(partition) => {
+                self.question(peer, ExchangeQuestion::Done(partition), turn);
+            }
             ExchangeStep::Taken(partition) => self.has_taken(peer, partition, turn),
             ExchangeStep::End => self.end_exchange(peer, None, turn),
         }
@@ -200,14 +202,14 @@ impl AntiEntropy {
 
     /// Sends a question to the peer. A question reveals this node's data, so it is held back until that data is
     /// durable.
-    pub(super) fn question(&mut self, peer: NodeId, ask: Ask, turn: &mut Turn) {
+    pub(super) fn question(&mut self, peer: NodeId, ask: ExchangeQuestion, turn: &mut Turn) {
         self.put_question(peer, ask, None, turn);
     }
 
     pub(super) fn put_question(
         &mut self,
         peer: NodeId,
-        ask: Ask,
+        ask: ExchangeQuestion,
         transfer: Option<ObjectTransfer>,
         turn: &mut Turn,
     ) {
@@ -220,7 +222,7 @@ impl AntiEntropy {
     fn put_question_on(
         &mut self,
         (peer, terms): (NodeId, Terms),
-        ask: Ask,
+        ask: ExchangeQuestion,
         transfer: Option<ObjectTransfer>,
         turn: &mut Turn,
     ) {
@@ -230,7 +232,7 @@ impl AntiEntropy {
         let to = if is_here { turn.own() } else { peer };
         let reveals = match ask {
             // These questions reveal no stored data, so they need not wait for a sync.
-            Ask::Begin | Ask::Bulk(_) => NOTHING,
+            ExchangeQuestion::Begin | ExchangeQuestion::Bulk(_) => NOTHING,
             // A question to this node's own replica reveals nothing to other nodes.
             _ if is_here => NOTHING,
             _ => turn.store.last_batch(),
@@ -261,7 +263,7 @@ impl AntiEntropy {
             Some(Span { first, last, sum: Self::span_sum(peer, &terms, (first, last), turn) })
         };
         let spans = asked.iter().filter_map(span).collect();
-        self.question(peer, Ask::Spans(spans), turn);
+        self.question(peer, ExchangeQuestion::Spans(spans), turn);
     }
 
     fn on_spans(&mut self, peer: NodeId, differ: &[u16], filled: bool, turn: &mut Turn) {
@@ -279,7 +281,7 @@ impl AntiEntropy {
                 exchange.differing.push_back(partition);
             }
         }
-        let with = Compared { peer, is_filled: filled, terms };
+        let with = Comparison { peer, is_filled: filled, terms };
         for (first, last) in equal {
             for at in (first..=last).filter_map(keyspace::partition) {
                 self.found_equal(&with, at, turn);
@@ -289,7 +291,7 @@ impl AntiEntropy {
     }
 
     /// Records that both nodes now have everything that either had in a partition when the comparison began.
-    fn found_equal(&mut self, with: &Compared, partition: Partition, turn: &mut Turn) {
+    fn found_equal(&mut self, with: &Comparison, partition: Partition, turn: &mut Turn) {
         let peer = with.peer;
         let lacks = |exchange: &mut Exchange| exchange.lacking.contains(&partition);
         if turn.placement.shares(peer, partition.get())
@@ -343,7 +345,12 @@ impl AntiEntropy {
             slices.truncate(SLICES_MAX);
             self.is_partial(peer);
         }
-        self.put_question_on((peer, terms), Ask::Slices(partition, slices), None, turn);
+        self.put_question_on(
+            (peer, terms),
+            ExchangeQuestion::Slices(partition, slices),
+            None,
+            turn,
+        );
     }
 
     pub(super) fn is_partial(&mut self, peer: NodeId) {
@@ -427,7 +434,7 @@ impl AntiEntropy {
         work.asking = Some(namespace);
         let trees = turn.store.trees();
         let groups = groups.into_iter().map(|group| (group, trees.leaves(place, group))).collect();
-        self.question(peer, Ask::Leaves(place, groups), turn);
+        self.question(peer, ExchangeQuestion::Leaves(place, groups), turn);
     }
 
     fn on_leaves(&mut self, peer: NodeId, differ: &[(u8, u16)], turn: &mut Turn) {
@@ -443,7 +450,7 @@ impl AntiEntropy {
 
     fn on_done(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let with = Compared { peer, is_filled: exchange.peer_filled, terms: exchange.terms };
+        let with = Comparison { peer, is_filled: exchange.peer_filled, terms: exchange.terms };
         let Some(work) = &mut exchange.work else { return };
         work.done = true;
         let partition = work.partition;
@@ -456,7 +463,7 @@ impl AntiEntropy {
         &mut self,
         from: NodeId,
         id: OpId,
-        result: Result<Answer, Why>,
+        result: Result<Answer, ReplicaError>,
         turn: &mut Turn,
     ) {
         let Some(question) = self.take_question(from, id, turn) else { return };

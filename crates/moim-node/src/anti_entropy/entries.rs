@@ -17,7 +17,7 @@ use super::{
     AntiEntropy, OBJECTS_IN_FLIGHT_FILL_MAX, OBJECTS_IN_FLIGHT_MAX, PAGE_ENTRIES_MAX, PageRead,
 };
 use crate::api::ListedPage;
-use crate::exchange::{Ask, PageOfEntries, last_whole_hash};
+use crate::exchange::{ExchangeQuestion, PageOfEntries, last_whole_hash};
 use crate::keyspace;
 use crate::rate_limiter::{Grant, Reason};
 use crate::turn::Timer;
@@ -198,7 +198,7 @@ impl AntiEntropy {
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|running| running.work.as_mut()) {
             work.page = Some(Page { end, entries, ..Page::default() });
         }
-        self.question(peer, Ask::Entries(question), turn);
+        self.question(peer, ExchangeQuestion::Entries(question), turn);
     }
 
     /// Handles the peer's answer about which entries each side lacks, and queues the transfers.
@@ -256,7 +256,12 @@ impl AntiEntropy {
             }
             page.in_flight += 1;
             let (namespace, key) = (transfer.namespace, transfer.key.clone());
-            self.put_question(peer, Ask::Object { namespace, key, object }, Some(transfer), turn);
+            self.put_question(
+                peer,
+                ExchangeQuestion::Object { namespace, key, object },
+                Some(transfer),
+                turn,
+            );
         }
         if self.page(peer).is_some_and(|page| page.in_flight == 0) {
             self.end_page(peer, turn);

@@ -123,7 +123,7 @@ const EXCHANGES_MAX: usize = 2;
 
 /// The peer with which a partition was found or made equal, and the terms of the comparison.
 #[derive(Clone, Copy, Debug)]
-struct Compared {
+struct Comparison {
     peer: NodeId,
     /// Whether the peer has the data of all its partitions.
     is_filled: bool,

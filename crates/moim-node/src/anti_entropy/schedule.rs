@@ -13,7 +13,7 @@ use super::bulk::{BulkAnswers, BulkTransfer};
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
 use crate::api::DiskRoom;
 use crate::copies::Refill;
-use crate::exchange::{Ask, RUN_PARTITIONS, Repair, Terms};
+use crate::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use crate::keyspace;
 use crate::options::Mutation;
 use crate::status::{ExchangeReason, ExchangeView, RepairView};
@@ -253,7 +253,7 @@ impl AntiEntropy {
         let running = self.exchanges.running.len();
         debug_assert!(running <= FILLS_MAX + EXCHANGES_MAX, "too many exchanges are running");
         self.progress(peer, |view| view.partitions = partitions as u64);
-        self.question(peer, Ask::Begin, turn);
+        self.question(peer, ExchangeQuestion::Begin, turn);
     }
 
     /// Returns the start time for a new comparison. It uses the hybrid clock's last value, because the wall clock may

@@ -6,7 +6,7 @@ use moim_core::ring::Partition;
 
 use super::AntiEntropy;
 use super::entries::ObjectTransfer;
-use crate::api::Why;
+use crate::api::ReplicaError;
 use crate::turn::Turn;
 
 impl AntiEntropy {
@@ -39,12 +39,12 @@ impl AntiEntropy {
     pub(super) fn goes_on_without(
         &mut self,
         (peer, transfer): (NodeId, &ObjectTransfer),
-        why: &Why,
+        why: &ReplicaError,
     ) -> bool {
         match why {
             // One replica knows that the version is gone. The other will learn that another way.
-            Why::Forgotten | Why::ClockSkew(_) => true,
-            Why::DiskFull => {
+            ReplicaError::Forgotten | ReplicaError::ClockSkew(_) => true,
+            ReplicaError::DiskFull => {
                 let fills = self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.fills());
                 !fills || !transfer.is_here
             }
@@ -57,10 +57,10 @@ impl AntiEntropy {
         &mut self,
         peer: NodeId,
         transfer: ObjectTransfer,
-        why: &Why,
+        why: &ReplicaError,
         turn: &mut Turn,
     ) {
-        if *why == Why::DiskFull && !transfer.is_here {
+        if *why == ReplicaError::DiskFull && !transfer.is_here {
             self.is_not_given(peer);
             return self.on_object(peer, transfer, None, turn);
         }
@@ -69,7 +69,7 @@ impl AntiEntropy {
         let partition = turn.placement.partition_of(namespace, &key);
         if let Some(exchange) = self.exchanges.get_mut(peer)
             && exchange.bulk.is_some()
-            && *why != Why::Forgotten
+            && *why != ReplicaError::Forgotten
         {
             exchange.lacking.extend(partition);
         }

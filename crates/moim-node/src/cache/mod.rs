@@ -106,7 +106,7 @@ const ENTRY_BYTES: usize = size_of::<Option<CacheEntry>>() + Index::ENTRY_BYTES;
 
 /// The position of an entry, which is valid until the entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct At(u32);
+pub(crate) struct CachePosition(u32);
 
 /// The object cache. See the module's documentation.
 #[derive(Debug)]
@@ -117,7 +117,7 @@ pub(crate) struct Cache {
     len: usize,
     bytes: u64,
     hand: u32,
-    used_last: At,
+    used_last: CachePosition,
     evicted_read_tick: u32,
     /// The header of the most recently loaded value, kept until it is decided whether the value stays.
     set_aside: Option<CachedObject>,
@@ -136,7 +136,7 @@ impl Cache {
             bytes: 0,
             hand: 0,
             evicted_read_tick: 0,
-            used_last: At(0),
+            used_last: CachePosition(0),
             set_aside: None,
             hasher: FixedState::with_seed(seed),
             large_bytes,
@@ -171,16 +171,16 @@ impl Cache {
 
     /// Finds a key, and first tries the entry that was last loaded or had its header used. That usually matches,
     /// because a write looks its key up just before storing it.
-    pub(crate) fn find_again(&self, key: &[u8]) -> Option<At> {
+    pub(crate) fn find_again(&self, key: &[u8]) -> Option<CachePosition> {
         let at = self.used_last;
         let is_it = self.place(at.0).is_some_and(|entry| entry.key.bytes() == key);
         if is_it { Some(at) } else { self.find(key) }
     }
 
     /// Returns the position of a key's entry.
-    pub(crate) fn find(&self, key: &[u8]) -> Option<At> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<CachePosition> {
         let is_it = |at| self.place(at).is_some_and(|entry| entry.key.bytes() == key);
-        self.index.find(self.tag(key), is_it).map(At)
+        self.index.find(self.tag(key), is_it).map(CachePosition)
     }
 
     /// The latest [`CacheEntry::read_tick`] of all entries that were removed. It stands for keys that are not here.
@@ -188,22 +188,22 @@ impl Cache {
         self.evicted_read_tick
     }
 
-    pub(crate) fn get(&self, at: At) -> &CacheEntry {
+    pub(crate) fn get(&self, at: CachePosition) -> &CacheEntry {
         self.place(at.0).expect("an entry does not move until it is removed")
     }
 
-    pub(crate) fn get_mut(&mut self, at: At) -> &mut CacheEntry {
+    pub(crate) fn get_mut(&mut self, at: CachePosition) -> &mut CacheEntry {
         let entry = self.place_mut(at.0).and_then(Option::as_mut);
         entry.expect("an entry does not move until it is removed")
     }
 
     /// Records that the whole entry was used.
-    pub(crate) fn note_use(&mut self, at: At) {
+    pub(crate) fn note_use(&mut self, at: CachePosition) {
         self.get_mut(at).note_use();
     }
 
     /// Records that only the header was used. This does not protect a large value from eviction.
-    pub(crate) fn note_header_use(&mut self, at: At) {
+    pub(crate) fn note_header_use(&mut self, at: CachePosition) {
         self.used_last = at;
         let large_bytes = self.large_bytes;
         let entry = self.get_mut(at);
@@ -213,7 +213,7 @@ impl Cache {
     }
 
     /// Replaces an entry's object, marks the entry as unused, and returns the old object.
-    pub(crate) fn replace(&mut self, at: At, object: CachedObject) -> CachedObject {
+    pub(crate) fn replace(&mut self, at: CachePosition, object: CachedObject) -> CachedObject {
         let new = object.heap_bytes();
         let entry = self.get_mut(at);
         entry.rounds = 0;
@@ -223,7 +223,7 @@ impl Cache {
     }
 
     /// Replaces a cached header with the loaded object, until [`Self::admit`] decides whether to keep the value.
-    pub(crate) fn fill(&mut self, at: At, object: CachedObject) {
+    pub(crate) fn fill(&mut self, at: CachePosition, object: CachedObject) {
         let header = self.replace(at, object);
         assert!(header.is_header(), "a key was written while it was being read");
         (self.set_aside, self.used_last) = (Some(header), at);
@@ -283,14 +283,14 @@ impl Cache {
         let count = self.chunks.get(chunk).map_or(0, Vec::len);
         for at in (first..).take(count) {
             if self.place(at).is_some_and(|entry| is_stale(entry.key.bytes(), entry.batch)) {
-                self.remove(At(at));
+                self.remove(CachePosition(at));
             }
         }
         (chunk + 1 < self.chunks.len()).then_some(chunk + 1)
     }
 
     /// Removes an entry.
-    pub(crate) fn remove(&mut self, at: At) {
+    pub(crate) fn remove(&mut self, at: CachePosition) {
         let entry = self.place_mut(at.0).and_then(Option::take);
         let entry = entry.expect("an entry does not move until it is removed");
         self.index.remove(entry.tag, at.0);
@@ -324,15 +324,17 @@ impl Cache {
         entry.was_missed = false;
         if let Some(rounds) = entry.rounds.checked_sub(1) {
             entry.rounds = rounds;
-        } else if !self.evict_value(At(at), None) && !is_pinned(self.get(At(at)).key.bytes()) {
-            self.remove(At(at));
+        } else if !self.evict_value(CachePosition(at), None)
+            && !is_pinned(self.get(CachePosition(at)).key.bytes())
+        {
+            self.remove(CachePosition(at));
         }
         true
     }
 
     /// Decides whether to keep a loaded value after it has been used. A large, durable value that was loaded for the
     /// first time in this round is evicted at once if the cache `is_full`, and otherwise when the hand next reaches it.
-    pub(crate) fn admit(&mut self, at: At, durable: BatchId, is_full: bool) {
+    pub(crate) fn admit(&mut self, at: CachePosition, durable: BatchId, is_full: bool) {
         let (large_bytes, header) = (self.large_bytes, self.set_aside.take());
         let entry = self.get_mut(at);
         let may_go = entry.object.is_large(large_bytes) && entry.batch < durable;
@@ -346,7 +348,7 @@ impl Cache {
 
     /// Evicts a large value but keeps its header, and returns whether it did. Passing a `spare` copy of the header
     /// avoids an allocation.
-    fn evict_value(&mut self, at: At, spare: Option<CachedObject>) -> bool {
+    fn evict_value(&mut self, at: CachePosition, spare: Option<CachedObject>) -> bool {
         let object = &self.get(at).object;
         let spare = spare.filter(|spare| spare.is_header_of(object));
         let Some(header) = spare.or_else(|| object.without_value(self.large_bytes)) else {

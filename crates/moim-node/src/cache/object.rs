@@ -10,7 +10,7 @@
 use moim_core::object::{Header, OBJECT_BYTES_MAX};
 use moim_storage::heap::{SHARED_BYTES, block_bytes};
 
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 
 /// A cached object. See the module's documentation.
 #[derive(Debug)]
@@ -22,11 +22,11 @@ pub(crate) enum CachedObject {
     /// Only the encoded header. The value is on disk.
     Header(bytes::Bytes),
     /// The decoded object, together with its bytes.
-    Decoded(Box<Stored>),
+    Decoded(Box<StoredObject>),
 }
 
 impl CachedObject {
-    pub(crate) fn of(stored: Option<Stored>) -> Self {
+    pub(crate) fn of(stored: Option<StoredObject>) -> Self {
         match stored {
             None => Self::Nothing,
             Some(stored) if is_plain(&stored) => {
@@ -64,12 +64,12 @@ impl CachedObject {
     }
 
     /// Returns the whole object, or `None` if the key does not exist. Panics if only the header is cached.
-    pub(crate) fn stored(&self) -> Option<Stored> {
+    pub(crate) fn stored(&self) -> Option<StoredObject> {
         match self {
             Self::Nothing => None,
             Self::Header(_) => unreachable!("only the header is cached"),
             Self::Encoded(encoded) => {
-                Some(Stored { header: header(encoded), encoded: encoded.clone() })
+                Some(StoredObject { header: header(encoded), encoded: encoded.clone() })
             }
             Self::Decoded(stored) => Some((**stored).clone()),
         }
@@ -90,7 +90,7 @@ impl CachedObject {
             Self::Encoded(encoded) => block_bytes(encoded.len()) + SHARED_BYTES,
             Self::Header(front) => block_bytes(front.len()),
             Self::Decoded(stored) => {
-                let decoded = size_of::<Stored>() + decoded_bytes(&stored.header);
+                let decoded = size_of::<StoredObject>() + decoded_bytes(&stored.header);
                 block_bytes(stored.encoded.len()) + SHARED_BYTES + decoded
             }
         };
@@ -103,7 +103,7 @@ fn header(encoded: &[u8]) -> Header {
 }
 
 /// Whether the object can be cached as bytes alone. That excludes siblings, and objects too large to be decoded again.
-fn is_plain(stored: &Stored) -> bool {
+fn is_plain(stored: &StoredObject) -> bool {
     matches!(stored.header, Header::Lww(_)) && stored.encoded.len() <= OBJECT_BYTES_MAX
 }
 

@@ -8,7 +8,7 @@ use moim_core::ring::Partition;
 use smallvec::SmallVec;
 
 use super::{Coordinator, Operation};
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::api::{Action, DiskRoom, Failure, Intent, NotReady, Queue, Request};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::options::Mutation;
@@ -23,7 +23,7 @@ impl Coordinator {
         request: &Request,
         allowed_bytes: u64,
         turn: &mut Turn,
-    ) -> Result<Admitted, Failure> {
+    ) -> Result<AdmittedRequest, Failure> {
         if self.load() - self.operations.grouped() + self.updates.len()
             >= turn.options.operations_max
         {
@@ -67,7 +67,7 @@ impl Coordinator {
         let (r, w) = (request.r.unwrap_or(policy.r), request.w.unwrap_or(policy.w));
         check_levels(&request.action, (r, w), sets)?;
         let centres = turn.placement.centres(&owners, policy);
-        Ok(Admitted {
+        Ok(AdmittedRequest {
             record: turn.placement.version(),
             centres,
             usual: (policy.r, policy.w),
@@ -112,7 +112,10 @@ impl Coordinator {
     /// The number must overlap with every later read at the namespace's default level. It must also
     /// be a majority, so that a coordinator that restamps the version meets a replica that has it.
     /// One replica suffices if the namespace's levels do not promise strong reads.
-    pub(super) fn write_back(admitted: &Admitted, turn: &Turn) -> SmallVec<[(Voters, u8); 1]> {
+    pub(super) fn write_back(
+        admitted: &AdmittedRequest,
+        turn: &Turn,
+    ) -> SmallVec<[(Voters, u8); 1]> {
         let groups = admitted.sets.voters_for(admitted.r, &admitted.centres);
         if !admitted.is_strong(groups[0].count()) {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
@@ -133,7 +136,7 @@ impl Coordinator {
     ///
     /// If the namespace's levels do not promise strong reads, this is all owners, because a write
     /// at level ALL must not lose against an older write there.
-    pub(super) fn shown(admitted: &Admitted, turn: &Turn) -> u8 {
+    pub(super) fn shown(admitted: &AdmittedRequest, turn: &Turn) -> u8 {
         let in_force = admitted.sets.in_force;
         let shown = if admitted.is_strong(in_force) {
             Self::lasting(admitted, in_force, turn).max(majority(in_force))
@@ -145,16 +148,16 @@ impl Coordinator {
     }
 
     /// The smallest number of replicas that a read of this key may ask.
-    pub(super) fn least_read(admitted: &Admitted) -> u8 {
+    pub(super) fn least_read(admitted: &AdmittedRequest) -> u8 {
         Self::least_r(admitted, admitted.sets.in_force)
     }
 
-    fn least_r(admitted: &Admitted, copies: u8) -> u8 {
+    fn least_r(admitted: &AdmittedRequest, copies: u8) -> u8 {
         admitted.usual.0.resolve(copies).min(admitted.r.resolve(copies))
     }
 
     /// How many of `copies` replicas must hold a version so that every later read finds it.
-    fn lasting(admitted: &Admitted, copies: u8, turn: &Turn) -> u8 {
+    fn lasting(admitted: &AdmittedRequest, copies: u8, turn: &Turn) -> u8 {
         let least_r = Self::least_r(admitted, copies);
         let readers = copies.saturating_sub(least_r) + 1;
         match turn.options.mutation {
@@ -202,14 +205,14 @@ impl Coordinator {
     }
 
     /// Updates the owners of a request if the ring has changed while the request was waiting.
-    pub(super) fn follow_ring(admitted: &mut Admitted, turn: &Turn) {
+    pub(super) fn follow_ring(admitted: &mut AdmittedRequest, turn: &Turn) {
         if admitted.record != turn.placement.version() {
             Self::place_anew(admitted, turn);
         }
     }
 
     /// Looks up the owners of an admitted request again.
-    pub(super) fn place_anew(admitted: &mut Admitted, turn: &Turn) {
+    pub(super) fn place_anew(admitted: &mut AdmittedRequest, turn: &Turn) {
         let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return };
         let (owners, sets) = Self::owners(admitted.target.partition, policy, turn);
         admitted.centres = turn.placement.centres(&owners, policy);

@@ -14,7 +14,7 @@ use moim_core::ring::Partition;
 
 use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
-use crate::api::{CountsPage, Intent, Outcome, PartitionValues, Why};
+use crate::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
 use crate::message::{Message, OpId, ValueSums};
 use crate::turn::Turn;
 
@@ -22,7 +22,7 @@ use crate::turn::Turn;
 #[derive(Debug)]
 pub(crate) struct CountingOp {
     job: Job,
-    answers: Vec<(NodeId, Option<Result<ValueSums, Why>>)>,
+    answers: Vec<(NodeId, Option<Result<ValueSums, ReplicaError>>)>,
 }
 
 impl CountingOp {
@@ -78,7 +78,7 @@ impl Coordinator {
         &mut self,
         from: NodeId,
         id: OpId,
-        result: Result<ValueSums, Why>,
+        result: Result<ValueSums, ReplicaError>,
         turn: &mut Turn,
     ) {
         let Some(Operation::Counting(op)) = self.operations.get_mut(id) else { return };
@@ -97,7 +97,7 @@ impl Coordinator {
     pub(crate) fn counting_deadline(&mut self, mut op: CountingOp, turn: &mut Turn) {
         let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
         for (_, answer) in &mut op.answers {
-            answer.get_or_insert(Err(Why::NoAnswer(waited_ms)));
+            answer.get_or_insert(Err(ReplicaError::NoAnswer(waited_ms)));
         }
         self.answer_counting(op, turn);
     }

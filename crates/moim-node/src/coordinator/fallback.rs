@@ -13,18 +13,18 @@
 
 use moim_core::NodeId;
 
-use super::slots::{Standing, Vote};
+use super::slots::{Vote, VoteSummary};
 use super::write::WriteOp;
 use super::{Coordinator, Operation};
-use crate::admitted::Admitted;
-use crate::message::{Message, OpId, Want};
+use crate::admitted::AdmittedRequest;
+use crate::message::{Message, OpId, ReadPart};
 use crate::turn::Timer;
 use crate::turn::Turn;
 
 impl Coordinator {
     /// The first reachable fallback for this key for which `asked` returns `false`.
     pub(super) fn next_fallback(
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         asked: impl Fn(NodeId) -> bool,
         turn: &Turn,
     ) -> Option<NodeId> {
@@ -41,7 +41,7 @@ impl Coordinator {
     }
 
     /// Whether a request that starts now could use a fallback if an owner is late.
-    pub(super) fn may_seek_fallbacks(admitted: &Admitted, turn: &Turn) -> bool {
+    pub(super) fn may_seek_fallbacks(admitted: &AdmittedRequest, turn: &Turn) -> bool {
         admitted.sloppy
             && Self::late_mono_ms(turn) < admitted.deadline_mono_ms
             && Self::next_fallback(admitted, |_| false, turn).is_some()
@@ -94,7 +94,7 @@ impl Coordinator {
     pub(super) fn seek_fallbacks(&mut self, id: OpId, turn: &mut Turn) {
         loop {
             let Some(Operation::Write(op)) = self.operations.get(id) else { return };
-            let Standing { shortage, short, .. } = op.slots.standing();
+            let VoteSummary { shortage, short, .. } = op.slots.standing();
             if shortage == 0 {
                 return;
             }
@@ -146,7 +146,7 @@ impl Coordinator {
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {
             read.add_fallback(node);
         }
-        self.ask(id, node, Want::Hinted, turn);
+        self.ask(id, node, ReadPart::Hinted, turn);
         true
     }
 }

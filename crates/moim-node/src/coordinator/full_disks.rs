@@ -14,8 +14,8 @@ use moim_core::NodeId;
 
 use super::write::WriteOp;
 use super::{Coordinator, Operation, Origin};
-use crate::admitted::{Admitted, unavailable};
-use crate::api::{Intent, Outcome, Why};
+use crate::admitted::{AdmittedRequest, unavailable};
+use crate::api::{Intent, Outcome, ReplicaError};
 use crate::membership::FeatureLevel;
 use crate::message::OpId;
 use crate::namespace::Conflict;
@@ -23,7 +23,7 @@ use crate::turn::Turn;
 
 impl Coordinator {
     /// Returns the failure for a write of values that cannot reach its level because disks are known to be full.
-    pub(super) fn lack_of_room(admitted: &Admitted, turn: &mut Turn) -> Option<Outcome> {
+    pub(super) fn lack_of_room(admitted: &AdmittedRequest, turn: &mut Turn) -> Option<Outcome> {
         if !turn.is_any_full() {
             return None;
         }
@@ -36,7 +36,7 @@ impl Coordinator {
         Some(outcome)
     }
 
-    fn too_few_have_room(admitted: &Admitted, turn: &Turn) -> Option<Outcome> {
+    fn too_few_have_room(admitted: &AdmittedRequest, turn: &Turn) -> Option<Outcome> {
         let has_fallback = Self::next_fallback(admitted, |node| turn.is_full(node), turn).is_some();
         let groups = admitted.sets.voters_for(admitted.w, &admitted.centres).into_iter();
         let sets = groups.flat_map(|voters| [voters.in_force, voters.next]);
@@ -54,8 +54,8 @@ impl Coordinator {
     }
 }
 
-fn no_room(admitted: &Admitted, needed: u8, full: &[NodeId]) -> Outcome {
-    let missing = full.iter().map(|&owner| (owner, Why::DiskFull));
+fn no_room(admitted: &AdmittedRequest, needed: u8, full: &[NodeId]) -> Outcome {
+    let missing = full.iter().map(|&owner| (owner, ReplicaError::DiskFull));
     unavailable(Intent::Write, admitted.w, (needed, 0), missing)
 }
 
@@ -66,7 +66,7 @@ impl WriteOp {
             && !self.uses_margin
             && !matches!(self.origin, None | Some(Origin::Nobody))
             && turn.feature_level() >= FeatureLevel::STEPS
-            && self.slots.missing().any(|(_, why)| why == Why::DiskFull)
+            && self.slots.missing().any(|(_, why)| why == ReplicaError::DiskFull)
     }
 }
 

@@ -5,7 +5,7 @@
 use moim_core::NodeId;
 
 use super::{Coordinator, Operation, Origin};
-use crate::api::{HeatAnswer, Outcome, Why};
+use crate::api::{HeatAnswer, Outcome, ReplicaError};
 use crate::heat::{Fitness, HeatReport};
 use crate::message::{Message, OpId};
 use crate::turn::Turn;
@@ -81,7 +81,7 @@ impl Coordinator {
     /// Replies to the client once all members have answered or the deadline has passed.
     pub(crate) fn heat_deadline(&mut self, op: HeatOp, turn: &mut Turn) {
         let waited_ms = turn.now.mono_ms.saturating_sub(op.started_mono_ms);
-        let silent = Why::NoAnswer(u32::try_from(waited_ms).unwrap_or(u32::MAX));
+        let silent = ReplicaError::NoAnswer(u32::try_from(waited_ms).unwrap_or(u32::MAX));
         let answers = { op.answers }.into_iter();
         let answers =
             answers.map(|(member, answer)| (member, answer.unwrap_or(Err(silent.clone()))));

@@ -6,16 +6,16 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use moim_core::clock::Hlc;
-use moim_core::object::Joined;
+use moim_core::object::JoinResult;
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 use smallvec::SmallVec;
 
 use super::Job;
-use crate::admitted::Admitted;
-use crate::api::Why;
-use crate::message::{ReadResult, Want};
-use crate::stored::Stored;
+use crate::admitted::AdmittedRequest;
+use crate::api::ReplicaError;
+use crate::message::{ReadPart, ReadResult};
+use crate::stored::StoredObject;
 use crate::turn::Turn;
 
 /// A node that may hold the key.
@@ -50,12 +50,12 @@ impl Holder {
 pub(super) enum HolderReply {
     Unasked,
     /// The holder was asked for this part of the object at this time on the monotonic clock.
-    Asked(Want, u64),
+    Asked(ReadPart, u64),
     Digest(Option<u128>),
     /// The object is boxed because usually only one holder sends it, and every reply would
     /// otherwise be this large.
     Object(Option<Box<DigestedObject>>),
-    Failed(Why),
+    Failed(ReplicaError),
 }
 
 impl HolderReply {
@@ -71,12 +71,12 @@ impl HolderReply {
 /// An object with its digest, which is cached because it is compared several times.
 #[derive(Clone, Debug)]
 pub(super) struct DigestedObject {
-    pub(super) stored: Stored,
+    pub(super) stored: StoredObject,
     digest: u128,
 }
 
 impl DigestedObject {
-    pub(super) fn new(stored: Stored) -> Self {
+    pub(super) fn new(stored: StoredObject) -> Self {
         let digest = stored.header.digest();
         Self { stored, digest }
     }
@@ -123,7 +123,7 @@ pub(crate) struct ReadOp {
 pub(super) struct ReadQuestion {
     pub(super) namespace: NamespaceId,
     pub(super) key: Bytes,
-    pub(super) want: Want,
+    pub(super) want: ReadPart,
     pub(super) is_use: bool,
     pub(super) deadline_mono_ms: u64,
 }
@@ -153,7 +153,7 @@ impl ReplyCounts {
 pub(super) enum ReadStep {
     Wait,
     /// Ask one more owner for this part of the object.
-    AskMore(Want),
+    AskMore(ReadPart),
     /// Ask a fallback.
     Fallback,
     /// Ask these owners, which sent a digest, for their objects.
@@ -212,7 +212,7 @@ impl ReadOp {
         self.late().any(|(late, _)| late == node)
     }
 
-    pub(super) fn admitted(&self) -> &Admitted {
+    pub(super) fn admitted(&self) -> &AdmittedRequest {
         &self.job.admitted
     }
 
@@ -238,10 +238,10 @@ impl ReadOp {
     }
 
     /// Records that a replica is being asked, and returns the request to send.
-    pub(super) fn ask(&mut self, node: NodeId, want: Want, mono_ms: u64) -> ReadQuestion {
+    pub(super) fn ask(&mut self, node: NodeId, want: ReadPart, mono_ms: u64) -> ReadQuestion {
         debug_assert!(self.has_asked(node), "the node is not a holder of this read");
         self.set(node, HolderReply::Asked(want, mono_ms));
-        let Admitted { target, deadline_mono_ms, .. } = self.admitted();
+        let AdmittedRequest { target, deadline_mono_ms, .. } = self.admitted();
         ReadQuestion {
             is_use: self.job.admitted.is_use,
             namespace: target.namespace,
@@ -300,7 +300,7 @@ impl ReadOp {
     /// Whether R holders have answered, but none of them has the key or is a current owner. A next
     /// owner that has not received the partition yet knows as little as a fallback.
     fn is_quorum_empty_handed(&self, heard: ReplyCounts) -> bool {
-        let Admitted { owners, sets, .. } = self.admitted();
+        let AdmittedRequest { owners, sets, .. } = self.admitted();
         let is_in_force = |node| owners.iter().take(sets.in_force.into()).any(|&it| it == node);
         let would_know = |holder: &Holder| match holder.reply.state() {
             CopyState::Known(held) => held.is_some() || is_in_force(holder.node),
@@ -392,11 +392,11 @@ impl ReadOp {
 
     /// What to ask the next holder for. One holder must send the object, and digests suffice from
     /// the others.
-    pub(super) fn wanted(&self) -> Want {
+    pub(super) fn wanted(&self) -> ReadPart {
         let object = |reply: &HolderReply| {
-            matches!(reply, HolderReply::Object(_) | HolderReply::Asked(Want::Object, _))
+            matches!(reply, HolderReply::Object(_) | HolderReply::Asked(ReadPart::Object, _))
         };
-        if self.count(object) == 0 { Want::Object } else { Want::Digest }
+        if self.count(object) == 0 { ReadPart::Object } else { ReadPart::Digest }
     }
 
     /// Once R holders have answered, decides whether any of their objects still have to be fetched.
@@ -419,7 +419,7 @@ impl ReadOp {
             return ReadStep::Done;
         }
         let is_asked =
-            |holder: &Holder| matches!(holder.reply, HolderReply::Asked(Want::Object, _));
+            |holder: &Holder| matches!(holder.reply, HolderReply::Asked(ReadPart::Object, _));
         let awaits_object =
             || self.holders.iter().any(|holder| is_asked(holder) && self.is_awaited(holder));
         let nothing_at_hand = !self.holders.iter().any(|holder| at_hand(&holder));
@@ -449,7 +449,7 @@ impl ReadOp {
                 && turn.is_early(held.stored.header.written())
             {
                 let ahead_ms = held.stored.header.written().millis() - turn.now.wall_ms;
-                holder.reply = HolderReply::Failed(Why::ClockSkew(ahead_ms));
+                holder.reply = HolderReply::Failed(ReplicaError::ClockSkew(ahead_ms));
                 left_out = true;
             }
         }
@@ -463,28 +463,30 @@ impl ReadOp {
             _ => None,
         });
         held.reduce(|a, b| match a.stored.header.join(&b.stored.header) {
-            Ok(Joined::Incoming) => b,
-            Ok(Joined::Merged(object)) => Cow::Owned(DigestedObject::new(Stored::new(object))),
-            Ok(Joined::Unchanged) | Err(_) => a,
+            Ok(JoinResult::Incoming) => b,
+            Ok(JoinResult::Merged(object)) => {
+                Cow::Owned(DigestedObject::new(StoredObject::new(object)))
+            }
+            Ok(JoinResult::Unchanged) | Err(_) => a,
         })
     }
 }
 
 /// Converts a replica's result into a reply, or into the reason for its failure.
-pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, Why> {
+pub(super) fn reply_of(result: ReadResult) -> Result<HolderReply, ReplicaError> {
     match result {
         ReadResult::Object(None) => Ok(HolderReply::Object(None)),
-        ReadResult::Object(Some(encoded)) => Stored::decode(encoded)
+        ReadResult::Object(Some(encoded)) => StoredObject::decode(encoded)
             .map(|stored| HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))))
-            .map_err(|_damaged| Why::Unsupported),
+            .map_err(|_damaged| ReplicaError::Unsupported),
         ReadResult::Digest(digest) => Ok(HolderReply::Digest(digest)),
-        ReadResult::Idle { .. } => Err(Why::Unsupported),
+        ReadResult::Idle { .. } => Err(ReplicaError::Unsupported),
         ReadResult::Refused(why) => Err(why),
     }
 }
 
 /// The object of any replica, given that all replicas that answered agree.
-pub(super) fn agreed_object(holders: &[Holder]) -> Option<&Stored> {
+pub(super) fn agreed_object(holders: &[Holder]) -> Option<&StoredObject> {
     holders.iter().find_map(|holder| match &holder.reply {
         HolderReply::Object(held) => held.as_ref().map(|held| &held.stored),
         _ => None,

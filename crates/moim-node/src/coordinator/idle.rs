@@ -8,7 +8,7 @@ use moim_core::NodeId;
 
 use super::{Coordinator, Job, Operation};
 use crate::api::Outcome;
-use crate::message::{Message, OpId, ReadResult, Want};
+use crate::message::{Message, OpId, ReadPart, ReadResult};
 use crate::owners::Owners;
 use crate::turn::Turn;
 
@@ -38,7 +38,7 @@ impl Coordinator {
         let op = self.register(deadline_mono_ms, Operation::Idle(Box::new(question)), turn);
         let (namespace, budget_ms) = (target.namespace, turn.budget_ms(deadline_mono_ms));
         for owner in awaited {
-            let (key, want) = (target.shared_key(), Want::Idle);
+            let (key, want) = (target.shared_key(), ReadPart::Idle);
             turn.send_plain(
                 owner,
                 Message::Read { op, namespace, key, want, is_use: false, budget_ms },

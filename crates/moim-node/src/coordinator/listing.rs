@@ -14,9 +14,9 @@ use moim_core::ring::Slot;
 
 use super::{Coordinator, Job, Operation};
 use crate::admitted::unavailable;
-use crate::api::{Inspection, Intent, KeysPage, Outcome, ReplicaCopy, Why};
+use crate::api::{Inspection, Intent, KeysPage, Outcome, ReplicaCopy, ReplicaError};
 use crate::keyspace;
-use crate::message::{KeyEntries, Message, OpId, ReadResult, Want, clamp_limit};
+use crate::message::{KeyEntries, Message, OpId, ReadPart, ReadResult, clamp_limit};
 use crate::namespace::Namespace;
 use crate::owners::Owners;
 use crate::target::Target;
@@ -26,7 +26,7 @@ use crate::turn::Turn;
 #[derive(Debug)]
 pub(crate) struct ListingOp {
     job: Job,
-    answers: Vec<(NodeId, Option<Result<KeyEntries, Why>>)>,
+    answers: Vec<(NodeId, Option<Result<KeyEntries, ReplicaError>>)>,
 }
 
 impl ListingOp {
@@ -75,7 +75,7 @@ impl Coordinator {
         &mut self,
         from: NodeId,
         id: OpId,
-        result: Result<KeyEntries, Why>,
+        result: Result<KeyEntries, ReplicaError>,
         turn: &mut Turn,
     ) {
         let Some(Operation::Listing(op)) = self.operations.get_mut(id) else { return };
@@ -101,7 +101,7 @@ impl Coordinator {
     pub(crate) fn listing_deadline(&mut self, mut op: ListingOp, turn: &mut Turn) {
         let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
         for (_, answer) in &mut op.answers {
-            answer.get_or_insert(Err(Why::NoAnswer(waited_ms)));
+            answer.get_or_insert(Err(ReplicaError::NoAnswer(waited_ms)));
         }
         self.answer_listing(op, turn);
     }
@@ -141,7 +141,7 @@ impl Coordinator {
                     op: id,
                     namespace,
                     key,
-                    want: Want::Object,
+                    want: ReadPart::Object,
                     is_use: false,
                     budget_ms,
                 };
@@ -166,17 +166,23 @@ impl Coordinator {
                     object.context(),
                     object.versions().iter().map(emptied).collect(),
                 ),
-                Err(_) => ReplicaCopy::Unknown(Why::Unsupported),
+                Err(_) => ReplicaCopy::Unknown(ReplicaError::Unsupported),
             },
             ReadResult::Digest(_) | ReadResult::Idle { .. } => {
-                ReplicaCopy::Unknown(Why::Unsupported)
+                ReplicaCopy::Unknown(ReplicaError::Unsupported)
             }
             ReadResult::Refused(why) => ReplicaCopy::Unknown(why),
         };
         self.inspected(from, id, copy, turn);
     }
 
-    pub(crate) fn inspect_refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) {
+    pub(crate) fn inspect_refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        turn: &mut Turn,
+    ) {
         self.inspected(node, id, ReplicaCopy::Unknown(why), turn);
     }
 
@@ -202,7 +208,7 @@ impl Coordinator {
     fn answer_inspect(&mut self, op: InspectOp, waited_ms: u32, turn: &mut Turn) {
         let target = &op.job.admitted.target;
         let only_slot = turn.placement.policy(target.namespace).and_then(Namespace::only_slot);
-        let silent = || ReplicaCopy::Unknown(Why::NoAnswer(waited_ms));
+        let silent = || ReplicaCopy::Unknown(ReplicaError::NoAnswer(waited_ms));
         let inspection = Inspection {
             slot: only_slot.unwrap_or_else(|| Slot::of_key(target.key())).get(),
             partition: target.partition.get(),

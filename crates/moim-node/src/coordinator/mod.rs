@@ -60,21 +60,22 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
-use crate::admitted::{Admitted, OwnWrite, unavailable};
+use crate::admitted::{AdmittedRequest, OwnWrite, unavailable};
 use crate::api::{
-    Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, Request, RequestId, Why,
+    Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
+    RequestId,
 };
 use crate::message::{Message, OpId, ReadResult};
 use crate::overload::Shedding;
 use crate::status::StalenessView;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Timer;
 use crate::turn::Turn;
 use hedge::Hedging;
 use operations::{Operation, Operations};
 use sharing::{Reader, Sharing};
-use update::{Event, ForwardOp, Forwarded, Handover, Outbox, StepPart, Task, Updates};
+use update::{Event, ForwardOp, Handover, Outbox, RecentForwards, StepPart, Task, Updates};
 
 /// The state of all requests that this node coordinates.
 #[derive(Debug)]
@@ -86,7 +87,7 @@ pub(crate) struct Coordinator {
     siblings: BTreeMap<u64, Origin>,
     last_sibling: u64,
     handover: Handover,
-    forwarded: Forwarded,
+    forwarded: RecentForwards,
     hedging: Hedging,
     sharing: Sharing,
     staleness: Staleness,
@@ -122,7 +123,7 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) origin: Origin,
-    pub(crate) admitted: Admitted,
+    pub(crate) admitted: AdmittedRequest,
 }
 
 impl Coordinator {
@@ -134,7 +135,7 @@ impl Coordinator {
             siblings: BTreeMap::new(),
             last_sibling: 0,
             handover: Handover::default(),
-            forwarded: Forwarded::default(),
+            forwarded: RecentForwards::default(),
             hedging: Hedging::default(),
             sharing: Sharing::default(),
             staleness: Staleness::new(seed),
@@ -277,7 +278,7 @@ impl Coordinator {
             return self.finish(job.origin, Outcome::Failed(failure), turn);
         }
         if !Self::may_serve(&job.admitted, &action, turn) {
-            let own = std::iter::once((turn.own(), Why::NotReady));
+            let own = std::iter::once((turn.own(), ReplicaError::NotReady));
             let (w, needed) = (job.admitted.w, job.admitted.needs_w());
             let outcome = unavailable(Intent::Write, w, (needed, 0), own);
             return self.finish(job.origin, outcome, turn);
@@ -330,7 +331,7 @@ impl Coordinator {
     pub(crate) fn finish_read(
         &mut self,
         origin: Origin,
-        object: Option<&Stored>,
+        object: Option<&StoredObject>,
         from_disk: bool,
         turn: &mut Turn,
     ) {
@@ -410,14 +411,20 @@ impl Coordinator {
                 None => false,
             };
             if waits {
-                self.refused(id, node, Why::Unreachable, turn);
+                self.refused(id, node, ReplicaError::Unreachable, turn);
             }
         }
     }
 
     /// Records that `node` failed its part of an operation. Returns whether the operation belongs
     /// to the coordinator.
-    pub(crate) fn refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) -> bool {
+    pub(crate) fn refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        turn: &mut Turn,
+    ) -> bool {
         match self.operations.get(id) {
             Some(Operation::Write(_)) => self.write_refused(id, node, why, turn),
             Some(Operation::Read(_)) => self.read_refused(id, node, why, turn),

@@ -6,7 +6,7 @@ use moim_core::clock::Hlc;
 
 use super::{counting, heat, holders, idle, listing, staleness, update, write};
 use crate::message::OpId;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 
 /// An operation that is waiting for replicas. All variants are boxed, because every reply accesses
@@ -26,7 +26,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     /// The target and the object, if this is a write.
-    pub(crate) fn written(&self) -> Option<(&Target, &Stored)> {
+    pub(crate) fn written(&self) -> Option<(&Target, &StoredObject)> {
         match self {
             Self::Write(write) => Some((&write.admitted.target, &write.stored)),
             _ => None,

@@ -20,13 +20,13 @@ use super::slots::{Quota, Slots};
 use super::staleness::StalenessOp;
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::unavailable;
-use crate::api::{Intent, Why};
-use crate::message::{Message, OpId, ReadResult, Want};
+use crate::api::{Intent, ReplicaError};
+use crate::message::{Message, OpId, ReadPart, ReadResult};
 use crate::options::Mutation;
 use crate::owners::{Owners, Voters};
 use crate::peers::Peer;
 use crate::status::PeerState;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::turn::Timer;
 use crate::turn::Turn;
 
@@ -189,7 +189,13 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn read_refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) {
+    pub(crate) fn read_refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        turn: &mut Turn,
+    ) {
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {
             read.set(node, HolderReply::Failed(why));
             self.drive_read(id, turn);
@@ -224,7 +230,7 @@ impl Coordinator {
     fn hedge(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let object_missing = read.count(|reply| matches!(reply, HolderReply::Object(_))) == 0;
-        let want = if object_missing { Want::Object } else { Want::Digest };
+        let want = if object_missing { ReadPart::Object } else { ReadPart::Digest };
         let Some(node) = self.ask_more(id, want, turn) else {
             // The remaining owners are unreachable and are now marked as failed.
             return self.drive_read(id, turn);
@@ -263,7 +269,7 @@ impl Coordinator {
     }
 
     /// Asks the next owner that has not been asked, skipping unreachable ones. Returns that owner.
-    fn ask_more(&mut self, id: OpId, want: Want, turn: &mut Turn) -> Option<NodeId> {
+    fn ask_more(&mut self, id: OpId, want: ReadPart, turn: &mut Turn) -> Option<NodeId> {
         loop {
             let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return None };
             let mut unasked =
@@ -280,7 +286,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn ask(&mut self, id: OpId, node: NodeId, want: Want, turn: &mut Turn) {
+    pub(super) fn ask(&mut self, id: OpId, node: NodeId, want: ReadPart, turn: &mut Turn) {
         let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
         let question = read.ask(node, want, turn.now.mono_ms);
         Self::send_question(id, node, question, turn);
@@ -301,7 +307,7 @@ impl Coordinator {
         }
         for &node in nodes {
             if turn.can_ask(node) {
-                self.ask(id, node, Want::Object, turn);
+                self.ask(id, node, ReadPart::Object, turn);
             } else {
                 return self.read_refused(id, node, turn.why_not(node), turn);
             }
@@ -435,7 +441,7 @@ impl Coordinator {
             return None;
         }
         let written = turn.stamp();
-        Some(DigestedObject::new(Stored::new(Object::Lww(Version { written, ..live }))))
+        Some(DigestedObject::new(StoredObject::new(Object::Lww(Version { written, ..live }))))
     }
 
     /// Records the time that each pending replica has taken so far, as a lower bound of its
@@ -472,7 +478,7 @@ impl Coordinator {
         let counts = (read.job.admitted.needs_r(), read.answered());
         let missing = read.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Failed(why) => Some((holder.node, why.clone())),
-            HolderReply::Asked(..) => Some((holder.node, Why::NoAnswer(waited_ms))),
+            HolderReply::Asked(..) => Some((holder.node, ReplicaError::NoAnswer(waited_ms))),
             _ => None,
         });
         let outcome = unavailable(Intent::Read, read.job.admitted.r, counts, missing);

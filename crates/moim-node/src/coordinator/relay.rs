@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use smallvec::SmallVec;
 
 use super::Coordinator;
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::membership::RELAYS_SINCE;
 use crate::turn::Turn;
 
@@ -19,7 +19,7 @@ pub(super) type Relays = SmallVec<[(NodeId, Vec<NodeId>); 1]>;
 impl Coordinator {
     /// Chooses one relay for each data centre that does not count towards the level and has several
     /// reachable owners.
-    pub(super) fn relays(admitted: &Admitted, turn: &Turn) -> Relays {
+    pub(super) fn relays(admitted: &AdmittedRequest, turn: &Turn) -> Relays {
         if admitted.centres.is_empty() || admitted.group.is_some() {
             return Relays::new();
         }

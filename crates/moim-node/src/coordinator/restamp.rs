@@ -21,10 +21,10 @@ use super::slots::Vote;
 use super::update::Event;
 use super::write::{WriteOp, slots_of};
 use super::{Coordinator, Job, Operation, Origin};
-use crate::api::{Intent, Why};
+use crate::api::{Intent, ReplicaError};
 use crate::message::OpId;
 use crate::options::Mutation;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::turn::{Timer, Turn};
 
 impl Coordinator {
@@ -38,7 +38,7 @@ impl Coordinator {
     ) {
         if !turn.is_plausible(by) {
             let ahead_ms = by.millis().saturating_sub(turn.now.wall_ms);
-            return self.write_refused(id, node, Why::ClockSkew(ahead_ms), turn);
+            return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), turn);
         }
         turn.clock.observe(by);
         // Only a background repair can accept that. A read must return a version that later reads
@@ -122,7 +122,7 @@ impl Coordinator {
         let created_ms = version.creation_ms();
         let object = Object::Lww(Version { written, created_ms, ..version });
         op.context = object.context();
-        op.stored = Stored::new(object);
+        op.stored = StoredObject::new(object);
         op.slots = op.slots.again(&op.admitted.owners);
         op.asked_again = false;
         self.send_round(op, None, turn);
@@ -133,7 +133,7 @@ impl Coordinator {
     /// through anti-entropy.
     pub(super) fn write_anew(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let Some(origin) = op.origin.take() else {
-            op.slots.close(&Why::Unreachable);
+            op.slots.close(&ReplicaError::Unreachable);
             return Self::write_complete(&op, turn);
         };
         if op.intent == Intent::Read {

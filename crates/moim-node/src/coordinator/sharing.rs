@@ -16,7 +16,7 @@
 //! allocation. Reads for an update are never shared, because they must see this node's own copy.
 
 use super::{Coordinator, Job, Operation, Origin};
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};
 use crate::message::OpId;
 use crate::options::Mutation;
@@ -139,7 +139,7 @@ impl Job {
 
 /// Whether one quorum read can answer both requests: they have the same key and level, and similar
 /// deadlines.
-fn are_alike(first: &Admitted, second: &Admitted, apart_ms: u64) -> bool {
+fn are_alike(first: &AdmittedRequest, second: &AdmittedRequest, apart_ms: u64) -> bool {
     let deadlines = first.deadline_mono_ms..=first.deadline_mono_ms.saturating_add(apart_ms);
     first.target == second.target
         && first.r == second.r

@@ -8,9 +8,9 @@ use super::{Coordinator, Job, Origin, seen_by};
 use crate::admitted::NewVersion;
 use crate::api::Outcome;
 use crate::namespace::Conflict;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::turn::Turn;
-use crate::turn::{NewSibling, SiblingMade, Task};
+use crate::turn::{CreatedSibling, NewSibling, Task};
 
 impl Coordinator {
     /// Starts a write of a version that replaces the versions that `context` covers.
@@ -46,7 +46,7 @@ impl Coordinator {
     pub(super) fn delete_what_was_read(
         &mut self,
         job: Job,
-        object: Option<&Stored>,
+        object: Option<&StoredObject>,
         turn: &mut Turn,
     ) {
         let seen = seen_in(object.map(|object| &object.header));
@@ -82,14 +82,14 @@ impl Coordinator {
     pub(crate) fn on_sibling_made(
         &mut self,
         number: u64,
-        made: Result<Box<SiblingMade>, Outcome>,
+        made: Result<Box<CreatedSibling>, Outcome>,
         turn: &mut Turn,
     ) {
         debug_assert!(self.siblings.contains_key(&number), "no write is waiting for this sibling");
         let Some(origin) = self.siblings.remove(&number) else { return };
         match made {
             Ok(made) => {
-                let SiblingMade { admitted, stored, context, batch } = *made;
+                let CreatedSibling { admitted, stored, context, batch } = *made;
                 self.begin_write(Job { origin, admitted }, stored, Some((context, batch)), turn);
             }
             Err(outcome) => self.finish(origin, outcome, turn),

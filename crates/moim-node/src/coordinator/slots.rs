@@ -9,7 +9,7 @@ use moim_core::NodeId;
 use moim_core::quorum::Verdict;
 use smallvec::SmallVec;
 
-use crate::api::Why;
+use crate::api::ReplicaError;
 use crate::owners::{OwnerSets, Voters};
 
 /// A node's answer to a write so far.
@@ -18,7 +18,7 @@ pub(crate) enum Vote {
     Waiting,
     Stored,
     Superseded,
-    Failed(Why),
+    Failed(ReplicaError),
 }
 
 /// The votes of one owner and its fallback.
@@ -54,7 +54,7 @@ impl Slot {
 
 /// A summary of the votes in a round. It is needed after every vote, so it is computed in one pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct VoteSummary {
     pub(crate) verdict: Verdict,
     /// Whether all nodes have voted.
     pub(crate) complete: bool,
@@ -89,7 +89,7 @@ pub(crate) struct Slots {
     /// centre.
     quotas: SmallVec<[Quota; 1]>,
     /// The fallbacks that failed, with the reasons.
-    refused: Vec<(NodeId, Why)>,
+    refused: Vec<(NodeId, ReplicaError)>,
     /// Whether owners that have not answered yet are no longer expected to.
     late: bool,
     /// Whether any node has or may have stored the write.
@@ -228,7 +228,7 @@ impl Slots {
         votes
     }
 
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn standing(&self) -> VoteSummary {
         let undisputed = self.undisputed();
         debug_assert!(
             undisputed.is_none_or(|it| it == self.judged()),
@@ -239,7 +239,7 @@ impl Slots {
 
     /// The fast path for the common case: no ring change, no fallbacks, and no failed or superseded
     /// votes.
-    fn undisputed(&self) -> Option<Standing> {
+    fn undisputed(&self) -> Option<VoteSummary> {
         let &[Quota { voters, needed, .. }] = &self.quotas[..] else { return None };
         let owners = voters.count();
         if voters.next != 0 || usize::from(owners) != self.by_owner.len() || needed > owners {
@@ -253,7 +253,7 @@ impl Slots {
                 _ => return None,
             }
         }
-        Some(Standing {
+        Some(VoteSummary {
             verdict: Verdict::of(owners, needed, stored, 0),
             complete: stored == owners,
             outranked: false,
@@ -263,9 +263,9 @@ impl Slots {
         })
     }
 
-    fn judged(&self) -> Standing {
+    fn judged(&self) -> VoteSummary {
         let contested = self.is_contested();
-        let mut standing = Standing {
+        let mut standing = VoteSummary {
             verdict: Verdict::Reached,
             complete: self.is_complete(),
             outranked: false,
@@ -307,9 +307,10 @@ impl Slots {
     pub(crate) fn vote(&mut self, node: NodeId, vote: Vote) -> bool {
         let refused = match &vote {
             // A replica that is not ready still stores the write, although its vote does not count.
-            Vote::Failed(why) => {
-                !matches!(why, Why::NoAnswer(_) | Why::Unreachable | Why::NotReady)
-            }
+            Vote::Failed(why) => !matches!(
+                why,
+                ReplicaError::NoAnswer(_) | ReplicaError::Unreachable | ReplicaError::NotReady
+            ),
             Vote::Waiting | Vote::Stored | Vote::Superseded => false,
         };
         let counts = self.fill(node, vote);
@@ -318,7 +319,7 @@ impl Slots {
     }
 
     /// Marks an unreachable owner as failed without asking it.
-    pub(crate) fn skip(&mut self, owner: NodeId, why: Why) {
+    pub(crate) fn skip(&mut self, owner: NodeId, why: ReplicaError) {
         let was_awaited = self.fill(owner, Vote::Failed(why));
         debug_assert!(was_awaited, "an owner was skipped after it voted");
     }
@@ -347,8 +348,9 @@ impl Slots {
 
     /// Whether an owner that was unreachable or timed out can be asked now.
     pub(crate) fn have_returned(&self, can_ask: impl Fn(NodeId) -> bool) -> bool {
-        let was_away =
-            |vote: &Vote| matches!(vote, Vote::Failed(Why::Unreachable | Why::NoAnswer(_)));
+        let was_away = |vote: &Vote| {
+            matches!(vote, Vote::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)))
+        };
         self.by_owner.iter().any(|slot| was_away(&slot.vote) && can_ask(slot.owner))
     }
 
@@ -372,7 +374,7 @@ impl Slots {
     }
 
     /// Marks all pending nodes as failed, and returns them.
-    pub(crate) fn close(&mut self, why: &Why) -> Vec<NodeId> {
+    pub(crate) fn close(&mut self, why: &ReplicaError) -> Vec<NodeId> {
         let mut silent: Vec<_> = self.awaited().collect();
         silent.extend(self.awaited_fallbacks().map(|(node, _)| node));
         for &node in &silent {
@@ -391,7 +393,7 @@ impl Slots {
     pub(crate) fn vacant(&self, short: u32) -> impl Iterator<Item = NodeId> {
         let away = |slot: &Slot| match slot.vote {
             // An owner with a full disk still answers reads, which would miss a write that a fallback holds for it.
-            Vote::Stored | Vote::Superseded | Vote::Failed(Why::DiskFull) => false,
+            Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::DiskFull) => false,
             Vote::Failed(_) => true,
             Vote::Waiting => self.late,
         };
@@ -429,7 +431,7 @@ impl Slots {
     }
 
     /// The nodes that failed, with the reasons. Owners come first.
-    pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Why)> {
+    pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, ReplicaError)> {
         let owners = self.by_owner.iter().filter_map(|slot| match &slot.vote {
             Vote::Failed(why) => Some((slot.owner, why.clone())),
             Vote::Waiting | Vote::Stored | Vote::Superseded => None,
@@ -444,7 +446,7 @@ impl Slots {
             return None;
         }
         self.refused.iter().find_map(|(_, why)| match why {
-            Why::HintsFull(limit_bytes) => Some(*limit_bytes),
+            ReplicaError::HintsFull(limit_bytes) => Some(*limit_bytes),
             _ => None,
         })
     }
@@ -453,7 +455,7 @@ impl Slots {
     pub(crate) fn lacking(&self) -> Vec<NodeId> {
         let lacks = |slot: &&Slot| match slot.vote {
             // An owner that rejects the version as forgotten knows that it was replaced.
-            Vote::Stored | Vote::Superseded | Vote::Failed(Why::Forgotten) => false,
+            Vote::Stored | Vote::Superseded | Vote::Failed(ReplicaError::Forgotten) => false,
             Vote::Failed(_) | Vote::Waiting => true,
         };
         let kept = |slot: &&Slot| matches!(slot.fallback, Some((_, Vote::Stored)));
@@ -496,14 +498,14 @@ mod tests {
     #[test]
     fn fallbacks_are_wanted_only_when_owners_do_not_suffice() {
         let mut slots = slots(2);
-        slots.skip(NodeId(1), Why::Unreachable);
+        slots.skip(NodeId(1), ReplicaError::Unreachable);
         assert_eq!(slots.standing().shortage, 0, "two owners are waited for");
-        slots.skip(NodeId(2), Why::Unreachable);
+        slots.skip(NodeId(2), ReplicaError::Unreachable);
         assert_eq!(slots.standing().shortage, 1);
         assert_eq!(slots.vacant(u32::MAX).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
         slots.appoint(NodeId(4), NodeId(1));
         assert_eq!(slots.standing().shortage, 0);
-        assert!(slots.vote(NodeId(4), Vote::Failed(Why::HintsFull(9))));
+        assert!(slots.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
         assert_eq!(slots.standing().shortage, 1);
         assert!(slots.has_asked(NodeId(4)), "a failed fallback is not asked again");
         slots.appoint(NodeId(5), NodeId(1));
@@ -518,20 +520,24 @@ mod tests {
     fn a_full_hint_store_is_reported_only_if_no_node_can_have_the_write() {
         let full = |votes: &[Vote]| {
             let mut slots = Slots::new(&[NodeId(1), NodeId(2)], 1, 2);
-            slots.skip(NodeId(1), Why::Unreachable);
+            slots.skip(NodeId(1), ReplicaError::Unreachable);
             slots.appoint(NodeId(4), NodeId(1));
-            assert!(slots.vote(NodeId(4), Vote::Failed(Why::HintsFull(9))));
+            assert!(slots.vote(NodeId(4), Vote::Failed(ReplicaError::HintsFull(9))));
             for vote in votes {
                 assert!(slots.vote(NodeId(2), vote.clone()));
             }
             slots.hints_full()
         };
         assert_eq!(full(&[]), None, "an owner may still take it");
-        assert_eq!(full(&[Vote::Failed(Why::Overloaded)]), Some(9));
-        assert_eq!(full(&[Vote::Failed(Why::NoAnswer(1))]), None);
-        assert_eq!(full(&[Vote::Failed(Why::Unreachable)]), None, "the answer may have got lost");
+        assert_eq!(full(&[Vote::Failed(ReplicaError::Overloaded)]), Some(9));
+        assert_eq!(full(&[Vote::Failed(ReplicaError::NoAnswer(1))]), None);
         assert_eq!(
-            full(&[Vote::Failed(Why::NotReady)]),
+            full(&[Vote::Failed(ReplicaError::Unreachable)]),
+            None,
+            "the answer may have got lost"
+        );
+        assert_eq!(
+            full(&[Vote::Failed(ReplicaError::NotReady)]),
             None,
             "a replica that is not ready still stores it"
         );
@@ -551,7 +557,7 @@ mod tests {
             let standing = slots.standing();
             (standing.verdict, standing.outranked)
         };
-        let failed = || Vote::Failed(Why::Unreachable);
+        let failed = || Vote::Failed(ReplicaError::Unreachable);
         assert_eq!(after(2, [Superseded, Waiting, Waiting]), (Verdict::Pending, false));
         assert_eq!(after(2, [Superseded, Stored, Waiting]), (Verdict::Pending, false));
         assert_eq!(after(2, [Superseded, Stored, Stored]), (Verdict::Reached, false));
@@ -572,7 +578,7 @@ mod tests {
             slots.appoint(NodeId(fallback), NodeId(owner));
             assert!(slots.vote(NodeId(fallback), Vote::Stored));
         }
-        let Standing { verdict, contested, .. } = slots.standing();
+        let VoteSummary { verdict, contested, .. } = slots.standing();
         assert_eq!((verdict, contested), (Verdict::Pending, true));
         assert!(slots.vote(NodeId(2), Vote::Stored) && slots.vote(NodeId(3), Vote::Stored));
         assert_eq!(slots.standing().verdict, Verdict::Reached);
@@ -583,7 +589,10 @@ mod tests {
         let mut slots = slots(3);
         slots.owners_are_late();
         slots.appoint(NodeId(4), NodeId(2));
-        assert_eq!(slots.close(&Why::NoAnswer(5)), [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]);
+        assert_eq!(
+            slots.close(&ReplicaError::NoAnswer(5)),
+            [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
+        );
         assert_eq!(slots.standing().verdict, Verdict::Impossible);
         assert_eq!(slots.missing().count(), 4);
     }
@@ -599,7 +608,7 @@ mod tests {
                 assert!(slots.vote(NodeId(node), Vote::Stored));
             }
             for &node in failed {
-                assert!(slots.vote(NodeId(node), Vote::Failed(Why::Unreachable)));
+                assert!(slots.vote(NodeId(node), Vote::Failed(ReplicaError::Unreachable)));
             }
             slots.standing().verdict
         };
@@ -618,7 +627,7 @@ mod tests {
         let is_sloppy = |stored: &[u64], away: u64| {
             let quota = Quota { voters: sets.voters(), needed: 2, needed_next: 2, shown: 2 };
             let mut slots = Slots::among(&[1, 2, 3, 4].map(NodeId), SmallVec::from_iter([quota]));
-            slots.skip(NodeId(away), Why::Unreachable);
+            slots.skip(NodeId(away), ReplicaError::Unreachable);
             slots.appoint(NodeId(5), NodeId(away));
             for &node in stored.iter().chain(&[5]) {
                 assert!(slots.vote(NodeId(node), Vote::Stored));

@@ -20,10 +20,10 @@ use moim_core::NodeId;
 use moim_core::object::{Header, Version};
 
 use super::{Coordinator, Operation};
-use crate::admitted::Admitted;
-use crate::message::{Message, OpId, ReadResult, Want};
+use crate::admitted::AdmittedRequest;
+use crate::message::{Message, OpId, ReadPart, ReadResult};
 use crate::status::{LAG_BOUNDS_MS, StalenessView};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
 
@@ -127,7 +127,7 @@ impl StalenessOp {
     /// Creates a check for a read that began at `began_wall_ms` and returned `answer`. `others` are
     /// the owners that did not take part in the read.
     pub(super) fn new(
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         began_wall_ms: u64,
         answer: Option<Header>,
         others: impl Iterator<Item = NodeId>,
@@ -209,7 +209,7 @@ impl Coordinator {
         let id = self.register(deadline, Operation::Staleness(Box::new(op)), turn);
         for owner in others {
             if turn.can_ask(owner) {
-                self.ask_staleness(id, owner, Want::Digest, turn);
+                self.ask_staleness(id, owner, ReadPart::Digest, turn);
             } else {
                 self.hear_staleness(id, owner, OwnerReply::Failed);
             }
@@ -217,7 +217,7 @@ impl Coordinator {
         self.end_staleness_if_complete(id);
     }
 
-    fn ask_staleness(&mut self, id: OpId, owner: NodeId, want: Want, turn: &mut Turn) {
+    fn ask_staleness(&mut self, id: OpId, owner: NodeId, want: ReadPart, turn: &mut Turn) {
         let Some(Operation::Staleness(op)) = self.operations.get_mut(id) else { return };
         let (namespace, key) = (op.target.namespace, op.target.shared_key());
         let budget_ms = turn.options.request_timeout_ms;
@@ -242,9 +242,9 @@ impl Coordinator {
         let answered = op.answer.as_ref().map(Header::digest);
         let heard = match result {
             ReadResult::Digest(digest) if digest == answered => OwnerReply::Same,
-            ReadResult::Digest(_) => return self.ask_staleness(id, from, Want::Object, turn),
+            ReadResult::Digest(_) => return self.ask_staleness(id, from, ReadPart::Object, turn),
             ReadResult::Object(None) => OwnerReply::Holds(None),
-            ReadResult::Object(Some(encoded)) => Stored::decode(encoded)
+            ReadResult::Object(Some(encoded)) => StoredObject::decode(encoded)
                 .map_or(OwnerReply::Failed, |stored| OwnerReply::Holds(Some(stored.header))),
             ReadResult::Refused(_) | ReadResult::Idle { .. } => OwnerReply::Failed,
         };

@@ -14,15 +14,15 @@ use moim_core::object::{Content, Context, Draft, Object, Version};
 use moim_core::quorum::Verdict;
 use smallvec::SmallVec;
 
-use super::slots::{Quota, Slots, Standing, Vote};
+use super::slots::{Quota, Slots, Vote, VoteSummary};
 use super::{Coordinator, Job, Operation, Origin};
-use crate::admitted::{Admitted, NewVersion, unavailable};
-use crate::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, Why};
+use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
+use crate::api::{BatchId, Expiry, Failure, Intent, Outcome, Queue, ReplicaError};
 use crate::message::{Message, OpId, RelayedWrite, WriteBack, WriteResult};
 use crate::namespace::{Conflict, Namespace};
 use crate::options::Mutation;
 use crate::owners::{Centres, Owners, Voters};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
 use crate::turn::{NOTHING, Task};
@@ -32,8 +32,8 @@ use crate::turn::{NOTHING, Task};
 pub(crate) struct WriteOp {
     /// The receiver of the outcome, or `None` once the write has been answered.
     pub(super) origin: Option<Origin>,
-    pub(super) admitted: Admitted,
-    pub(super) stored: Stored,
+    pub(super) admitted: AdmittedRequest,
+    pub(super) stored: StoredObject,
     /// The context that the client gets back, with which it can replace exactly this version.
     pub(super) context: Context,
     pub(super) slots: Slots,
@@ -52,11 +52,11 @@ struct ClientAnswer {
     outcome: Outcome,
     started_mono_ms: u64,
     /// For a write-back, the object that the read returns.
-    read: Option<Stored>,
+    read: Option<StoredObject>,
 }
 
 impl WriteOp {
-    fn new(job: Job, stored: Stored, context: Context, slots: Slots) -> Self {
+    fn new(job: Job, stored: StoredObject, context: Context, slots: Slots) -> Self {
         let Job { origin, admitted } = job;
         let (origin, intent, asked_mono_ms) = (Some(origin), Intent::Write, 0);
         let (asked_again, uses_margin) = (false, false);
@@ -156,7 +156,7 @@ impl Coordinator {
                     let new = NewVersion { content, expires_ms, base: None, unchanged_since: None };
                     let version = self.new_version(&job.admitted, new, turn);
                     let (header, encoded) = value.into_object(version);
-                    self.begin_write(job, Stored { header, encoded }, None, turn);
+                    self.begin_write(job, StoredObject { header, encoded }, None, turn);
                 }
                 Err(failure) => self.finish(job.origin, Outcome::Failed(failure), turn),
             },
@@ -205,13 +205,13 @@ impl Coordinator {
     /// Stamps an `lww` version and sends it to all owners.
     pub(crate) fn begin_lww(&mut self, job: Job, new: NewVersion, turn: &mut Turn) {
         let version = self.new_version(&job.admitted, new, turn);
-        self.begin_write(job, Stored::new(Object::Lww(version)), None, turn);
+        self.begin_write(job, StoredObject::new(Object::Lww(version)), None, turn);
     }
 
     /// Stamps an `lww` version.
     fn new_version<V>(
         &mut self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         NewVersion { content, expires_ms, base, unchanged_since }: NewVersion<V>,
         turn: &mut Turn,
     ) -> Version<V> {
@@ -245,7 +245,7 @@ impl Coordinator {
     pub(crate) fn begin_write(
         &mut self,
         mut job: Job,
-        stored: Stored,
+        stored: StoredObject,
         made: Option<(Context, BatchId)>,
         turn: &mut Turn,
     ) {
@@ -264,7 +264,7 @@ impl Coordinator {
     pub(crate) fn begin_write_back(
         &mut self,
         mut job: Job,
-        stored: Stored,
+        stored: StoredObject,
         (stale, slots): (Owners, Slots),
         turn: &mut Turn,
     ) {
@@ -309,7 +309,7 @@ impl Coordinator {
         for (&owner, (key, object)) in owners.iter().zip(parts) {
             match local_batch {
                 Some(_) if owner == own && !turn.copies.is_filled(partition) => {
-                    Self::vote(id, WriteResult::Refused(Why::NotReady), NOTHING, turn);
+                    Self::vote(id, WriteResult::Refused(ReplicaError::NotReady), NOTHING, turn);
                 }
                 Some(batch) if owner == own => Self::vote(id, WriteResult::Stored, batch, turn),
                 _ if relays.iter().any(|(_, others)| others.contains(&owner)) => {}
@@ -387,10 +387,16 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn write_refused(&mut self, id: OpId, node: NodeId, why: Why, turn: &mut Turn) {
+    pub(crate) fn write_refused(
+        &mut self,
+        id: OpId,
+        node: NodeId,
+        why: ReplicaError,
+        turn: &mut Turn,
+    ) {
         // The version that a read was about to return has been deleted and forgotten, so the read
         // returns nothing.
-        if why == Why::Forgotten
+        if why == ReplicaError::Forgotten
             && let Some(Operation::Write(op)) = self.operations.get_mut(id)
             && op.intent == Intent::Read
             && let Some(origin) = op.origin.take()
@@ -419,7 +425,7 @@ impl Coordinator {
             standing = again.slots.standing();
             op = again;
         }
-        let Standing { verdict, complete, outranked, contested, .. } = standing;
+        let VoteSummary { verdict, complete, outranked, contested, .. } = standing;
         let answer = match verdict {
             Verdict::Pending => {
                 debug_assert!(!complete, "all votes are in but the verdict is pending");
@@ -492,7 +498,7 @@ impl Coordinator {
 
     pub(crate) fn write_deadline(&mut self, mut op: Box<WriteOp>, turn: &mut Turn) {
         let waited_ms = op.admitted.waited_ms(turn.now.mono_ms);
-        for node in op.slots.close(&Why::NoAnswer(waited_ms)) {
+        for node in op.slots.close(&ReplicaError::NoAnswer(waited_ms)) {
             if op.admitted.counts_misses {
                 turn.missed_deadline(node);
             }
@@ -505,7 +511,7 @@ impl Coordinator {
 }
 
 /// Creates the empty slots of a write, with the quotas that its level requires.
-pub(super) fn slots_of(admitted: &Admitted, turn: &Turn) -> Slots {
+pub(super) fn slots_of(admitted: &AdmittedRequest, turn: &Turn) -> Slots {
     let needed = |copies: u8| {
         let needed = admitted.w.resolve(copies.max(1));
         match turn.options.mutation {

@@ -11,7 +11,7 @@ const KEPT_MAX: usize = 3;
 
 /// A comparison that found or made both replicas equal. Its times are from this node's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Equal {
+struct EqualityRecord {
     since: Hlc,
     /// Slices that end at or before this time were not compared.
     horizon_ms: u64,
@@ -21,7 +21,7 @@ struct Equal {
 #[derive(Debug, Default)]
 pub(crate) struct Comparisons {
     /// Indexed by partition, because all partitions are visited every second and each has few owners.
-    by_partition: Vec<Vec<(NodeId, SmallVec<[Equal; KEPT_MAX]>)>>,
+    by_partition: Vec<Vec<(NodeId, SmallVec<[EqualityRecord; KEPT_MAX]>)>>,
     passed_ms: u64,
 }
 
@@ -45,7 +45,7 @@ impl Comparisons {
         if kept.len() == KEPT_MAX {
             kept.pop();
         }
-        kept.push(Equal { since, horizon_ms });
+        kept.push(EqualityRecord { since, horizon_ms });
         assert!(kept.len() <= KEPT_MAX, "too many comparisons are kept for one peer");
     }
 

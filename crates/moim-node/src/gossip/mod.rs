@@ -79,7 +79,7 @@ pub enum Reach {
 
 /// The values that this node publishes with its next heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Own {
+pub struct OwnState {
     /// The node will send nothing with a timestamp earlier than this.
     pub low_watermark: Hlc,
     /// Its highest durable batch.

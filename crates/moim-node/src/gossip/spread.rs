@@ -4,7 +4,7 @@
 use moim_core::NodeId;
 
 use super::entry::{GossipEntry, Suspicion};
-use super::{Gossip, Own, Reach};
+use super::{Gossip, OwnState, Reach};
 use crate::options::Options;
 use crate::status::MemberState;
 
@@ -34,7 +34,7 @@ impl Gossip {
     /// Increments this node's heartbeat and returns the messages for this round.
     pub fn beat(
         &mut self,
-        own: Own,
+        own: OwnState,
         mono_ms: u64,
         reach: impl Fn(NodeId) -> Reach,
         options: &Options,
@@ -51,7 +51,7 @@ impl Gossip {
     /// Increments this node's heartbeat early because it has a new suspicion, and sends just that news to a few peers.
     pub fn report(
         &mut self,
-        own: Own,
+        own: OwnState,
         reach: impl Fn(NodeId) -> Reach,
         options: &Options,
     ) -> Vec<GossipMessage> {
@@ -77,7 +77,7 @@ impl Gossip {
     }
 
     /// Advances this node's published state to the next heartbeat.
-    fn speak(&mut self, own: Own, options: &Options) {
+    fn speak(&mut self, own: OwnState, options: &Options) {
         self.published.heartbeat.counter = self.published.heartbeat.counter.saturating_add(1);
         self.published.low_watermark = own.low_watermark;
         self.published.load = own.load;

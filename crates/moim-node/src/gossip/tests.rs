@@ -156,7 +156,7 @@ fn a_member_that_announces_its_shutdown_is_stopping() {
 fn the_low_watermark_is_the_lowest_and_unknown_members_make_it_zero() {
     let members = || [1, 2, 3].map(NodeId);
     let mut gossip = gossip(1, &[1, 2, 3]);
-    let own = Own { low_watermark: Hlc::from_millis(70), ..Own::default() };
+    let own = OwnState { low_watermark: Hlc::from_millis(70), ..OwnState::default() };
     gossip.beat(own, START_MS, talking, &Options::default());
     let published = |node: u64, low_watermark_ms: u64| {
         let mut entry = entry(node, 1, &[]);
@@ -175,7 +175,7 @@ fn a_node_learns_that_it_lost_durable_batches() {
     let mut wiped = gossip(2, &[1, 2]);
     let mut other = gossip(1, &[1, 2]);
     other.hear(&[entry(2, 40, &[])], START_MS);
-    let own = Own { durable: BatchId(3), ..Own::default() };
+    let own = OwnState { durable: BatchId(3), ..OwnState::default() };
     for message in wiped.beat(own, START_MS, talking, &Options::default()) {
         other.hear(&message.entries, START_MS);
     }
@@ -212,10 +212,10 @@ fn the_later_of_two_processes_with_one_id_halts_without_a_connection() {
     for round in 0..20 {
         let now_ms = START_MS + round * 1_000;
         for (name, process) in [("original", &mut original), ("copy", &mut copy)] {
-            for message in process.beat(Own::default(), now_ms, talking, &Options::default()) {
+            for message in process.beat(OwnState::default(), now_ms, talking, &Options::default()) {
                 third.hear(&message.entries, now_ms);
             }
-            for message in third.beat(Own::default(), now_ms, talking, &Options::default()) {
+            for message in third.beat(OwnState::default(), now_ms, talking, &Options::default()) {
                 let news = process.hear(&message.entries, now_ms);
                 if let Some(duplicate) = news.duplicate {
                     gave_way.get_or_insert((name, duplicate));
@@ -255,7 +255,7 @@ fn lists_are_sent_in_messages_of_bounded_size() {
     let entries: Vec<_> = nodes.iter().map(|&node| entry(node, 1, &[(101, 1), (102, 1)])).collect();
     gossip.hear(&entries, START_MS);
     let options = Options { gossip_message_bytes_max: 4_096, ..Options::default() };
-    let messages = gossip.beat(Own::default(), START_MS, talking, &options);
+    let messages = gossip.beat(OwnState::default(), START_MS, talking, &options);
     let targets: BTreeSet<_> = messages.iter().map(|message| message.to).collect();
     assert!((3..=4).contains(&targets.len()), "{targets:?}");
     let mut told = 0;
@@ -278,7 +278,7 @@ fn suspicions_without_a_verdict_are_published_first() {
     gossip.hear(&[entry(2, 24, &report), entry(3, 24, &[]), entry(4, 24, &[])], START_MS + 24_000);
     let options = Options { gossip_suspects_max: 3, ..Options::default() };
     for second in 24..30 {
-        gossip.beat(Own::default(), START_MS + second * 1_000, talking, &options);
+        gossip.beat(OwnState::default(), START_MS + second * 1_000, talking, &options);
         let named: Vec<_> =
             gossip.published.suspects.iter().map(|suspicion| suspicion.member.0).collect();
         assert_eq!(named.len(), 3);
@@ -355,8 +355,8 @@ proptest! {
         }
         gossip.hear(&entries, START_MS + at_ms);
         gossip.judge(START_MS + at_ms, []);
-        gossip.beat(Own::default(), START_MS + at_ms, talking, &Options::default());
-        gossip.report(Own::default(), talking, &Options::default());
+        gossip.beat(OwnState::default(), START_MS + at_ms, talking, &Options::default());
+        gossip.report(OwnState::default(), talking, &Options::default());
         prop_assert_eq!(gossip.views(START_MS + at_ms).len(), 3);
     }
 }

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::namespace::{Agreed, Namespace, only_slot};
+use crate::namespace::{Namespace, NamespaceEntry, only_slot};
 
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x0106;
@@ -136,7 +136,7 @@ pub struct Record {
     /// Members that were removed while they were down. The running change does not wait for them.
     pub gone: BTreeSet<NodeId>,
     /// Namespaces that differ from the configuration.
-    pub namespaces: BTreeMap<NamespaceId, Agreed>,
+    pub namespaces: BTreeMap<NamespaceId, NamespaceEntry>,
     /// Which formats and messages the members may use.
     pub level: FeatureLevel,
     /// Namespaces whose keys share one slot. A configuration can ask for one slot, but cannot undo
@@ -262,7 +262,7 @@ pub enum Proof {
 
 /// The reason that a peer is refused. Both sides log its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HelloRefused {
+pub enum HelloRejection {
     /// The peer speaks a different major version.
     Protocol(u16),
     /// The peer speaks this version, which is too old for the cluster's feature level.
@@ -281,7 +281,7 @@ pub enum HelloRefused {
     RecoveredApart,
 }
 
-impl std::fmt::Display for HelloRefused {
+impl std::fmt::Display for HelloRejection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Protocol(theirs) => {

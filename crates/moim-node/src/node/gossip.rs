@@ -9,7 +9,7 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::gossip::entry::GossipEntry;
-use crate::gossip::{Duplicate, GossipMessage, Own, Reach};
+use crate::gossip::{Duplicate, GossipMessage, OwnState, Reach};
 use crate::keyspace;
 use crate::membership::MemberInfo;
 use crate::message::Message;
@@ -187,8 +187,8 @@ impl Node {
         self.turn.adopted && self.turn.halted.is_none()
     }
 
-    fn own_state(&self) -> Own {
-        Own {
+    fn own_state(&self) -> OwnState {
+        OwnState {
             low_watermark: self.low_watermark(),
             durable: self.turn.durable(),
             load: u32::try_from(self.operations()).unwrap_or(u32::MAX),

@@ -6,14 +6,14 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::Node;
 use crate::anti_entropy::check_terms;
-use crate::api::{Input, ListedPage, ReadId, Why};
+use crate::api::{Input, ListedPage, ReadId, ReplicaError};
 use crate::coordinator::Origin;
-use crate::exchange::{Ask, Terms};
-use crate::message::{Message, OpId, RelayedWrite, Want, WriteResult};
+use crate::exchange::{ExchangeQuestion, Terms};
+use crate::message::{Message, OpId, ReadPart, RelayedWrite, WriteResult};
 use crate::overload::prefers_waiting;
 use crate::replica::{HintRequest, LoadResult, Replica, Work};
 use crate::stability::to_forget;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Asker;
 use crate::turn::{NOTHING, Task, Timer};
 
@@ -287,9 +287,9 @@ impl Node {
     }
 
     /// `want` also says whether the read is a use of the key.
-    fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (Want, bool)) {
+    fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (ReadPart, bool)) {
         // A hinted read looks in the hint store, so it cannot take the shortcut for owners.
-        let is_own = asker.node == self.turn.own() && want.0 != Want::Hinted;
+        let is_own = asker.node == self.turn.own() && want.0 != ReadPart::Hinted;
         let turn = &mut self.turn;
         match is_own.then(|| self.coordinator.read_target(asker.op)).flatten() {
             Some(own) => {
@@ -308,14 +308,14 @@ impl Node {
     }
 
     /// Handles a peer's question in an anti-entropy exchange.
-    fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: Ask) {
+    fn on_exchange(&mut self, asker: Asker, terms: &Terms, ask: ExchangeQuestion) {
         let turn = &mut self.turn;
         match (check_terms(terms, turn), ask) {
             (Err(why), _) => {
                 let refusal = Message::ExchangeReply { op: asker.op, result: Err(why) };
                 turn.send(asker.node, NOTHING, refusal);
             }
-            (Ok(()), Ask::Object { namespace, key, object }) => {
+            (Ok(()), ExchangeQuestion::Object { namespace, key, object }) => {
                 self.replica.on_exchanged(asker, (namespace, &key), object, turn);
             }
             (Ok(()), ask) => self.anti_entropy.on_exchange(asker, terms, ask, turn),
@@ -333,7 +333,7 @@ impl Node {
     /// Handles the reply of a peer that runs an older version and does not understand the request.
     fn on_unsupported(&mut self, from: NodeId, id: OpId) {
         let turn = &mut self.turn;
-        if !self.coordinator.refused(id, from, Why::Unsupported, turn)
+        if !self.coordinator.refused(id, from, ReplicaError::Unsupported, turn)
             && !self.anti_entropy.question_failed(id, turn)
             && !self.replica.delivery_failed(id, turn)
         {
@@ -343,7 +343,7 @@ impl Node {
     }
 
     fn on_loaded(&mut self, id: ReadId, result: Result<Option<Bytes>, String>) {
-        let found = match result.map(|found| found.map(Stored::decode).transpose()) {
+        let found = match result.map(|found| found.map(StoredObject::decode).transpose()) {
             Ok(Ok(stored)) => LoadResult::Read(stored),
             Ok(Err(_)) => {
                 self.turn.stats.undecodable += 1;
@@ -358,7 +358,7 @@ impl Node {
         let Some((key, waiting)) = self.replica.loaded(id, found, &mut self.turn) else { return };
         for work in waiting {
             if unreadable {
-                self.replica.refuse(work, Why::Disk, &mut self.turn);
+                self.replica.refuse(work, ReplicaError::Disk, &mut self.turn);
             } else {
                 self.replica.work(work, &mut self.turn);
             }

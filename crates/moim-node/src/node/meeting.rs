@@ -10,7 +10,7 @@ use crate::api::Effect;
 use crate::copies::Refill;
 use crate::keyspace;
 use crate::membership::{
-    FoundingStep, Hello, HelloRefused, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
+    FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
 };
 use crate::message::Message;
 use crate::stability::Stability;
@@ -22,12 +22,12 @@ impl Node {
         let node = hello.info.member.node;
         self.note_settings_of(hello);
         if let Err(refused) = self.check_lineage(hello).and_then(|()| self.check_hello(hello)) {
-            if matches!(refused, HelloRefused::Settings(_)) && hello.protocol >= SETTINGS_SINCE {
+            if matches!(refused, HelloRejection::Settings(_)) && hello.protocol >= SETTINGS_SINCE {
                 // The peer sends its settings too. Both sides disconnect when they can name the
                 // differences.
                 return self.send_settings(node);
             }
-            if matches!(refused, HelloRefused::Stranger | HelloRefused::Fenced)
+            if matches!(refused, HelloRejection::Stranger | HelloRejection::Fenced)
                 && hello.cluster.is_some()
             {
                 // The peer was removed while it was away. Send it the record, so that it finds out.
@@ -80,27 +80,27 @@ impl Node {
         }
     }
 
-    fn check_hello(&self, hello: &Hello) -> Result<(), HelloRefused> {
+    fn check_hello(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let own = self.turn.own();
         let node = hello.info.member.node;
         match (self.turn.placement.record(), hello.cluster) {
             _ if hello.protocol >> 8 != PROTOCOL >> 8 => {
-                Err(HelloRefused::Protocol(hello.protocol))
+                Err(HelloRejection::Protocol(hello.protocol))
             }
             (Some(ours), _) if hello.protocol < ours.level.protocol() => {
-                Err(HelloRefused::Level(hello.protocol, ours.level))
+                Err(HelloRejection::Level(hello.protocol, ours.level))
             }
-            _ if node == own => Err(HelloRefused::Duplicate),
+            _ if node == own => Err(HelloRejection::Duplicate),
             (Some(ours), Some(theirs)) if ours.cluster != theirs => {
-                Err(HelloRefused::Cluster(theirs))
+                Err(HelloRejection::Cluster(theirs))
             }
-            _ if !self.accepts_settings_of(hello) => Err(HelloRefused::Settings(Vec::new())),
+            _ if !self.accepts_settings_of(hello) => Err(HelloRejection::Settings(Vec::new())),
             // A peer with a newer record may have joined. A peer with the same record has left, but
             // may still have to hand over writes that it accepted before it knew.
             (Some(ours), _)
                 if ours.member(node).is_none() && !hello.joins && hello.record < ours.version =>
             {
-                Err(HelloRefused::Stranger)
+                Err(HelloRejection::Stranger)
             }
             _ => Ok(()),
         }
@@ -232,7 +232,7 @@ impl Node {
     pub(super) fn refuse_older_peers(&mut self) {
         let Some(level) = self.turn.placement.record().map(|record| record.level) else { return };
         for (node, protocol) in self.turn.peers.forget_older(level.protocol()) {
-            let reason = HelloRefused::Level(protocol, level).to_string();
+            let reason = HelloRejection::Level(protocol, level).to_string();
             self.turn.effects.push(Effect::Disconnect(node, reason));
             self.on_peer_down(node);
         }

@@ -10,13 +10,13 @@ use moim_core::ring::Ring;
 use moim_storage::{Family, Write};
 
 use super::Node;
-use crate::api::{Effect, Why};
+use crate::api::{Effect, ReplicaError};
 use crate::keyspace;
 use crate::membership::{Change, Record};
 use crate::message::{Message, Vote};
 use crate::options::Mutation;
-use crate::placement::Moved;
-use crate::ring_change::{RingChange, Unfinished};
+use crate::placement::OwnershipChange;
+use crate::ring_change::{PendingWork, RingChange};
 use crate::turn::KeptRecord;
 use crate::wire;
 
@@ -77,7 +77,7 @@ impl Node {
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);
-        let Moved { gained, dropped } = self.turn.placement.set_record(record.clone());
+        let OwnershipChange { gained, dropped } = self.turn.placement.set_record(record.clone());
         self.turn.forget_prefetched();
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
@@ -168,8 +168,12 @@ impl Node {
         self.compare_records(from);
         // The coordinator restarts reads and writes under the later record.
         let refusal = match message {
-            Message::Keys { op, .. } => Message::KeysReply { op, result: Err(Why::NotReady) },
-            Message::Count { op, .. } => Message::CountReply { op, result: Err(Why::NotReady) },
+            Message::Keys { op, .. } => {
+                Message::KeysReply { op, result: Err(ReplicaError::NotReady) }
+            }
+            Message::Count { op, .. } => {
+                Message::CountReply { op, result: Err(ReplicaError::NotReady) }
+            }
             _ => return None,
         };
         self.turn.send_plain(from, refusal);
@@ -227,7 +231,7 @@ impl Node {
         let oldest = [self.coordinator.oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| self.coordinator.has_updates_of(id));
         let queued = queued.copied().collect();
-        let unfinished = Unfinished { oldest: oldest.into_iter().flatten().min(), queued, owed };
+        let unfinished = PendingWork { oldest: oldest.into_iter().flatten().min(), queued, owed };
         self.ring_change.check_switches(&unfinished, &mut self.turn);
     }
 

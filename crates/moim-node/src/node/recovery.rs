@@ -6,7 +6,7 @@ use moim_core::NodeId;
 use super::Node;
 use crate::api::Effect;
 use crate::membership::{
-    Hello, HelloRefused, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
+    Hello, HelloRejection, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
 };
 use crate::message::Message;
 use crate::recovery::{RecoveryMessage, RecoveryOutcome, RemovalView};
@@ -54,7 +54,7 @@ impl Node {
     }
 
     /// Refuses a peer that a recovery has separated from this node.
-    pub(super) fn check_lineage(&self, hello: &Hello) -> Result<(), HelloRefused> {
+    pub(super) fn check_lineage(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let Some(ours) = self.turn.placement.record() else { return Ok(()) };
         let node = hello.info.member.node;
         if hello.cluster.is_some_and(|theirs| theirs != ours.cluster) {
@@ -63,9 +63,9 @@ impl Node {
         let is_from_before =
             hello.cluster.is_some() && recoveries(hello.record) < recoveries(ours.version);
         if are_recovered_apart(ours.version, hello.record) {
-            Err(HelloRefused::RecoveredApart)
+            Err(HelloRejection::RecoveredApart)
         } else if ours.is_fenced(node) || (is_from_before && ours.excludes(node)) {
-            Err(HelloRefused::Fenced)
+            Err(HelloRejection::Fenced)
         } else {
             Ok(())
         }
@@ -77,7 +77,7 @@ impl Node {
         let Some(record) = self.turn.record().filter(has_fenced).cloned() else { return };
         for node in self.turn.peers.connected().into_iter().filter(|&it| record.is_fenced(it)) {
             self.turn.send_plain(node, Message::Record(Box::new(record.clone())));
-            self.turn.effects.push(Effect::Disconnect(node, HelloRefused::Fenced.to_string()));
+            self.turn.effects.push(Effect::Disconnect(node, HelloRejection::Fenced.to_string()));
             self.on_peer_down(node);
         }
         // A lost member that ran release 1 must not keep the survivors from ending the ring

@@ -19,7 +19,7 @@ use moim_storage::{Family, Write};
 use super::Node;
 use crate::api::Effect;
 use crate::keyspace;
-use crate::membership::{Difference, Hello, HelloRefused, SETTINGS_SINCE, Settings};
+use crate::membership::{Difference, Hello, HelloRejection, SETTINGS_SINCE, Settings};
 use crate::message::Message;
 use crate::placement::Placement;
 
@@ -104,7 +104,7 @@ impl Node {
             self.adopt_settings(theirs.with_local_values(&ours.namespaces));
             self.turn.effects.push(Effect::Learned(Box::new(theirs)));
         } else if !differences.is_empty() {
-            let reason = HelloRefused::Settings(differences).to_string();
+            let reason = HelloRejection::Settings(differences).to_string();
             self.turn.effects.push(Effect::Disconnect(from, reason));
             self.on_peer_down(from);
             self.peer_settings.unverified.insert(from);

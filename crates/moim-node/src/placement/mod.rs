@@ -21,15 +21,15 @@ use moim_core::ring::{Copies, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use smallvec::SmallVec;
 
-use self::moved::{Held, have_moved, moved};
+use self::moved::{Ownership, have_moved, moved};
 use self::owner_table::OwnerTable;
 use crate::keyspace;
 use crate::membership::{MemberInfo, Record};
-use crate::namespace::{Agreed, Namespace, Namespaces};
+use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
 use crate::owners::{Centres, OwnerSets, Owners, nearest_first};
 use crate::target::Target;
 
-pub(crate) use self::moved::Moved;
+pub(crate) use self::moved::OwnershipChange;
 
 /// The ring and the namespaces, as this node knows them.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Placement {
 
     /// Switches to a newer record. Returns the partitions that this node gains and the trees that
     /// it loses.
-    pub(crate) fn set_record(&mut self, record: Record) -> Moved {
+    pub(crate) fn set_record(&mut self, record: Record) -> OwnershipChange {
         assert!(record.version > self.version(), "the record version must increase");
         let version = record.version;
         let namespaces = self.configured.in_record(&record);
@@ -87,8 +87,8 @@ impl Placement {
         let factors = self.namespaces.factors().into_iter();
         let tables = factors.map(|factors| OwnerTable::new(self.own, record, factors)).collect();
         let tables_before = std::mem::replace(&mut self.tables, tables);
-        let held = Held { namespaces: &namespaces_before, tables: &tables_before };
-        let now = Held { namespaces: &self.namespaces, tables: &self.tables };
+        let held = Ownership { namespaces: &namespaces_before, tables: &tables_before };
+        let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
         let all = || record.ring.partitions().all();
         let since = match before {
@@ -163,8 +163,8 @@ impl Placement {
     pub(crate) fn deleted(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         let agreed = self.record.iter().flat_map(|record| &record.namespaces);
         agreed.filter_map(|(&id, one)| match one {
-            Agreed::Deleted(since) => Some((id, *since)),
-            Agreed::Defined(_) => None,
+            NamespaceEntry::Deleted(since) => Some((id, *since)),
+            NamespaceEntry::Defined(_) => None,
         })
     }
 
@@ -202,7 +202,7 @@ impl Placement {
     /// another partition.
     pub(crate) fn is_abandoned(&self, place: Place) -> bool {
         let agreed = self.record().and_then(|record| record.namespaces.get(&place.namespace));
-        matches!(agreed, Some(Agreed::Deleted(_))) || !self.may_hold_keys(place)
+        matches!(agreed, Some(NamespaceEntry::Deleted(_))) || !self.may_hold_keys(place)
     }
 
     /// Whether keys of the namespace can lie in the partition.

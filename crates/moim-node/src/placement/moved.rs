@@ -16,7 +16,7 @@ use crate::namespace::{Namespace, Namespaces};
 
 /// The data that this node gains and loses with a newer record.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Moved {
+pub(crate) struct OwnershipChange {
     /// The partitions in which this node now owns data that other nodes held before. A new
     /// namespace does not count, because no node held it.
     pub(crate) gained: BTreeSet<Partition>,
@@ -25,12 +25,12 @@ pub(crate) struct Moved {
 }
 
 /// The owners in each namespace, according to one version of the record.
-pub(super) struct Held<'placement> {
+pub(super) struct Ownership<'placement> {
     pub(super) namespaces: &'placement Namespaces,
     pub(super) tables: &'placement [OwnerTable],
 }
 
-impl<'placement> Held<'placement> {
+impl<'placement> Ownership<'placement> {
     /// Whether each namespace has owners.
     pub(super) fn is_whole(&self) -> bool {
         self.namespaces.every().all(|namespace| self.table(namespace).is_some())
@@ -47,8 +47,8 @@ impl<'placement> Held<'placement> {
 pub(super) fn have_moved<'held>(
     own: NodeId,
     before: &Record,
-    held: &Held<'held>,
-    now: &Held<'held>,
+    held: &Ownership<'held>,
+    now: &Ownership<'held>,
 ) -> impl Fn(Partition) -> bool + use<'held> {
     let is_placed_otherwise = |policy: &Namespace| {
         let now = now.namespaces.get(policy.id());
@@ -72,9 +72,9 @@ pub(super) fn have_moved<'held>(
 /// Compares a node's ownership of these partitions before and after a change.
 pub(super) fn moved(
     own: NodeId,
-    (before, now): (&Held<'_>, &Held<'_>),
+    (before, now): (&Ownership<'_>, &Ownership<'_>),
     partitions: impl Iterator<Item = Partition>,
-) -> Moved {
+) -> OwnershipChange {
     // Most namespaces have the same owners, so handle them together.
     let mut alike: BTreeMap<_, (_, Vec<NamespaceId>)> = BTreeMap::new();
     let made = now.namespaces.every().filter(|&id| before.namespaces.get(id).is_none());
@@ -98,7 +98,7 @@ pub(super) fn moved(
             }
         }
     }
-    Moved { gained: gained.into_iter().collect(), dropped: dropped.into_iter().collect() }
+    OwnershipChange { gained: gained.into_iter().collect(), dropped: dropped.into_iter().collect() }
 }
 
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
     use crate::membership::MemberInfo;
-    use crate::namespace::Agreed;
+    use crate::namespace::NamespaceEntry;
     use crate::placement::Placement;
 
     fn info(node: u64) -> MemberInfo {
@@ -144,9 +144,9 @@ mod tests {
         let moving =
             Record { version: 2, next: Some(grown.clone()), members: infos, ..first.clone() };
         let moved = Record { version: 3, ring: grown, next: None, ..moving.clone() };
-        let made = Agreed::Defined(few);
+        let made = NamespaceEntry::Defined(few);
         let made = Record { version: 4, namespaces: [(id, made)].into(), ..moved.clone() };
-        let gone = [(id, Agreed::Deleted(5))].into();
+        let gone = [(id, NamespaceEntry::Deleted(5))].into();
         let gone = Record { version: 5, namespaces: gone, ..made.clone() };
         // Check an existing node and a joining node.
         for (own, takes, brings) in [(1, 2, 0), (5, 0, 1)] {
@@ -155,7 +155,7 @@ mod tests {
             let mut changes = (0, 0);
             for record in [&moving, &moved, &made, &gone] {
                 let (before, named) = (held(&placement), placement.namespaces().clone());
-                let Moved { gained, dropped } = placement.set_record(record.clone());
+                let OwnershipChange { gained, dropped } = placement.set_record(record.clone());
                 let after = held(&placement);
                 let others_had = |place: &&Place| named.get(place.namespace).is_some();
                 let came = after.difference(&before).filter(others_had);

@@ -10,13 +10,13 @@ use moim_core::object::{Content, Header, Object, Reclaim};
 use super::Replica;
 use crate::namespace::Namespace;
 use crate::options::Mutation;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
 
 /// What may be removed from a stored object.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Forget {
+pub(super) enum ForgetAction {
     /// Nothing.
     Keep,
     /// The whole object, including its key.
@@ -43,7 +43,7 @@ impl ForgetRules {
     /// An older version expires at most `max_ttl_ms` after this object's timestamp, because
     /// deadlines are capped to that and a timestamp is never behind the clock that capped the
     /// deadline.
-    pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> Forget {
+    pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> ForgetAction {
         let gone = object.version_headers().all(|version| match version.content {
             Content::Deleted | Content::Dropped => true,
             Content::Value(()) => self.has_passed(Slice::of(&version)),
@@ -52,13 +52,17 @@ impl ForgetRules {
             let written = object.written();
             let outlived = max_ttl_ms
                 .is_some_and(|ttl_ms| self.is_past(written.millis().saturating_add(ttl_ms)));
-            return if written <= self.stable || outlived { Forget::Whole } else { Forget::Keep };
+            return if written <= self.stable || outlived {
+                ForgetAction::Whole
+            } else {
+                ForgetAction::Keep
+            };
         }
         match object {
             Header::Siblings(siblings) if siblings.context().len() > self.clock_pairs_max => {
-                Forget::Pairs
+                ForgetAction::Pairs
             }
-            _ => Forget::Keep,
+            _ => ForgetAction::Keep,
         }
     }
 
@@ -101,13 +105,18 @@ impl Replica {
     }
 
     /// Removes or prunes a key's object if that is safe.
-    pub(crate) fn forget(&mut self, target: &Target, stored: Option<Stored>, turn: &mut Turn) {
+    pub(crate) fn forget(
+        &mut self,
+        target: &Target,
+        stored: Option<StoredObject>,
+        turn: &mut Turn,
+    ) {
         let Some(stored) = stored else { return };
         let policy = turn.placement.policy(target.namespace);
         let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
         match Self::moment(target, turn).judge(&stored.header, max_ttl_ms) {
-            Forget::Keep => {}
-            Forget::Whole => {
+            ForgetAction::Keep => {}
+            ForgetAction::Whole => {
                 let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
                 assert!(is_dead, "a live value was about to be forgotten");
                 turn.stats.forgotten += 1;
@@ -116,7 +125,7 @@ impl Replica {
                 }
                 turn.store.remove(&target.data_key);
             }
-            Forget::Pairs => {
+            ForgetAction::Pairs => {
                 let mut pruned = stored.clone();
                 self.prune(target, &mut pruned, turn);
                 if pruned.header.digest() != stored.header.digest() {
@@ -129,7 +138,7 @@ impl Replica {
     /// Prunes an object's vector clock as far as is safe, and counts clocks that stay above the
     /// limit. Expired values that compaction could reclaim are reclaimed here too, because a cached
     /// value would otherwise keep its pair alive.
-    pub(crate) fn prune(&mut self, target: &Target, stored: &mut Stored, turn: &mut Turn) {
+    pub(crate) fn prune(&mut self, target: &Target, stored: &mut StoredObject, turn: &mut Turn) {
         let pairs_max = turn.options.clock_pairs_max;
         let Header::Siblings(siblings) = &stored.header else { return };
         if siblings.context().len() <= pairs_max {
@@ -147,7 +156,7 @@ impl Replica {
         }
         if gone > 0 {
             self.epochs.forget(&target.data_key);
-            *stored = Stored::new(Object::Siblings(small));
+            *stored = StoredObject::new(Object::Siblings(small));
         }
     }
 }
@@ -185,23 +194,23 @@ mod tests {
 
     #[test]
     fn a_tombstone_is_removed_only_once_it_is_stable() {
-        assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), None), Forget::Keep);
-        assert_eq!(moment(100, 101).judge(&tombstone(100), None), Forget::Whole);
+        assert_eq!(moment(99, 1_000_000).judge(&tombstone(100), None), ForgetAction::Keep);
+        assert_eq!(moment(100, 101).judge(&tombstone(100), None), ForgetAction::Whole);
     }
 
     #[test]
     fn a_live_value_is_never_removed() {
         let forever = Header::Lww(version(100, 0));
-        assert_eq!(moment(1_000, 1_000).judge(&forever, Some(10)), Forget::Keep);
+        assert_eq!(moment(1_000, 1_000).judge(&forever, Some(10)), ForgetAction::Keep);
         let later = Header::Lww(version(100, 2_000));
-        assert_eq!(moment(1_000, 1_000).judge(&later, Some(10)), Forget::Keep);
+        assert_eq!(moment(1_000, 1_000).judge(&later, Some(10)), ForgetAction::Keep);
     }
 
     #[test]
     fn a_maximum_ttl_bounds_how_long_tombstones_are_kept() {
         let bounded = |wall_ms| moment(0, wall_ms).judge(&tombstone(100), Some(1_000));
-        assert_eq!(bounded(1_100 + 2 * ERROR_MS - 1), Forget::Keep);
-        assert_eq!(bounded(1_100 + 2 * ERROR_MS), Forget::Whole);
+        assert_eq!(bounded(1_100 + 2 * ERROR_MS - 1), ForgetAction::Keep);
+        assert_eq!(bounded(1_100 + 2 * ERROR_MS), ForgetAction::Whole);
     }
 
     /// A replica that was away may hold an older version with a longer TTL, so the header of the
@@ -209,8 +218,8 @@ mod tests {
     #[test]
     fn a_header_outlives_its_value_unless_it_is_stable() {
         let brief = Header::Lww(version(100, 200));
-        assert_eq!(moment(99, 100_000).judge(&brief, None), Forget::Keep);
-        assert_eq!(moment(100, 100_000).judge(&brief, None), Forget::Whole);
-        assert_eq!(moment(99, 100_000).judge(&brief, Some(1_000_000)), Forget::Keep);
+        assert_eq!(moment(99, 100_000).judge(&brief, None), ForgetAction::Keep);
+        assert_eq!(moment(100, 100_000).judge(&brief, None), ForgetAction::Whole);
+        assert_eq!(moment(99, 100_000).judge(&brief, Some(1_000_000)), ForgetAction::Keep);
     }
 }

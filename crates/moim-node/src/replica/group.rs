@@ -14,9 +14,9 @@ use moim_core::clock::Hlc;
 use moim_core::object::Header;
 
 use super::{HintRequest, Replica, Work};
-use crate::api::{BatchId, Why};
+use crate::api::{BatchId, ReplicaError};
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::{NOTHING, NewSibling, Purpose, Turn};
 
@@ -47,7 +47,7 @@ struct Group {
 #[derive(Debug)]
 enum Writes {
     /// Objects that a coordinator has sent.
-    Sent { from: NodeId, fallback_for: Option<NodeId>, objects: Vec<(OpId, Target, Stored)> },
+    Sent { from: NodeId, fallback_for: Option<NodeId>, objects: Vec<(OpId, Target, StoredObject)> },
     /// Sibling versions that this node's coordinator has asked to create.
     Wanted(Vec<NewSibling>),
 }
@@ -108,7 +108,7 @@ impl Replica {
         (group, write): (&WriteGroup, &GroupedWrite),
         bytes: usize,
         turn: &mut Turn,
-    ) -> Result<(OpId, Target, Stored), WriteResult> {
+    ) -> Result<(OpId, Target, StoredObject), WriteResult> {
         let GroupedWrite { op, key, object } = write.clone();
         let namespace = group.namespace;
         // A copy, so that a small value in the cache does not keep the whole message in memory.
@@ -152,7 +152,7 @@ impl Replica {
             if let Some(Writes::Wanted(wanted)) = self.remove_group(number, turn) {
                 for write in wanted {
                     let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
-                    Self::not_made(&write, Why::NoAnswer(waited_ms), turn);
+                    Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
                 }
             }
             return;
@@ -205,7 +205,7 @@ impl Replica {
     }
 
     /// Rejects a group because one of its keys could not be read.
-    pub(super) fn refuse_group(&mut self, number: u64, why: &Why, turn: &mut Turn) {
+    pub(super) fn refuse_group(&mut self, number: u64, why: &ReplicaError, turn: &mut Turn) {
         match self.remove_group(number, turn) {
             Some(Writes::Sent { from, objects, .. }) => {
                 let refused = |(op, ..): &(OpId, _, _)| (*op, WriteResult::Refused(why.clone()));

@@ -2,14 +2,14 @@
 //! stored, superseded or rejected.
 
 use moim_core::NodeId;
-use moim_core::object::{Header, Joined, Version};
+use moim_core::object::{Header, JoinResult, Version};
 
 use super::Replica;
 use super::refusal::Admission;
-use crate::api::{BatchId, Why};
+use crate::api::{BatchId, ReplicaError};
 use crate::message::{LONG_HELD, WriteResult};
 use crate::options::Mutation;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::NOTHING;
 use crate::turn::Turn;
@@ -21,7 +21,7 @@ impl Replica {
         &mut self,
         (target, fallback_for): (Target, Option<NodeId>),
         (held, batch): (Option<&Header>, BatchId),
-        mut incoming: Stored,
+        mut incoming: StoredObject,
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
         turn.clock.observe(incoming.header.written());
@@ -31,15 +31,17 @@ impl Replica {
             Admission::Refuse(why) => return (WriteResult::Refused(why), batch),
         }
         let mut stored = match Self::joined(held, &incoming.header, turn) {
-            Ok(Joined::Incoming) => {
+            Ok(JoinResult::Incoming) => {
                 self.remember(&target, &incoming.header, held, turn);
                 incoming
             }
-            Ok(Joined::Merged(both)) => match Stored::readable(&both) {
+            Ok(JoinResult::Merged(both)) => match StoredObject::readable(&both) {
                 Some(both) => both,
-                None => return (WriteResult::Refused(Why::TooLarge), NOTHING),
+                None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
             },
-            Ok(Joined::Unchanged) => return (self.unchanged(held, &incoming.header, turn), batch),
+            Ok(JoinResult::Unchanged) => {
+                return (self.unchanged(held, &incoming.header, turn), batch);
+            }
             Err(why) => return (WriteResult::Refused(why), NOTHING),
         };
         self.prune(&target, &mut stored, turn);
@@ -50,7 +52,7 @@ impl Replica {
     pub(crate) fn keep(
         &mut self,
         target: Target,
-        stored: Stored,
+        stored: StoredObject,
         fallback_for: Option<NodeId>,
         turn: &mut Turn,
     ) -> BatchId {
@@ -63,15 +65,23 @@ impl Replica {
         turn.store.put(target.data_key, stored)
     }
 
-    fn joined(held: Option<&Header>, incoming: &Header, turn: &Turn) -> Result<Joined, Why> {
-        let Some(held) = held else { return Ok(Joined::Incoming) };
-        let joined = held.join(incoming).map_err(|_differ| Why::Namespace)?;
+    fn joined(
+        held: Option<&Header>,
+        incoming: &Header,
+        turn: &Turn,
+    ) -> Result<JoinResult, ReplicaError> {
+        let Some(held) = held else { return Ok(JoinResult::Incoming) };
+        let joined = held.join(incoming).map_err(|_differ| ReplicaError::Namespace)?;
         Ok(match joined {
-            Joined::Merged(both)
+            JoinResult::Merged(both)
                 if turn.options.mutation == Some(Mutation::DropConcurrentSibling) =>
             {
                 // The deliberate bug keeps only one of two concurrent histories.
-                if held.written() >= both.written() { Joined::Unchanged } else { Joined::Incoming }
+                if held.written() >= both.written() {
+                    JoinResult::Unchanged
+                } else {
+                    JoinResult::Incoming
+                }
             }
             joined => joined,
         })

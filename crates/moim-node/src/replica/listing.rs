@@ -10,7 +10,7 @@ use moim_core::object::Object;
 use moim_core::ring::Partition;
 
 use super::Replica;
-use crate::api::{ListedPage, ReadId, Why};
+use crate::api::{ListedPage, ReadId, ReplicaError};
 use crate::exchange::last_whole_hash;
 use crate::keyspace;
 use crate::message::{KeyEntries, Message, ValueSums, clamp_limit};
@@ -36,11 +36,11 @@ impl Replica {
             return;
         }
         let refusal = match () {
-            () if turn.halted.is_some() => Some(Why::Disk),
+            () if turn.halted.is_some() => Some(ReplicaError::Disk),
             () if turn.placement.record().is_none() || !turn.copies.is_filled(partition) => {
-                Some(Why::NotReady)
+                Some(ReplicaError::NotReady)
             }
-            () if !turn.may_list() => Some(Why::Overloaded),
+            () if !turn.may_list() => Some(ReplicaError::Overloaded),
             () => None,
         };
         if let Some(why) = refusal {
@@ -65,8 +65,9 @@ impl Replica {
             return true;
         }
         let page = std::mem::replace(page, Ok(ListedPage::default()));
-        let result =
-            page.map(|page| Self::key_entries(page, turn)).map_err(|_unreadable| Why::Disk);
+        let result = page
+            .map(|page| Self::key_entries(page, turn))
+            .map_err(|_unreadable| ReplicaError::Disk);
         turn.send_plain(asker.node, Message::KeysReply { op: asker.op, result });
         true
     }
@@ -92,8 +93,10 @@ impl Replica {
     /// Handles a coordinator's request for the number of values.
     pub(crate) fn on_count(asker: Asker, namespace: NamespaceId, from: Partition, turn: &mut Turn) {
         let result = match () {
-            () if turn.halted.is_some() => Err(Why::Disk),
-            () if turn.placement.record().is_none() || !turn.copies.has_all() => Err(Why::NotReady),
+            () if turn.halted.is_some() => Err(ReplicaError::Disk),
+            () if turn.placement.record().is_none() || !turn.copies.has_all() => {
+                Err(ReplicaError::NotReady)
+            }
             () => Ok(Self::value_sums(namespace, from, turn)),
         };
         let reveals = turn.store.last_batch();

@@ -18,7 +18,7 @@ use crate::api::ReadId;
 type Map = std::collections::HashMap<Bytes, Load, FixedState>;
 
 /// The work that is waiting for one key. It is rarely more than one item.
-pub(crate) type Waiting = SmallVec<[Work; 1]>;
+pub(crate) type WaitingWork = SmallVec<[Work; 1]>;
 
 /// The disk reads in progress, and the work waiting for each.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct Loads {
 /// A key that is being read.
 #[derive(Debug, Default)]
 struct Load {
-    waiting: Waiting,
+    waiting: WaitingWork,
     /// Whether the storage engine had to go to the disk.
     from_disk: bool,
 }
@@ -68,7 +68,7 @@ impl Loads {
         );
         self.waiting += 1;
         self.reads.insert(id, (key.clone(), now));
-        let load = Load { waiting: Waiting::from([work]), from_disk: false };
+        let load = Load { waiting: WaitingWork::from([work]), from_disk: false };
         let replaced = self.by_key.insert(key, load);
         assert!(replaced.is_none(), "the key was already being read");
     }
@@ -98,7 +98,7 @@ impl Loads {
     }
 
     /// Ends a read. Returns its key and the work that was waiting for it.
-    pub(super) fn end(&mut self, id: ReadId) -> Option<(Bytes, Waiting)> {
+    pub(super) fn end(&mut self, id: ReadId) -> Option<(Bytes, WaitingWork)> {
         let (key, _) = self.reads.remove(&id)?;
         let Load { mut waiting, from_disk } = self.by_key.remove(&key).unwrap_or_default();
         self.waiting -= waiting.len();

@@ -42,20 +42,20 @@ use moim_core::{NamespaceId, NodeId};
 pub(crate) use handoff::HintRequest;
 
 use crate::admitted::OwnWrite;
-use crate::api::{BatchId, DiskRoom, Effect, ReadId, Why};
+use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
-use crate::message::{Message, OpId, ReadResult, Want, WriteBack, WriteResult};
+use crate::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
-use crate::store::Looked;
-use crate::stored::Stored;
+use crate::store::CacheLookup;
+use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
 use crate::turn::{NOTHING, NewSibling, Purpose};
 use epochs::Epochs;
 use group::Groups;
-use handoff::{HintTransfer, Ledger, Sent, WriteRetries};
+use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
 use leftovers::Leftovers;
-use loads::{Loads, Waiting};
+use loads::{Loads, WaitingWork};
 use moim_storage::Family;
 use recent::RecentVersions;
 use removal::Removal;
@@ -73,7 +73,7 @@ pub(crate) struct Replica {
     /// The hand-over, if this node was removed while it may have held the only copy of some data.
     removal: Option<Box<Removal>>,
     /// The hints and write retries that are in flight.
-    sent: BTreeMap<OpId, Sent>,
+    sent: BTreeMap<OpId, Delivery>,
     /// The key listings that are being read, each with its requester.
     listings: BTreeMap<ReadId, Asker>,
 }
@@ -82,7 +82,7 @@ pub(crate) struct Replica {
 #[derive(Debug)]
 pub(crate) enum LoadResult {
     /// The object, or `None` if the key does not exist.
-    Read(Option<Stored>),
+    Read(Option<StoredObject>),
     /// The read failed, or the object could not be decoded.
     Unreadable,
 }
@@ -91,15 +91,15 @@ pub(crate) enum LoadResult {
 #[derive(Debug)]
 pub(crate) enum Work {
     /// Join a coordinator's write into the copy. A node that is not an owner acts as a fallback.
-    Join { asker: Asker, target: Target, incoming: Stored, fallback_for: Option<NodeId> },
+    Join { asker: Asker, target: Target, incoming: StoredObject, fallback_for: Option<NodeId> },
     /// Answer a write that the disk has no room for: it counts as stored if the copy has this digest.
     Confirm { asker: Asker, target: Target, digest: u128 },
     /// Join an object from anti-entropy into the copy, and return the result if the copy had more.
-    Merge { asker: Asker, target: Target, incoming: Stored },
+    Merge { asker: Asker, target: Target, incoming: StoredObject },
     /// Tell a group of writes that this key's header is in memory.
     GroupKey { number: u64, target: Target },
     /// Send the copy, or its digest, to `asker`.
-    Read { asker: Asker, target: Target, want: Want, is_use: bool, from_disk: bool },
+    Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
     /// Create a new sibling version.
     MakeSibling(Box<NewSibling>),
     /// Send a hinted object to an owner.
@@ -139,7 +139,7 @@ impl Work {
             Self::Join { .. }
                 | Self::Confirm { .. }
                 | Self::GroupKey { .. }
-                | Self::Read { want: Want::Digest, .. }
+                | Self::Read { want: ReadPart::Digest, .. }
         )
     }
 
@@ -233,8 +233,8 @@ impl Replica {
             Ok((target, incoming)) => {
                 self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
             }
-            Err(Why::DiskFull)
-                if let Some(Ok(incoming)) = kept.clone().map(Stored::decode)
+            Err(ReplicaError::DiskFull)
+                if let Some(Ok(incoming)) = kept.clone().map(StoredObject::decode)
                     && let Ok(target) = Self::local_target(at.0, at.1, turn) =>
             {
                 self.confirm(asker, target, &incoming.header, turn);
@@ -249,7 +249,7 @@ impl Replica {
         if turn.copies.is_filled(target.partition) {
             self.work(Work::Confirm { asker, target, digest: incoming.digest() }, turn);
         } else {
-            Self::refuse_write(asker, Why::DiskFull, turn);
+            Self::refuse_write(asker, ReplicaError::DiskFull, turn);
         }
     }
 
@@ -261,7 +261,7 @@ impl Replica {
         object: Bytes,
         purpose: Purpose,
         turn: &mut Turn,
-    ) -> Result<(Target, Stored), Why> {
+    ) -> Result<(Target, StoredObject), ReplicaError> {
         let target = Self::local_target(namespace, key, turn)?;
         Ok((target, Self::admit_object(asker.until_mono_ms, namespace, object, purpose, turn)?))
     }
@@ -271,14 +271,16 @@ impl Replica {
     pub(crate) fn on_own_write(&mut self, asker: Asker, own: OwnWrite, turn: &mut Turn) {
         match Self::check_own(asker.until_mono_ms, &own, turn) {
             Ok(()) => {}
-            Err(Why::DiskFull) => return self.confirm(asker, own.target, &own.stored.header, turn),
+            Err(ReplicaError::DiskFull) => {
+                return self.confirm(asker, own.target, &own.stored.header, turn);
+            }
             Err(why) => return Self::refuse_write(asker, why, turn),
         }
         let OwnWrite { target, stored: incoming, .. } = own;
         self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
     }
 
-    fn check_own(until_mono_ms: u64, own: &OwnWrite, turn: &mut Turn) -> Result<(), Why> {
+    fn check_own(until_mono_ms: u64, own: &OwnWrite, turn: &mut Turn) -> Result<(), ReplicaError> {
         Self::check_served(&own.target, turn)?;
         if !own.is_admitted {
             Self::check_behind(until_mono_ms, turn)?;
@@ -308,12 +310,14 @@ impl Replica {
         &mut self,
         asker: Asker,
         (namespace, key): (NamespaceId, &[u8]),
-        want: (Want, bool),
+        want: (ReadPart, bool),
         turn: &mut Turn,
     ) {
         let target = match want.0 {
-            Want::Hinted => Self::hinted_target(namespace, key, turn),
-            Want::Object | Want::Digest | Want::Idle => Self::local_target(namespace, key, turn),
+            ReadPart::Hinted => Self::hinted_target(namespace, key, turn),
+            ReadPart::Object | ReadPart::Digest | ReadPart::Idle => {
+                Self::local_target(namespace, key, turn)
+            }
         };
         self.read(asker, target, want, turn);
     }
@@ -323,7 +327,7 @@ impl Replica {
         &mut self,
         asker: Asker,
         target: Target,
-        want: (Want, bool),
+        want: (ReadPart, bool),
         turn: &mut Turn,
     ) {
         let target = Self::check_served(&target, turn).map(|()| target);
@@ -333,15 +337,15 @@ impl Replica {
     fn read(
         &mut self,
         asker: Asker,
-        target: Result<Target, Why>,
-        (want, is_use): (Want, bool),
+        target: Result<Target, ReplicaError>,
+        (want, is_use): (ReadPart, bool),
         turn: &mut Turn,
     ) {
         match target {
             Ok(target) if !turn.copies.is_filled(target.partition) => {
-                Self::refuse_read(asker, Why::NotReady, turn);
+                Self::refuse_read(asker, ReplicaError::NotReady, turn);
             }
-            Ok(target) if want == Want::Idle => {
+            Ok(target) if want == ReadPart::Idle => {
                 let seconds = turn.store.unread_s(&target.data_key, turn.uptime_ms());
                 Self::reply_read(asker, ReadResult::Idle { seconds }, (false, NOTHING), turn);
             }
@@ -354,7 +358,7 @@ impl Replica {
 
     fn answer_exchange(
         asker: Asker,
-        result: Result<Answer, Why>,
+        result: Result<Answer, ReplicaError>,
         reveals: BatchId,
         turn: &mut Turn,
     ) {
@@ -375,13 +379,14 @@ impl Replica {
             {
                 return self.run_on_header(work, held.as_ref(), batch, turn);
             }
-            if let Looked::Ready(stored, batch) = turn.store.look(work.data_key(), &mut turn.stats)
+            if let CacheLookup::Ready(stored, batch) =
+                turn.store.look(work.data_key(), &mut turn.stats)
             {
                 return self.run(work, stored, batch, turn);
             }
         }
         if self.loads.waiting() >= turn.options.reads_waiting_max {
-            self.refuse(work, Why::Overloaded, turn);
+            self.refuse(work, ReplicaError::Overloaded, turn);
         } else {
             self.begin_load(work, turn);
         }
@@ -418,7 +423,7 @@ impl Replica {
         id: ReadId,
         found: LoadResult,
         turn: &mut Turn,
-    ) -> Option<(Bytes, Waiting)> {
+    ) -> Option<(Bytes, WaitingWork)> {
         let is_outdated = self.loads.is_outdated(id);
         let (key, waiting) = self.loads.end(id)?;
         if let LoadResult::Read(stored) = found {
@@ -435,15 +440,15 @@ impl Replica {
         turn.stats.expired += 1;
         if let Work::MakeSibling(write) = work {
             let waited_ms = write.admitted.waited_ms(turn.now.mono_ms);
-            Self::not_made(&write, Why::NoAnswer(waited_ms), turn);
+            Self::not_made(&write, ReplicaError::NoAnswer(waited_ms), turn);
         }
     }
 
     /// Rejects work whose key could not be read.
-    pub(crate) fn refuse(&mut self, work: Work, why: Why, turn: &mut Turn) {
+    pub(crate) fn refuse(&mut self, work: Work, why: ReplicaError, turn: &mut Turn) {
         match work {
             Work::Join { asker, .. } => Self::refuse_write(asker, why, turn),
-            Work::Confirm { asker, .. } => Self::refuse_write(asker, Why::DiskFull, turn),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
             Work::GroupKey { number, .. } => self.refuse_group(number, &why, turn),
@@ -485,7 +490,7 @@ impl Replica {
                 let result = WriteResult::Stored;
                 turn.send(asker.node, batch, Message::WriteReply { op: asker.op, result });
             }
-            Work::Confirm { asker, .. } => Self::refuse_write(asker, Why::DiskFull, turn),
+            Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::GroupKey { number, .. } => self.on_group_key(number, turn),
             work => unreachable!("the work needs more than a header: {work:?}"),
         }
@@ -497,7 +502,7 @@ impl Replica {
         &mut self,
         (target, fallback_for): (Target, Option<NodeId>),
         held: (Option<&Header>, BatchId),
-        incoming: Stored,
+        incoming: StoredObject,
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
         let is_filled = turn.copies.is_filled(target.partition);
@@ -509,20 +514,20 @@ impl Replica {
             // The write is stored, but this replica cannot tell yet whether another version
             // supersedes it.
             (WriteResult::Stored | WriteResult::Superseded { .. }, reveals) if !is_filled => {
-                (WriteResult::Refused(Why::NotReady), reveals)
+                (WriteResult::Refused(ReplicaError::NotReady), reveals)
             }
             joined => joined,
         }
     }
 
-    fn run(&mut self, work: Work, stored: Option<Stored>, batch: BatchId, turn: &mut Turn) {
+    fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, turn: &mut Turn) {
         let stored = self.unless_left_over(stored, work.data_key(), turn);
         let held = stored.as_ref().map(|stored| &stored.header);
         match work {
             Work::Join { .. }
             | Work::Confirm { .. }
             | Work::GroupKey { .. }
-            | Work::Read { want: Want::Digest, .. } => {
+            | Work::Read { want: ReadPart::Digest, .. } => {
                 self.run_on_header(work, held, batch, turn);
             }
             Work::Merge { asker, target, incoming } => {
@@ -531,12 +536,12 @@ impl Replica {
                 let answer = match result {
                     // Return the object without its values, so that the sender's join removes them
                     // too.
-                    WriteResult::Refused(Why::Forgotten) => {
+                    WriteResult::Refused(ReplicaError::Forgotten) => {
                         Ok(Answer::Object(Some(came.emptied().encode())))
                     }
                     // With this error the exchange continues with other keys, but does not mark the
                     // partition as equal.
-                    WriteResult::Refused(Why::TooLarge) => Err(Why::Forgotten),
+                    WriteResult::Refused(ReplicaError::TooLarge) => Err(ReplicaError::Forgotten),
                     WriteResult::Refused(why) => Err(why),
                     WriteResult::Stored | WriteResult::Superseded { .. } => {
                         let held = turn.store.peek(&data_key);
@@ -576,30 +581,31 @@ impl Replica {
         object: Bytes,
         purpose: Purpose,
         turn: &mut Turn,
-    ) -> Result<Stored, Why> {
+    ) -> Result<StoredObject, ReplicaError> {
         Self::check_behind(until_mono_ms, turn)?;
-        let incoming = Stored::decode(object).map_err(|_damaged| Why::Unsupported)?;
+        let incoming =
+            StoredObject::decode(object).map_err(|_damaged| ReplicaError::Unsupported)?;
         Self::check_object(namespace, &incoming, purpose, turn)?;
         Ok(incoming)
     }
 
     /// Rejects a write as overload if the disk is too far behind. A full disk is reported
     /// separately.
-    fn check_behind(until_mono_ms: u64, turn: &Turn) -> Result<(), Why> {
+    fn check_behind(until_mono_ms: u64, turn: &Turn) -> Result<(), ReplicaError> {
         let is_full = turn.disk_room == DiskRoom::Exhausted;
         let is_behind = turn.store.unsynced_bytes() >= turn.options.unsynced_bytes_max
             || turn.sync_outlasts(until_mono_ms);
-        if is_behind && !is_full { Err(Why::Overloaded) } else { Ok(()) }
+        if is_behind && !is_full { Err(ReplicaError::Overloaded) } else { Ok(()) }
     }
 
     fn check_object(
         namespace: NamespaceId,
-        incoming: &Stored,
+        incoming: &StoredObject,
         purpose: Purpose,
         turn: &mut Turn,
-    ) -> Result<(), Why> {
+    ) -> Result<(), ReplicaError> {
         if turn.placement.is_switching(namespace) {
-            return Err(Why::NotReady);
+            return Err(ReplicaError::NotReady);
         }
         turn.check_room(&incoming.header, incoming.encoded.len(), purpose)?;
         Self::check_kind(namespace, &incoming.header, turn)?;
@@ -607,62 +613,78 @@ impl Replica {
     }
 
     /// Locates a key, if this node is one of its owners or may be a fallback for it.
-    fn hinted_target(namespace: NamespaceId, key: &[u8], turn: &Turn) -> Result<Target, Why> {
+    fn hinted_target(
+        namespace: NamespaceId,
+        key: &[u8],
+        turn: &Turn,
+    ) -> Result<Target, ReplicaError> {
         if turn.halted.is_some() {
-            return Err(Why::Disk);
+            return Err(ReplicaError::Disk);
         }
-        let target = turn.placement.locate(namespace, key).ok_or(Why::NotReady)?;
-        let policy = turn.placement.policy(namespace).ok_or(Why::Namespace)?;
-        if policy.sloppy || turn.placement.owns(&target) { Ok(target) } else { Err(Why::Namespace) }
+        let target = turn.placement.locate(namespace, key).ok_or(ReplicaError::NotReady)?;
+        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        if policy.sloppy || turn.placement.owns(&target) {
+            Ok(target)
+        } else {
+            Err(ReplicaError::Namespace)
+        }
     }
 
     /// Locates a key, if this node serves it.
-    fn local_target(namespace: NamespaceId, key: &[u8], turn: &mut Turn) -> Result<Target, Why> {
+    fn local_target(
+        namespace: NamespaceId,
+        key: &[u8],
+        turn: &mut Turn,
+    ) -> Result<Target, ReplicaError> {
         if turn.halted.is_some() {
-            return Err(Why::Disk);
+            return Err(ReplicaError::Disk);
         }
-        let target = turn.target(namespace, key).ok_or(Why::NotReady)?;
+        let target = turn.target(namespace, key).ok_or(ReplicaError::NotReady)?;
         Self::check_served(&target, turn)?;
         Ok(target)
     }
 
-    fn check_served(target: &Target, turn: &Turn) -> Result<(), Why> {
+    fn check_served(target: &Target, turn: &Turn) -> Result<(), ReplicaError> {
         if turn.halted.is_some() {
-            return Err(Why::Disk);
+            return Err(ReplicaError::Disk);
         }
         if turn.placement.owns(target) {
             return Ok(());
         }
         let is_defined = turn.placement.policy(target.namespace).is_some();
-        if is_defined { Err(Why::NotReady) } else { Err(Why::Namespace) }
+        if is_defined { Err(ReplicaError::NotReady) } else { Err(ReplicaError::Namespace) }
     }
 
-    fn check_kind(namespace: NamespaceId, header: &Header, turn: &Turn) -> Result<(), Why> {
+    fn check_kind(
+        namespace: NamespaceId,
+        header: &Header,
+        turn: &Turn,
+    ) -> Result<(), ReplicaError> {
         let conflict = turn.placement.policy(namespace).map(|policy| policy.conflict);
         match (conflict, header) {
             (Some(Conflict::Lww), Header::Lww(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),
-            _ => Err(Why::Namespace),
+            _ => Err(ReplicaError::Namespace),
         }
     }
 
     /// Rejects a timestamp that is too far in the future, because it would advance every clock that
     /// sees it.
-    fn check_skew(stamp: Hlc, turn: &mut Turn) -> Result<(), Why> {
+    fn check_skew(stamp: Hlc, turn: &mut Turn) -> Result<(), ReplicaError> {
         let ahead_ms = turn.ahead_ms(stamp);
         if ahead_ms <= turn.options.max_clock_skew_ms {
             return Ok(());
         }
         turn.stats.clock_skew_refused += 1;
-        Err(Why::ClockSkew(ahead_ms))
+        Err(ReplicaError::ClockSkew(ahead_ms))
     }
 
-    fn refuse_write(asker: Asker, why: Why, turn: &mut Turn) {
+    fn refuse_write(asker: Asker, why: ReplicaError, turn: &mut Turn) {
         let result = WriteResult::Refused(why);
         turn.send(asker.node, NOTHING, Message::WriteReply { op: asker.op, result });
     }
 
-    fn refuse_read(asker: Asker, why: Why, turn: &mut Turn) {
+    fn refuse_read(asker: Asker, why: ReplicaError, turn: &mut Turn) {
         Self::reply_read(asker, ReadResult::Refused(why), (false, NOTHING), turn);
     }
 }

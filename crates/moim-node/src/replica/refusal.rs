@@ -8,8 +8,8 @@ use moim_core::clock::Hlc;
 use moim_core::object::{Header, Object};
 
 use super::Replica;
-use crate::api::Why;
-use crate::stored::Stored;
+use crate::api::ReplicaError;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
 
@@ -21,7 +21,7 @@ pub(crate) enum Admission {
     /// The object only says that an old version is gone, which the replica already knows.
     Known,
     /// Reject the whole object.
-    Refuse(Why),
+    Refuse(ReplicaError),
 }
 
 impl Replica {
@@ -30,7 +30,7 @@ impl Replica {
     pub(crate) fn admit_incoming(
         target: &Target,
         held: Option<&Header>,
-        incoming: &mut Stored,
+        incoming: &mut StoredObject,
         turn: &mut Turn,
     ) -> Admission {
         // Look this up only when it matters, because it is far in memory from the rest of a write's
@@ -68,7 +68,7 @@ impl Replica {
                     () if nothing_new && siblings.written() <= complete => Admission::Known,
                     () if any => {
                         turn.stats.forgotten_refused += 1;
-                        *incoming = Stored::new(Object::Siblings(kept));
+                        *incoming = StoredObject::new(Object::Siblings(kept));
                         Admission::Join
                     }
                     () => Admission::Join,
@@ -80,6 +80,6 @@ impl Replica {
 
     fn refuse_forgotten(turn: &mut Turn) -> Admission {
         turn.stats.forgotten_refused += 1;
-        Admission::Refuse(Why::Forgotten)
+        Admission::Refuse(ReplicaError::Forgotten)
     }
 }

@@ -25,7 +25,7 @@ use moim_core::merkle::Place;
 use moim_storage::{Family, Write};
 
 use super::Replica;
-use crate::api::{Effect, ListedPage, ReadId, Why};
+use crate::api::{Effect, ListedPage, ReadId, ReplicaError};
 use crate::membership::{Damage, Record, recoveries};
 use crate::message::{Message, OpId, WriteResult};
 use crate::namespace::Namespaces;
@@ -150,7 +150,11 @@ impl Removal {
                 let is_late = page.until_mono_ms <= turn.now.mono_ms;
                 let mut owners = page.awaited.values().copied();
                 if let Some(owner) = owners.find(|&it| is_late || !turn.peers.is_connected(it)) {
-                    let why = if is_late { Why::NoAnswer(PAGE_MS) } else { Why::Unreachable };
+                    let why = if is_late {
+                        ReplicaError::NoAnswer(PAGE_MS)
+                    } else {
+                        ReplicaError::Unreachable
+                    };
                     self.retry(RemovalWait::Owner(owner, why), turn);
                 }
             }

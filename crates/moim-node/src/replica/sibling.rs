@@ -13,12 +13,12 @@ use moim_core::object::{
 };
 
 use super::Replica;
-use crate::admitted::{Admitted, NewVersion, unavailable};
-use crate::api::{Failure, Intent, NotReady, Outcome, Queue, Why};
+use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
+use crate::api::{Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use crate::namespace::PAIR_BYTES_MAX;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::turn::Turn;
-use crate::turn::{NewSibling, SiblingMade, Task};
+use crate::turn::{CreatedSibling, NewSibling, Task};
 
 /// The maximum total size of the sibling values of one key. A put that would exceed it is rejected,
 /// like one that would create too many siblings. It leaves room below the object limit for one more
@@ -29,8 +29,8 @@ const SIBLINGS_BYTES_MAX: u64 = OBJECT_BYTES_MAX as u64 - PAIR_BYTES_MAX - (1 <<
 /// An object with a new version that has not been stored yet.
 struct SiblingDraft {
     number: u64,
-    admitted: Admitted,
-    stored: Stored,
+    admitted: AdmittedRequest,
+    stored: StoredObject,
     context: VersionVector,
     /// The owner that this node stands in for.
     away: Option<NodeId>,
@@ -41,7 +41,7 @@ impl Replica {
     pub(super) fn make_sibling(
         &mut self,
         write: NewSibling,
-        held: Option<Stored>,
+        held: Option<StoredObject>,
         turn: &mut Turn,
     ) {
         let number = write.number;
@@ -77,7 +77,7 @@ impl Replica {
     fn keep_sibling(&mut self, draft: SiblingDraft, turn: &mut Turn) {
         let SiblingDraft { number, admitted, stored, context, away } = draft;
         let batch = self.keep(admitted.target.clone(), stored.clone(), away, turn);
-        let made = SiblingMade { admitted, stored, context: Context::Siblings(context), batch };
+        let made = CreatedSibling { admitted, stored, context: Context::Siblings(context), batch };
         turn.tasks.push_back(Task::SiblingMade(number, Ok(Box::new(made))));
     }
 
@@ -102,7 +102,7 @@ impl Replica {
         let survivors = survivors(&siblings, &seen, &new.content).map_err(Outcome::Failed)?;
         Self::check_clock(&siblings, &seen, turn).map_err(Outcome::Failed)?;
         let (siblings, mut context) = self.with_version(&admitted, siblings, (new, seen), turn);
-        let Some(mut stored) = Stored::readable(&Object::Siblings(siblings)) else {
+        let Some(mut stored) = StoredObject::readable(&Object::Siblings(siblings)) else {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
         self.prune(&admitted.target, &mut stored, turn);
@@ -119,7 +119,7 @@ impl Replica {
     /// the new version's context.
     fn with_version(
         &mut self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         mut siblings: Siblings,
         (new, seen): (NewVersion, VersionVector),
         turn: &mut Turn,
@@ -167,7 +167,7 @@ impl Replica {
     /// room for a hint. Returns the owner to stand in for.
     fn may_keep(
         &mut self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         bytes: usize,
         turn: &mut Turn,
     ) -> Result<Option<NodeId>, Outcome> {
@@ -181,7 +181,7 @@ impl Replica {
         if admitted.sloppy {
             match self.hint_room(&admitted.target, bytes, turn) {
                 Ok(()) => return Ok(away.first().copied()),
-                Err(Why::HintsFull(limit)) => {
+                Err(ReplicaError::HintsFull(limit)) => {
                     let failure = Failure::Overloaded { queue: Queue::HintStore, limit };
                     return Err(Outcome::Failed(failure));
                 }
@@ -193,7 +193,7 @@ impl Replica {
     }
 
     /// Tells the coordinator that the version could not be created.
-    pub(super) fn not_made(write: &NewSibling, why: Why, turn: &mut Turn) {
+    pub(super) fn not_made(write: &NewSibling, why: ReplicaError, turn: &mut Turn) {
         let (own, admitted) = (turn.own(), &write.admitted);
         let counts = (admitted.needs_w(), 0);
         let outcome = unavailable(Intent::Write, admitted.w, counts, std::iter::once((own, why)));

@@ -11,7 +11,7 @@ use moim_core::ring::Member;
 
 use super::plan::layout_copies;
 use crate::membership::{Damage, MemberInfo, Record};
-use crate::namespace::{Agreed, Namespace, Namespaces};
+use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
 use crate::recovery::{NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
 /// The answers to one attempt.
@@ -89,8 +89,7 @@ impl Survey {
         let survivors = record.members.iter().filter(|info| survives(info.member.node));
         let members: Vec<Member> = survivors.filter_map(latest).collect();
         let next = if members == record.ring.members() {
-            let changes_copies =
-                |agreed: &Agreed| matches!(agreed, Agreed::Defined(it) if it.next_n.is_some());
+            let changes_copies = |agreed: &NamespaceEntry| matches!(agreed, NamespaceEntry::Defined(it) if it.next_n.is_some());
             record.namespaces.values().any(changes_copies).then(|| record.ring.clone())
         } else {
             let copies = layout_copies(namespaces, &members);

@@ -22,7 +22,7 @@ const RECHECK_MS: u64 = 5_000;
 
 /// The cluster that this node joins, as a member has described it.
 #[derive(Debug)]
-pub(super) struct Joining {
+pub(super) struct JoinState {
     pub(super) record: Box<Record>,
     pub(super) since_mono_ms: u64,
     /// The members' reports of how much data they hold.
@@ -50,7 +50,7 @@ impl RingChange {
         let (record, survey) = (Box::new(record), Survey::default());
         let room = if turn.options.checks_join_room { Room::Unchecked } else { Room::Enough };
         turn.effects.push(Effect::Introduced(record.clone()));
-        self.joining = Some(Joining { record, since_mono_ms, survey, room });
+        self.joining = Some(JoinState { record, since_mono_ms, survey, room });
     }
 
     /// Stores the report that a member has sent to this node before it joins.

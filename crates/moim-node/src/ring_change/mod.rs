@@ -54,7 +54,7 @@ use crate::options::Mutation;
 use crate::status::{MemberState, MoveProgress, RingChangeView};
 use crate::turn::{Timer, Turn};
 use crate::wire::StoredVotes;
-use join::Joining;
+use join::JoinState;
 use one_slot::Switches;
 use vote::Attempt;
 use waiting::Watch;
@@ -62,7 +62,7 @@ use waiting::Watch;
 pub(crate) use assess::sample_places;
 pub use assess::{Assessment, Survey};
 pub(crate) use level::level_view;
-pub(crate) use one_slot::Unfinished;
+pub(crate) use one_slot::PendingWork;
 pub use one_slot::holds_keys;
 pub(crate) use recovery::Recovery;
 pub(crate) use waiting::down_members;
@@ -99,7 +99,7 @@ const ASKED_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct RingChange {
     /// The cluster that this node is joining, if it has none yet.
-    joining: Option<Joining>,
+    joining: Option<JoinState>,
     votes: StoredVotes,
     attempt: Option<Attempt>,
     /// The highest ballot round that this node has seen.
@@ -190,7 +190,7 @@ impl RingChange {
     }
 
     /// Continues this node's checks of the namespaces that are being switched.
-    pub(crate) fn check_switches(&mut self, unfinished: &Unfinished, turn: &mut Turn) {
+    pub(crate) fn check_switches(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
         self.switches.check(unfinished, turn);
     }
 

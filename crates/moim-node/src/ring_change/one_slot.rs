@@ -42,7 +42,7 @@ const PAGE_KEYS: usize = 1_024;
 
 /// The pending work in the other parts of the node, which a check has to wait for.
 #[derive(Debug)]
-pub(crate) struct Unfinished {
+pub(crate) struct PendingWork {
     /// The start time of the oldest request or disk read in progress.
     pub(crate) oldest: Option<Hlc>,
     /// The switching namespaces that still have queued updates.
@@ -90,7 +90,7 @@ impl Switches {
 
     /// Continues this node's checks. Finished results are sent again, because a peer may have
     /// missed them.
-    pub(super) fn check(&mut self, unfinished: &Unfinished, turn: &mut Turn) {
+    pub(super) fn check(&mut self, unfinished: &PendingWork, turn: &mut Turn) {
         let Some(record) = turn.record() else { return };
         let (version, switching) = (record.version, record.switching.clone());
         for namespace in switching {
@@ -190,7 +190,7 @@ impl Check {
         matches!(self, Self::Reading(_, read) if *read == Some(id))
     }
 
-    fn advance(&mut self, namespace: NamespaceId, unfinished: &Unfinished, turn: &mut Turn) {
+    fn advance(&mut self, namespace: NamespaceId, unfinished: &PendingWork, turn: &mut Turn) {
         debug_assert!(turn.placement.is_switching(namespace), "the namespace still accepts writes");
         if let Self::Draining(since) = *self
             && unfinished.oldest.is_none_or(|oldest| oldest >= since)

@@ -7,7 +7,7 @@ use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
 use crate::membership::{Change, FeatureLevel, Record};
-use crate::namespace::{Agreed, Factors, Namespace, Namespaces, Slots, forget_deleted};
+use crate::namespace::{Factors, Namespace, NamespaceEntry, Namespaces, Slots, forget_deleted};
 use crate::status::MovePlan;
 
 /// Returns the members that the ring will have when the running change is done.
@@ -28,7 +28,7 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
         Change::Disk(node, disk) => record.disks.get(node) != Some(disk),
         Change::Define(policy) => {
             let is_deleted =
-                matches!(record.namespaces.get(&policy.id()), Some(Agreed::Deleted(_)));
+                matches!(record.namespaces.get(&policy.id()), Some(NamespaceEntry::Deleted(_)));
             let known = namespace(record, configured, policy.id());
             // Redefining a namespace does not change its slots.
             let differs =
@@ -66,14 +66,14 @@ pub(super) fn is_cancellable(record: &Record) -> bool {
     next.members() != members_after_cancel(record) || record.namespaces.values().any(changes_copies)
 }
 
-fn changes_copies(agreed: &Agreed) -> bool {
-    matches!(agreed, Agreed::Defined(policy) if policy.next_n.is_some())
+fn changes_copies(agreed: &NamespaceEntry) -> bool {
+    matches!(agreed, NamespaceEntry::Defined(policy) if policy.next_n.is_some())
 }
 
 /// Whether another namespace has this name. That happens when two members are asked to create it at
 /// the same time.
 fn is_taken(
-    agreed: &BTreeMap<NamespaceId, Agreed>,
+    agreed: &BTreeMap<NamespaceId, NamespaceEntry>,
     configured: &Namespaces,
     policy: &Namespace,
 ) -> bool {
@@ -87,8 +87,8 @@ fn namespace<'policy>(
     id: NamespaceId,
 ) -> Option<&'policy Namespace> {
     match record.namespaces.get(&id) {
-        Some(Agreed::Defined(policy)) => Some(policy),
-        Some(Agreed::Deleted(_)) => None,
+        Some(NamespaceEntry::Defined(policy)) => Some(policy),
+        Some(NamespaceEntry::Deleted(_)) => None,
         None => configured.get(id),
     }
 }
@@ -232,11 +232,12 @@ pub(super) fn begun(
                 // over.
                 let named = known.and_then(|known| configured.by_name(&known.name));
                 let all = [Some(*id), named.map(Namespace::id)].into_iter().flatten();
-                next.namespaces.extend(all.map(|id| (id, Agreed::Deleted(version))));
+                next.namespaces.extend(all.map(|id| (id, NamespaceEntry::Deleted(version))));
             }
         }
     }
-    let is_kept = |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(Agreed::Deleted(_)));
+    let is_kept =
+        |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
     next.one_slot.retain(is_kept);
     next.switching.retain(is_kept);
     forget_deleted(&mut next.namespaces, configured);
@@ -249,9 +250,9 @@ pub(super) fn begun(
 }
 
 /// Cancels all changes of replication factors.
-fn keep_current_copies(namespaces: &mut BTreeMap<NamespaceId, Agreed>) {
+fn keep_current_copies(namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>) {
     for agreed in namespaces.values_mut() {
-        if let Agreed::Defined(policy) = agreed {
+        if let NamespaceEntry::Defined(policy) = agreed {
             policy.next_n = None;
         }
     }
@@ -300,12 +301,12 @@ pub(super) fn layout_copies(namespaces: &Namespaces, members: &[Member]) -> u8 {
 /// Applies a namespace's new policy. A new replication factor takes effect when the data has moved,
 /// and the rest at once.
 fn define(
-    namespaces: &mut BTreeMap<NamespaceId, Agreed>,
+    namespaces: &mut BTreeMap<NamespaceId, NamespaceEntry>,
     configured: &Namespaces,
     policy: &Namespace,
 ) {
     let known = match namespaces.get(&policy.id()) {
-        Some(Agreed::Defined(known)) => Some(known),
+        Some(NamespaceEntry::Defined(known)) => Some(known),
         _ => configured.get(policy.id()),
     };
     let defined = match known {
@@ -316,7 +317,8 @@ fn define(
         _ => Namespace { next_n: None, ..policy.clone() },
     };
     // The record stores the slots separately from the definitions.
-    namespaces.insert(policy.id(), Agreed::Defined(Namespace { slots: Slots::ByKey, ..defined }));
+    namespaces
+        .insert(policy.id(), NamespaceEntry::Defined(Namespace { slots: Slots::ByKey, ..defined }));
 }
 
 /// Counts the copies that move if `after` follows `record`. A node that owns a partition in one
@@ -350,7 +352,7 @@ pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record>
     let version = record.version + 1;
     let mut ended = Record { version, ring, next: None, ..record.clone() };
     for agreed in ended.namespaces.values_mut() {
-        if let Agreed::Defined(policy) = agreed {
+        if let NamespaceEntry::Defined(policy) = agreed {
             *policy = policy.wanted();
         }
     }
@@ -539,7 +541,7 @@ mod tests {
         assert_eq!((made.version, made.next.is_none(), made.namespaces.len()), (2, true, 1));
         assert_eq!(begun(&made, slice::from_ref(&define)), None, "it already exists");
         let gone = begun(&made, &[Change::Delete(carts(2).id())]).unwrap();
-        assert_eq!(gone.namespaces[&carts(2).id()], Agreed::Deleted(3));
+        assert_eq!(gone.namespaces[&carts(2).id()], NamespaceEntry::Deleted(3));
         assert_eq!(begun(&gone, &[define]), None, "an earlier request cannot recreate it");
         let again = begun(&gone, &[Change::Define(Box::new(carts(4)))]).unwrap();
         assert_ne!(carts(2).id(), carts(4).id());
@@ -563,12 +565,12 @@ mod tests {
         let policy = |n: u8, sloppy| Namespace { n: n.into(), sloppy, ..Namespace::new("7") };
         let moving = begun(&first, &[Change::Define(Box::new(policy(5, false)))]).unwrap();
         assert_eq!(moving.next.as_ref(), Some(&first.ring), "no partition has another first owner");
-        let Agreed::Defined(seven) = &moving.namespaces[&NamespaceId(7)] else { panic!() };
+        let NamespaceEntry::Defined(seven) = &moving.namespaces[&NamespaceId(7)] else { panic!() };
         assert_eq!((&seven.n, &seven.next_n, seven.sloppy), (&3.into(), &Some(5.into()), false));
         let back = begun(&moving, &[Change::Define(Box::new(policy(3, true)))]).unwrap();
         assert_eq!(back.next, None, "nothing is to move any more");
         let last = ended(&moving, &awaited(&moving)).unwrap();
-        let Agreed::Defined(seven) = &last.namespaces[&NamespaceId(7)] else { panic!() };
+        let NamespaceEntry::Defined(seven) = &last.namespaces[&NamespaceId(7)] else { panic!() };
         assert_eq!((&seven.n, &seven.next_n, last.next), (&5.into(), &None, None));
     }
 

@@ -3,10 +3,10 @@
 //! | | enough | low | exhausted |
 //! |---|---|---|---|
 //! | reads | served | served | served |
-//! | new values for this replica | accepted | [`Why::DiskFull`] | [`Why::DiskFull`] |
-//! | deletions for this replica | accepted | accepted | [`Why::DiskFull`] |
+//! | new values for this replica | accepted | [`ReplicaError::DiskFull`] | [`ReplicaError::DiskFull`] |
+//! | deletions for this replica | accepted | accepted | [`ReplicaError::DiskFull`] |
 //! | values that this replica already has | confirmed | confirmed | confirmed |
-//! | values that a read or a rescue needs ([`Purpose`]) | accepted | accepted within the margin | [`Why::DiskFull`] |
+//! | values that a read or a rescue needs ([`Purpose`]) | accepted | accepted within the margin | [`ReplicaError::DiskFull`] |
 //! | coordinating in `lww` | here | here, without its own copy | another owner |
 //! | coordinating in `siblings` | here | another owner; deletions here | another owner |
 //!
@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::object::Header;
 
-use crate::admitted::Admitted;
-use crate::api::{Action, DiskRoom, Failure, Why};
+use crate::admitted::AdmittedRequest;
+use crate::api::{Action, DiskRoom, Failure, ReplicaError};
 use crate::heat::Usage;
 use crate::membership::FeatureLevel;
 use crate::message::Message;
@@ -139,7 +139,7 @@ impl Turn {
         incoming: &Header,
         bytes: usize,
         purpose: Purpose,
-    ) -> Result<(), Why> {
+    ) -> Result<(), ReplicaError> {
         let holds_values = || incoming.version_headers().any(|version| version.value().is_some());
         let fits = match self.disk_room {
             DiskRoom::Enough => true,
@@ -151,7 +151,7 @@ impl Turn {
             return Ok(());
         }
         self.stats.disk_full_refused += 1;
-        Err(Why::DiskFull)
+        Err(ReplicaError::DiskFull)
     }
 
     /// Charges an object to the margin. Returns false if its purpose does not allow that, or too little is left.
@@ -175,7 +175,7 @@ impl Turn {
     }
 
     /// Whether this node's disk lets it coordinate a request.
-    pub(crate) fn has_room_for(&self, admitted: &Admitted, action: &Action) -> bool {
+    pub(crate) fn has_room_for(&self, admitted: &AdmittedRequest, action: &Action) -> bool {
         let is_out = |&owner: &NodeId| self.is_full(owner) || !self.can_ask(owner);
         match self.disk_room {
             _ if action.is_read() => true,

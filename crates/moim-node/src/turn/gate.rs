@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{BatchId, Effect, Why};
+use crate::api::{BatchId, Effect, ReplicaError};
 use crate::message::{Message, ReadResult, WriteResult};
 use moim_core::NodeId;
 
@@ -225,10 +225,10 @@ impl HeldMessage {
 fn refusal(message: &Message) -> Option<Message> {
     match *message {
         Message::WriteReply { op, .. } => {
-            Some(Message::WriteReply { op, result: WriteResult::Refused(Why::Overloaded) })
+            Some(Message::WriteReply { op, result: WriteResult::Refused(ReplicaError::Overloaded) })
         }
         Message::ReadReply { op, .. } => {
-            let result = ReadResult::Refused(Why::Overloaded);
+            let result = ReadResult::Refused(ReplicaError::Overloaded);
             Some(Message::ReadReply { op, result, from_disk: false })
         }
         _ => None,
@@ -278,7 +278,7 @@ mod tests {
         let founding = Outgoing::Message(NodeId(1), Message::Founding { digest: 1 });
         let read = |budget_ms| {
             let (op, key) = (crate::message::OpId(1), bytes::Bytes::new());
-            let (namespace, want) = (moim_core::NamespaceId(0), crate::message::Want::Digest);
+            let (namespace, want) = (moim_core::NamespaceId(0), crate::message::ReadPart::Digest);
             Outgoing::Message(
                 NodeId(1),
                 Message::Read { op, namespace, key, want, is_use: true, budget_ms },

@@ -36,10 +36,10 @@ use disk_room::FullDisks;
 pub(crate) use disk_room::Purpose;
 pub(crate) use gate::{KeptRecord, NOTHING};
 use peer_clocks::PeerClocks;
-pub(crate) use task::{NewSibling, SiblingMade, Task};
+pub(crate) use task::{CreatedSibling, NewSibling, Task};
 pub(crate) use timer::Timer;
 
-use crate::api::{BatchId, DiskRoom, Effect, Failure, NotReady, Now, ReadId, Why};
+use crate::api::{BatchId, DiskRoom, Effect, Failure, NotReady, Now, ReadId, ReplicaError};
 use crate::boot::{Boot, BootError};
 use crate::copies::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
@@ -49,7 +49,7 @@ use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
 use crate::message::{Message, OpId};
 use crate::options::{Mutation, Options};
 use crate::overload::held_while_stalled_max;
-use crate::peers::{Addressed, Peers};
+use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
 use crate::status::{NodeStats, PeerState};
@@ -114,7 +114,7 @@ pub(crate) struct Turn {
     /// Messages to this node's own replica and coordinator.
     pub(crate) local: VecDeque<Message>,
     /// The peers that this turn has sent messages to.
-    pub(crate) addressed: Addressed,
+    pub(crate) addressed: Recipients,
     pub(crate) effects: Vec<Effect>,
 }
 
@@ -170,7 +170,7 @@ impl Turn {
             halted: None,
             tasks: VecDeque::new(),
             local: VecDeque::new(),
-            addressed: Addressed::default(),
+            addressed: Recipients::default(),
             effects: Vec::new(),
             info: boot.info,
             run: boot.run,
@@ -311,11 +311,11 @@ impl Turn {
         node == self.own() || self.peers.is_reachable(node)
     }
 
-    pub(crate) fn why_not(&self, node: NodeId) -> Why {
+    pub(crate) fn why_not(&self, node: NodeId) -> ReplicaError {
         match self.peers.state(node) {
-            PeerState::Silent => Why::NoAnswer(self.options.silence_ms),
-            PeerState::Skipped => Why::NoAnswer(self.options.request_timeout_ms),
-            _ => Why::Unreachable,
+            PeerState::Silent => ReplicaError::NoAnswer(self.options.silence_ms),
+            PeerState::Skipped => ReplicaError::NoAnswer(self.options.request_timeout_ms),
+            _ => ReplicaError::Unreachable,
         }
     }
 

@@ -10,7 +10,7 @@ use moim_core::NamespaceId;
 
 use crate::api::{Action, Input, ReadId};
 use crate::message::{Message, OpId};
-use crate::target::{Prefetched, Target};
+use crate::target::{PrefetchedKey, Target};
 
 use super::Turn;
 
@@ -22,7 +22,7 @@ const AHEAD: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Prefetcher {
     /// The key of each input of this turn, until that input is processed.
-    keys: Vec<Option<Prefetched>>,
+    keys: Vec<Option<PrefetchedKey>>,
     next: usize,
     /// The key of the input that is being processed.
     current: Option<Target>,
@@ -64,12 +64,12 @@ impl Turn {
                 let (namespace, key, writes) = key_of(input)?;
                 let partition = self.placement.partition_of(namespace, key)?;
                 let target = Target::new_in(room, namespace, key, partition);
-                Some(Prefetched { target, writes })
+                Some(PrefetchedKey { target, writes })
             }));
             // Use a separate loop. Creating a target increments an atomic reference count, which
             // makes the CPU wait for all outstanding loads.
             for pair in inputs.iter().zip(keys) {
-                if let (Input::Request(..), Some(Prefetched { target, .. })) = pair {
+                if let (Input::Request(..), Some(PrefetchedKey { target, .. })) = pair {
                     self.heat.prefetch(target);
                 }
             }

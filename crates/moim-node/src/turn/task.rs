@@ -5,10 +5,10 @@ use moim_core::NodeId;
 use moim_core::clock::{Hlc, VersionVector};
 use moim_core::object::Context;
 
-use crate::admitted::{Admitted, NewVersion};
+use crate::admitted::{AdmittedRequest, NewVersion};
 use crate::api::{BatchId, Outcome};
 use crate::membership::Record;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 
 /// A request from one part of the node to another.
@@ -20,10 +20,10 @@ pub(crate) enum Task {
     MakeSiblings(Vec<NewSibling>),
     /// Tells the coordinator that the sibling with this number was created and stored, or why it
     /// was not.
-    SiblingMade(u64, Result<Box<SiblingMade>, Outcome>),
+    SiblingMade(u64, Result<Box<CreatedSibling>, Outcome>),
     /// Asks the replica to retry a write that an owner missed. The time is the start of the
     /// request.
-    RetryWrite(NodeId, Box<(Target, Stored, Hlc)>),
+    RetryWrite(NodeId, Box<(Target, StoredObject, Hlc)>),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<Record>),
     /// The first record is durable, so handle the requests from peers that had it earlier.
@@ -36,16 +36,16 @@ pub(crate) enum Task {
 pub(crate) struct NewSibling {
     /// The coordinator's number for the request.
     pub(crate) number: u64,
-    pub(crate) admitted: Admitted,
+    pub(crate) admitted: AdmittedRequest,
     pub(crate) new: NewVersion,
     pub(crate) seen: VersionVector,
 }
 
 /// The stored object after a new version was added.
 #[derive(Debug)]
-pub(crate) struct SiblingMade {
-    pub(crate) admitted: Admitted,
-    pub(crate) stored: Stored,
+pub(crate) struct CreatedSibling {
+    pub(crate) admitted: AdmittedRequest,
+    pub(crate) stored: StoredObject,
     /// The context that the client gets back, with which it can replace exactly this version.
     pub(crate) context: Context,
     pub(crate) batch: BatchId,

@@ -167,7 +167,7 @@ mod tests {
             op: crate::message::OpId(1),
             namespace: moim_core::NamespaceId(2),
             key: vec![b'k'; KEY_BYTES_MAX + 1].into(),
-            want: crate::message::Want::Digest,
+            want: crate::message::ReadPart::Digest,
             is_use: true,
             budget_ms: 3,
         };

@@ -7,7 +7,7 @@ use moim_core::merkle::Cell;
 use moim_core::ring::Partition;
 
 use super::{exchange, outcome};
-use crate::api::Why;
+use crate::api::ReplicaError;
 use crate::message::ValueSums;
 
 /// The maximum number of sums in one reply. A page may exceed its nominal size by one partition.
@@ -29,7 +29,7 @@ pub(super) fn question(reader: &mut Reader) -> Result<(NamespaceId, Partition, u
     Ok((namespace, exchange::partition(reader)?, reader.u32("budget")?))
 }
 
-pub(super) fn put_result(out: &mut Vec<u8>, result: &Result<ValueSums, Why>) {
+pub(super) fn put_result(out: &mut Vec<u8>, result: &Result<ValueSums, ReplicaError>) {
     let ValueSums { sums, next } = match result {
         Err(why) => {
             out.put_u8(0);
@@ -51,7 +51,7 @@ pub(super) fn put_result(out: &mut Vec<u8>, result: &Result<ValueSums, Why>) {
     }
 }
 
-pub(super) fn result(reader: &mut Reader) -> Result<Result<ValueSums, Why>, DecodeError> {
+pub(super) fn result(reader: &mut Reader) -> Result<Result<ValueSums, ReplicaError>, DecodeError> {
     if reader.u8("counts")? == 0 {
         return Ok(Err(outcome::why(reader)?));
     }

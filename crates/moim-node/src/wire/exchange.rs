@@ -7,7 +7,9 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::merkle::{GROUPS, Place, Slice};
 use moim_core::ring::Partition;
 
-use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
+use crate::exchange::{
+    Answer, BulkPage, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+};
 use crate::keyspace;
 
 /// The maximum length of any list from a peer.
@@ -35,30 +37,30 @@ pub(super) fn terms(reader: &mut Reader) -> Result<Terms, DecodeError> {
     Ok(Terms { ring, since, theirs, horizon_ms, namespace, filled, no_room })
 }
 
-pub(super) fn put_ask(out: &mut Vec<u8>, ask: &Ask) {
+pub(super) fn put_ask(out: &mut Vec<u8>, ask: &ExchangeQuestion) {
     match ask {
-        Ask::Spans(spans) => {
+        ExchangeQuestion::Spans(spans) => {
             put_list(out, 1, spans, |out, span| {
                 out.put_u16(span.first.get());
                 out.put_u16(span.last.get());
                 out.put_u64(span.sum);
             });
         }
-        Ask::Slices(partition, slices) => {
+        ExchangeQuestion::Slices(partition, slices) => {
             put_list(out, 2, slices, |out, known| {
                 put_slice(out, known.namespace, known.slice);
                 out.put_u64(known.sum);
             });
             out.put_u16(partition.get());
         }
-        Ask::Leaves(place, groups) => {
+        ExchangeQuestion::Leaves(place, groups) => {
             put_list(out, 3, groups, |out, (group, sums)| {
                 out.put_u8(*group);
                 put_sums(out, sums);
             });
             put_place(out, *place);
         }
-        Ask::Entries(page) => {
+        ExchangeQuestion::Entries(page) => {
             put_list(out, 4, &page.entries, |out, &entry| out.put_u64(entry));
             put_place(out, page.place);
             out.put_u32(page.from_hash);
@@ -68,18 +70,18 @@ pub(super) fn put_ask(out: &mut Vec<u8>, ask: &Ask) {
                 out.put_u8(slice.class());
             });
         }
-        Ask::Object { namespace, key, object } => {
+        ExchangeQuestion::Object { namespace, key, object } => {
             out.put_u8(5);
             out.put_u32(namespace.0);
             out.put_length_prefixed(key);
             out.put_slice(object);
         }
-        Ask::Done(partition) => {
+        ExchangeQuestion::Done(partition) => {
             out.put_u8(6);
             out.put_u16(partition.get());
         }
-        Ask::Begin => out.put_u8(7),
-        Ask::Bulk(page) => {
+        ExchangeQuestion::Begin => out.put_u8(7),
+        ExchangeQuestion::Bulk(page) => {
             out.put_u8(8);
             out.put_u16(page.last.get());
             page.empty.iter().for_each(|&word| out.put_u64(word));
@@ -88,10 +90,10 @@ pub(super) fn put_ask(out: &mut Vec<u8>, ask: &Ask) {
     }
 }
 
-pub(super) fn ask(mut reader: Reader) -> Result<Ask, DecodeError> {
+pub(super) fn ask(mut reader: Reader) -> Result<ExchangeQuestion, DecodeError> {
     let reader = &mut reader;
     Ok(match reader.u8("question")? {
-        1 => Ask::Spans(list(reader, |reader| {
+        1 => ExchangeQuestion::Spans(list(reader, |reader| {
             let (first, last) = (partition(reader)?, partition(reader)?);
             Ok(Span { first, last, sum: reader.u64("sum")? })
         })?),
@@ -100,11 +102,11 @@ pub(super) fn ask(mut reader: Reader) -> Result<Ask, DecodeError> {
                 let (namespace, slice) = slice_of(reader)?;
                 Ok(SliceSum { namespace, slice, sum: reader.u64("sum")? })
             })?;
-            Ask::Slices(partition(reader)?, slices)
+            ExchangeQuestion::Slices(partition(reader)?, slices)
         }
         3 => {
             let groups = list(reader, |reader| Ok((reader.u8("group")?, sums(reader)?)))?;
-            Ask::Leaves(place(reader)?, groups)
+            ExchangeQuestion::Leaves(place(reader)?, groups)
         }
         4 => {
             let entries = list(reader, |reader| reader.u64("entry"))?;
@@ -112,23 +114,23 @@ pub(super) fn ask(mut reader: Reader) -> Result<Ask, DecodeError> {
             let (from_hash, below) = (reader.u32("hash")?, bound(reader)?);
             reader.u8("slices")?;
             let slices = list(reader, slice)?;
-            Ask::Entries(PageOfEntries { place, slices, from_hash, below, entries })
+            ExchangeQuestion::Entries(PageOfEntries { place, slices, from_hash, below, entries })
         }
         5 => {
             let namespace = NamespaceId(reader.u32("namespace")?);
             let key = reader.slice("key")?;
             let object = reader.take("object", reader.remaining())?;
-            Ask::Object { namespace, key, object }
+            ExchangeQuestion::Object { namespace, key, object }
         }
-        6 => Ask::Done(partition(reader)?),
-        7 => Ask::Begin,
+        6 => ExchangeQuestion::Done(partition(reader)?),
+        7 => ExchangeQuestion::Begin,
         8 => {
             let (last, mut empty) = (partition(reader)?, [0; 4]);
             for word in &mut empty {
                 *word = reader.u64("empty partitions")?;
             }
             let from = reader.take("persisted key", reader.remaining())?;
-            Ask::Bulk(BulkPage { from, last, empty })
+            ExchangeQuestion::Bulk(BulkPage { from, last, empty })
         }
         _ => return Err(DecodeError::Invalid("question")),
     })

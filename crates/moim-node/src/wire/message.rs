@@ -11,10 +11,10 @@ use super::{
     NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, group, heat, kind, outcome,
     recovery, relay, request, vote,
 };
-use crate::api::Why;
+use crate::api::ReplicaError;
 use crate::exchange::Answer;
 use crate::message::{
-    KeyEntries, LONG_HELD, Message, OpId, ReadResult, Want, WriteBack, WriteResult,
+    KeyEntries, LONG_HELD, Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult,
 };
 
 pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
@@ -168,12 +168,12 @@ fn write_back(mut reader: Reader) -> Result<Box<WriteBack>, DecodeError> {
     Ok(Box::new(WriteBack { namespace, key, object: reader.rest(), budget_ms }))
 }
 
-fn put_want(out: &mut Vec<u8>, want: Want, is_use: bool) {
+fn put_want(out: &mut Vec<u8>, want: ReadPart, is_use: bool) {
     out.put_u8(match want {
-        Want::Digest => 0,
-        Want::Object => 1,
-        Want::Hinted => 2,
-        Want::Idle => 3,
+        ReadPart::Digest => 0,
+        ReadPart::Object => 1,
+        ReadPart::Hinted => 2,
+        ReadPart::Idle => 3,
     });
     if !is_use {
         out.put_u8(1);
@@ -289,10 +289,10 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
         kind::READ => {
             let (namespace, key, budget_ms) = target(&mut reader)?;
             let want = match reader.u8("wanted part")? {
-                0 => Want::Digest,
-                2 => Want::Hinted,
-                3 => Want::Idle,
-                _ => Want::Object,
+                0 => ReadPart::Digest,
+                2 => ReadPart::Hinted,
+                3 => ReadPart::Idle,
+                _ => ReadPart::Object,
             };
             let is_use = reader.remaining() == 0 || reader.u8("no use")? == 0;
             Ok(Message::Read { op, namespace, key, want, is_use, budget_ms })
@@ -437,7 +437,7 @@ fn read_result(mut reader: Reader) -> Result<(ReadResult, bool), DecodeError> {
     Ok((result, first & FROM_DISK != 0))
 }
 
-fn put_exchange_result(out: &mut Vec<u8>, result: &Result<Answer, Why>) {
+fn put_exchange_result(out: &mut Vec<u8>, result: &Result<Answer, ReplicaError>) {
     match result {
         Err(why) => {
             out.put_u8(0);
@@ -450,14 +450,14 @@ fn put_exchange_result(out: &mut Vec<u8>, result: &Result<Answer, Why>) {
     }
 }
 
-fn exchange_result(reader: &mut Reader) -> Result<Result<Answer, Why>, DecodeError> {
+fn exchange_result(reader: &mut Reader) -> Result<Result<Answer, ReplicaError>, DecodeError> {
     match reader.u8("exchange result")? {
         0 => Ok(Err(outcome::why(reader)?)),
         _ => Ok(Ok(exchange::answer(reader)?)),
     }
 }
 
-fn put_keys_result(out: &mut Vec<u8>, result: &Result<KeyEntries, Why>) {
+fn put_keys_result(out: &mut Vec<u8>, result: &Result<KeyEntries, ReplicaError>) {
     match result {
         Err(why) => {
             out.put_u8(0);
@@ -478,7 +478,7 @@ fn put_keys_result(out: &mut Vec<u8>, result: &Result<KeyEntries, Why>) {
     }
 }
 
-fn keys_result(reader: &mut Reader) -> Result<Result<KeyEntries, Why>, DecodeError> {
+fn keys_result(reader: &mut Reader) -> Result<Result<KeyEntries, ReplicaError>, DecodeError> {
     if reader.u8("keys result")? == 0 {
         return Ok(Err(outcome::why(reader)?));
     }

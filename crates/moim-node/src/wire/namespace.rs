@@ -10,7 +10,9 @@ use moim_core::ring::{Copies, PartitionCount};
 
 use super::request::{level, level_code};
 use crate::membership::Settings;
-use crate::namespace::{Agreed, Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace, Namespaces};
+use crate::namespace::{
+    Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces,
+};
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
 const AGREED_MAX: usize = 10_000;
@@ -21,16 +23,16 @@ const _: () =
 const DELETED: u8 = 0;
 const DEFINED: u8 = 1;
 
-pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, Agreed>) {
+pub(super) fn put_agreed(out: &mut Vec<u8>, namespaces: &BTreeMap<NamespaceId, NamespaceEntry>) {
     out.put_varint(namespaces.len() as u64);
     for (id, agreed) in namespaces {
         match agreed {
-            Agreed::Deleted(since) => {
+            NamespaceEntry::Deleted(since) => {
                 out.put_u8(DELETED);
                 out.put_u32(id.0);
                 out.put_u64(*since);
             }
-            Agreed::Defined(policy) => {
+            NamespaceEntry::Defined(policy) => {
                 out.put_u8(DEFINED);
                 put_policy(out, policy);
             }
@@ -119,14 +121,16 @@ fn put_copies(out: &mut Vec<u8>, copies: &Copies) {
     }
 }
 
-pub(super) fn agreed(reader: &mut Reader) -> Result<BTreeMap<NamespaceId, Agreed>, DecodeError> {
+pub(super) fn agreed(
+    reader: &mut Reader,
+) -> Result<BTreeMap<NamespaceId, NamespaceEntry>, DecodeError> {
     let count = reader.count("namespaces", AGREED_MAX)?;
     let one = |_| match reader.u8("namespace")? {
         DELETED => {
             let id = NamespaceId(reader.u32("namespace id")?);
-            Ok((id, Agreed::Deleted(reader.u64("record version")?)))
+            Ok((id, NamespaceEntry::Deleted(reader.u64("record version")?)))
         }
-        DEFINED => policy(reader).map(|policy| (policy.id(), Agreed::Defined(policy))),
+        DEFINED => policy(reader).map(|policy| (policy.id(), NamespaceEntry::Defined(policy))),
         _ => Err(DecodeError::Invalid("namespace")),
     };
     (0..count).map(one).collect()

@@ -7,7 +7,7 @@ use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::quorum::COPIES_MAX;
 
 use super::request::{context, level, level_code, put_context};
-use crate::api::{Failure, Intent, NotReady, Outcome, Queue, Why};
+use crate::api::{Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use crate::update::{Reply, UpdateError};
 
 /// The maximum number of replicas that a failure lists. More fallbacks than this may have failed.
@@ -281,42 +281,42 @@ fn unavailable(reader: &mut Reader) -> Result<Failure, DecodeError> {
     Ok(Failure::Unavailable { intent, level, needed, got, missing })
 }
 
-pub(super) fn put_why(out: &mut Vec<u8>, why: &Why) {
+pub(super) fn put_why(out: &mut Vec<u8>, why: &ReplicaError) {
     let (code, detail) = match why {
-        Why::Unreachable => (0, 0),
-        Why::NoAnswer(waited_ms) => (1, u64::from(*waited_ms)),
-        Why::NotReady => (2, 0),
-        Why::Overloaded => (3, 0),
-        Why::ClockSkew(ahead_ms) => (4, *ahead_ms),
-        Why::Namespace => (5, 0),
-        Why::Disk => (6, 0),
-        Why::Unsupported => (7, 0),
-        Why::DiskFull => (8, 0),
-        Why::HintsFull(limit_bytes) => (9, *limit_bytes),
-        Why::TooLarge => (10, 0),
-        Why::Forgotten => (16, 0),
+        ReplicaError::Unreachable => (0, 0),
+        ReplicaError::NoAnswer(waited_ms) => (1, u64::from(*waited_ms)),
+        ReplicaError::NotReady => (2, 0),
+        ReplicaError::Overloaded => (3, 0),
+        ReplicaError::ClockSkew(ahead_ms) => (4, *ahead_ms),
+        ReplicaError::Namespace => (5, 0),
+        ReplicaError::Disk => (6, 0),
+        ReplicaError::Unsupported => (7, 0),
+        ReplicaError::DiskFull => (8, 0),
+        ReplicaError::HintsFull(limit_bytes) => (9, *limit_bytes),
+        ReplicaError::TooLarge => (10, 0),
+        ReplicaError::Forgotten => (16, 0),
     };
     out.put_u8(code);
     out.put_varint(detail);
 }
 
-pub(super) fn why(reader: &mut Reader) -> Result<Why, DecodeError> {
+pub(super) fn why(reader: &mut Reader) -> Result<ReplicaError, DecodeError> {
     let code = reader.u8("reason")?;
     let detail = reader.varint("reason")?;
     Ok(match code {
-        0 => Why::Unreachable,
-        1 => Why::NoAnswer(u32::try_from(detail).unwrap_or(u32::MAX)),
-        2 => Why::NotReady,
-        3 => Why::Overloaded,
-        4 => Why::ClockSkew(detail),
-        5 => Why::Namespace,
-        6 => Why::Disk,
-        8 => Why::DiskFull,
-        9 => Why::HintsFull(detail),
-        10 => Why::TooLarge,
-        16 => Why::Forgotten,
+        0 => ReplicaError::Unreachable,
+        1 => ReplicaError::NoAnswer(u32::try_from(detail).unwrap_or(u32::MAX)),
+        2 => ReplicaError::NotReady,
+        3 => ReplicaError::Overloaded,
+        4 => ReplicaError::ClockSkew(detail),
+        5 => ReplicaError::Namespace,
+        6 => ReplicaError::Disk,
+        8 => ReplicaError::DiskFull,
+        9 => ReplicaError::HintsFull(detail),
+        10 => ReplicaError::TooLarge,
+        16 => ReplicaError::Forgotten,
         // Code 7, and reasons from newer versions.
-        _ => Why::Unsupported,
+        _ => ReplicaError::Unsupported,
     })
 }
 

@@ -12,14 +12,16 @@ use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
 
 use crate::api::{
-    Action, BatchId, Expiry, Failure, Intent, NotReady, Outcome, Queue, Request, Why,
+    Action, BatchId, Expiry, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
 };
-use crate::exchange::{Answer, Ask, BulkPage, PageOfEntries, SliceGroups, SliceSum, Span, Terms};
+use crate::exchange::{
+    Answer, BulkPage, ExchangeQuestion, PageOfEntries, SliceGroups, SliceSum, Span, Terms,
+};
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
-use crate::message::{GroupedWrite, KeyEntries, RelayedWrite, ValueSums, Want, WriteGroup};
-use crate::namespace::{Agreed, Conflict, Namespace};
+use crate::message::{GroupedWrite, KeyEntries, ReadPart, RelayedWrite, ValueSums, WriteGroup};
+use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
 use crate::recovery::{RecoveryMessage, Standing};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
@@ -61,14 +63,14 @@ fn updates() -> Vec<Update> {
 
 fn failures() -> Vec<Failure> {
     let whys = [
-        Why::Unreachable,
-        Why::NoAnswer(9),
-        Why::ClockSkew(1 << 40),
-        Why::Disk,
-        Why::Unsupported,
-        Why::DiskFull,
-        Why::Forgotten,
-        Why::TooLarge,
+        ReplicaError::Unreachable,
+        ReplicaError::NoAnswer(9),
+        ReplicaError::ClockSkew(1 << 40),
+        ReplicaError::Disk,
+        ReplicaError::Unsupported,
+        ReplicaError::DiskFull,
+        ReplicaError::Forgotten,
+        ReplicaError::TooLarge,
     ];
     let missing = whys.into_iter().map(|why| (NodeId(7), why)).collect();
     vec![
@@ -198,7 +200,10 @@ fn changed(founded: &Record) -> Record {
         made: 3,
         ..Namespace::new("carts")
     };
-    let namespaces = [(carts.id(), Agreed::Defined(carts)), (NamespaceId(77), Agreed::Deleted(2))];
+    let namespaces = [
+        (carts.id(), NamespaceEntry::Defined(carts)),
+        (NamespaceId(77), NamespaceEntry::Deleted(2)),
+    ];
     let next = Some(next);
     let (namespaces, level) = (namespaces.into(), FeatureLevel::BASE);
     Record { version: 4, next, members, namespaces, level, ..founded.clone() }
@@ -276,15 +281,15 @@ pub(super) fn messages() -> Vec<Message> {
         ]),
         Message::WriteReply { op, result: WriteResult::Stored },
         Message::WriteReply { op, result: superseded() },
-        Message::WriteReply { op, result: WriteResult::Refused(Why::Overloaded) },
-        Message::WriteReply { op, result: WriteResult::Refused(Why::HintsFull(1 << 40)) },
+        Message::WriteReply { op, result: WriteResult::Refused(ReplicaError::Overloaded) },
+        Message::WriteReply { op, result: WriteResult::Refused(ReplicaError::HintsFull(1 << 40)) },
         Message::Keys { op, namespace, partition, from_hash: 1, limit: 10, budget_ms: 7 },
         Message::KeysReply { op, result: Ok(entries) },
-        Message::KeysReply { op, result: Err(Why::Namespace) },
+        Message::KeysReply { op, result: Err(ReplicaError::Namespace) },
         Message::Count { op, namespace, from: partition, budget_ms: 7 },
         Message::CountReply { op, result: Ok(ValueSums { sums, next: Some(partition) }) },
         Message::CountReply { op, result: Ok(ValueSums::default()) },
-        Message::CountReply { op, result: Err(Why::NotReady) },
+        Message::CountReply { op, result: Err(ReplicaError::NotReady) },
         Message::Heat { op },
         Message::HeatReply { op, report: Box::default() },
         Message::HeatReply { op, report: Box::new(heat_report(partition)) },
@@ -321,15 +326,19 @@ fn reads(op: OpId, namespace: NamespaceId, key: &Bytes, object: Bytes) -> Vec<Me
         budget_ms: 2,
     };
     vec![
-        read(Want::Object, true),
-        read(Want::Digest, true),
-        read(Want::Hinted, true),
+        read(ReadPart::Object, true),
+        read(ReadPart::Digest, true),
+        read(ReadPart::Hinted, true),
         Message::ReadReply { op, result: ReadResult::Idle { seconds: 3 }, from_disk: false },
         Message::ReadReply { op, result: ReadResult::Object(None), from_disk: false },
         Message::ReadReply { op, result: ReadResult::Object(Some(object)), from_disk: true },
         Message::ReadReply { op, result: ReadResult::Digest(None), from_disk: true },
         Message::ReadReply { op, result: ReadResult::Digest(Some(u128::MAX)), from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Refused(Why::NotReady), from_disk: true },
+        Message::ReadReply {
+            op,
+            result: ReadResult::Refused(ReplicaError::NotReady),
+            from_disk: true,
+        },
     ]
 }
 
@@ -437,19 +446,19 @@ fn exchanges() -> Vec<Message> {
         entries: vec![1, u64::MAX],
     };
     let asks = [
-        Ask::Spans(vec![Span { first: partition, last: partition, sum: 3 }]),
-        Ask::Slices(partition, vec![SliceSum { namespace, slice, sum: 9 }]),
-        Ask::Leaves(place, vec![(3, groups)]),
-        Ask::Entries(page.clone()),
-        Ask::Entries(PageOfEntries { below: Some(8), ..page }),
-        Ask::Object { namespace, key: key.clone(), object: object.clone() },
-        Ask::Done(partition),
-        Ask::Bulk(BulkPage {
+        ExchangeQuestion::Spans(vec![Span { first: partition, last: partition, sum: 3 }]),
+        ExchangeQuestion::Slices(partition, vec![SliceSum { namespace, slice, sum: 9 }]),
+        ExchangeQuestion::Leaves(place, vec![(3, groups)]),
+        ExchangeQuestion::Entries(page.clone()),
+        ExchangeQuestion::Entries(PageOfEntries { below: Some(8), ..page }),
+        ExchangeQuestion::Object { namespace, key: key.clone(), object: object.clone() },
+        ExchangeQuestion::Done(partition),
+        ExchangeQuestion::Bulk(BulkPage {
             from: Bytes::from_static(b"from"),
             last: partition,
             empty: [5 << 60, 1, 0, 7],
         }),
-        Ask::Begin,
+        ExchangeQuestion::Begin,
     ];
     let answers = [
         Ok(Answer::Spans(vec![0, 300], false)),
@@ -470,7 +479,7 @@ fn exchanges() -> Vec<Message> {
         }),
         Ok(Answer::Passed(99)),
         Ok(Answer::Begun(Hlc::from_millis(7))),
-        Err(Why::NotReady),
+        Err(ReplicaError::NotReady),
     ];
     let asks = asks.into_iter().map(|ask| Message::Exchange { op, terms, ask: Box::new(ask) });
     asks.chain(answers.into_iter().map(|result| Message::ExchangeReply { op, result })).collect()
@@ -595,7 +604,7 @@ fn an_inconsistent_record_is_rejected() {
 
 #[test]
 fn a_failure_lists_no_more_replicas_than_the_decoder_accepts() {
-    let missing = (0..1_000).map(|node| (NodeId(node), Why::HintsFull(1))).collect();
+    let missing = (0..1_000).map(|node| (NodeId(node), ReplicaError::HintsFull(1))).collect();
     let (intent, level) = (Intent::Write, Level::All);
     let failure = Failure::Unavailable { intent, level, needed: 3, got: 0, missing };
     let mut bytes = Vec::new();
@@ -692,7 +701,7 @@ fn an_unknown_field_value_fails_only_its_operation() {
     };
     let (refused, new) = (2, 0xee);
     assert_eq!(said(kind::WRITE_REPLY, &[new]), Ok(Message::Unsupported { op: OpId(9) }));
-    let result = WriteResult::Refused(Why::Unsupported);
+    let result = WriteResult::Refused(ReplicaError::Unsupported);
     let refusal = Message::WriteReply { op: OpId(9), result };
     assert_eq!(said(kind::WRITE_REPLY, &[refused, new, 0]), Ok(refusal));
     // The budget, namespace, levels, timeout and key precede the action.
@@ -716,7 +725,7 @@ proptest! {
 fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
     let frames = [true, false].map(|is_use| {
         let (op, namespace, key) = (OpId(1), NamespaceId(2), Bytes::from_static(b"key"));
-        let read = Message::Read { op, namespace, key, want: Want::Idle, is_use, budget_ms: 2 };
+        let read = Message::Read { op, namespace, key, want: ReadPart::Idle, is_use, budget_ms: 2 };
         let mut frame = Vec::new();
         encode(&read, &mut frame);
         assert_eq!(decode(&Bytes::copy_from_slice(&frame[LENGTH_BYTES..])), Ok(read));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moim_api::document::RingPlan;
 use moim_core::NamespaceId;
 use moim_core::merkle::Place;
-use moim_node::api::{Action, Intent, Why};
+use moim_node::api::{Action, Intent, ReplicaError};
 use moim_node::membership::Change;
 use moim_node::{Assessment, Node, Outcome, Request, Survey, keyspace};
 use moim_storage::{Engine, Family, PageLimit};
@@ -179,7 +179,11 @@ async fn survey_once(site: &Site) -> Result<Survey, Refusal> {
     // declared down.
     let down = site.context.handle.view(Node::down_members);
     let reports = reports.into_iter().map(|(node, report)| {
-        (node, report.map_err(|why| if down.contains(&node) { Why::Unreachable } else { why }))
+        (
+            node,
+            report
+                .map_err(|why| if down.contains(&node) { ReplicaError::Unreachable } else { why }),
+        )
     });
     Ok(Survey { reports: reports.collect(), ..Survey::default() })
 }

@@ -98,7 +98,7 @@ fn kind(failure: &Failure) -> Kind {
 mod tests {
     use super::*;
     use moim_core::quorum::Level;
-    use moim_node::api::{NotReady, Why};
+    use moim_node::api::{NotReady, ReplicaError};
 
     fn of(failure: &Failure, intent: Intent) -> Refusal {
         problem(failure, intent, |node| (node.0 == 2).then(|| "10.0.0.2:8379".to_owned()))
@@ -111,7 +111,10 @@ mod tests {
             level: Level::Quorum,
             needed: 2,
             got: 1,
-            missing: vec![(NodeId(2), Why::Unreachable), (NodeId(3), Why::NoAnswer(1_000))],
+            missing: vec![
+                (NodeId(2), ReplicaError::Unreachable),
+                (NodeId(3), ReplicaError::NoAnswer(1_000)),
+            ],
         };
         let problem = of(&failure, Intent::Write);
         assert_eq!((problem.status, problem.needed, problem.got), (503, Some(2), Some(1)));
@@ -131,7 +134,7 @@ mod tests {
             level: Level::LocalQuorum,
             needed: 2,
             got: 2,
-            missing: vec![(NodeId(2), Why::Unreachable)],
+            missing: vec![(NodeId(2), ReplicaError::Unreachable)],
         };
         assert_eq!(
             of(&failure, Intent::Read).detail,
@@ -157,14 +160,14 @@ mod tests {
 
     #[test]
     fn a_quorum_missed_for_want_of_room_says_so() {
-        let missed = |missing: Vec<(NodeId, Why)>| Failure::Unavailable {
+        let missed = |missing: Vec<(NodeId, ReplicaError)>| Failure::Unavailable {
             intent: Intent::Write,
             level: Level::Quorum,
             needed: 2,
             got: 0,
             missing,
         };
-        let (full, away) = (Why::DiskFull, Why::Unreachable);
+        let (full, away) = (ReplicaError::DiskFull, ReplicaError::Unreachable);
         let both = missed(vec![(NodeId(2), full.clone()), (NodeId(3), full.clone())]);
         assert_eq!(of(&both, Intent::Write).status, 507);
         let one = missed(vec![(NodeId(2), full), (NodeId(3), away)]);

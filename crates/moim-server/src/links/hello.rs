@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::codec::DecodeError;
-use moim_node::membership::{FeatureLevel, Hello, HelloRefused, Proof};
+use moim_node::membership::{FeatureLevel, Hello, HelloRejection, Proof};
 use moim_node::wire::{self, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
@@ -56,7 +56,7 @@ impl fmt::Display for HelloError {
             }
             Self::Malformed(error) => write!(f, "its hello is malformed: {error}"),
             Self::Io(error) => error.fmt(f),
-            Self::BelowLevel(protocol, level) => HelloRefused::Level(*protocol, *level).fmt(f),
+            Self::BelowLevel(protocol, level) => HelloRejection::Level(*protocol, *level).fmt(f),
             Self::NoSecretHere => {
                 write!(f, "it asks for the cluster's secret, and this node has none: {SAME_SECRET}")
             }

@@ -12,7 +12,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_node::api::{Action, Effect, Outcome};
-use moim_node::exchange::{Answer, Ask};
+use moim_node::exchange::{Answer, ExchangeQuestion};
 use moim_node::keyspace::{
     META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_GENERATION, META_LEFTOVERS, META_RECORD,
     META_REFILL, META_VOTES, StoredTrees,
@@ -287,7 +287,7 @@ impl Cluster {
                 vec![object]
             }
             Message::Exchange { ask, .. } => match &**ask {
-                Ask::Object { object, .. } => vec![object],
+                ExchangeQuestion::Object { object, .. } => vec![object],
                 _ => Vec::new(),
             },
             Message::ExchangeReply { result: Ok(Answer::Object(more)), .. } => {

@@ -22,7 +22,7 @@ use moim_core::object::{Content, Object, Version};
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, Expiry, Outcome};
-use moim_node::exchange::{Ask, Terms};
+use moim_node::exchange::{ExchangeQuestion, Terms};
 use moim_node::message::{Message, OpId};
 use moim_node::{RequestId, wire};
 
@@ -110,7 +110,7 @@ pub fn tombstone_bytes() -> u64 {
         filled: true,
         no_room: false,
     };
-    let ask = Ask::Object { namespace: NamespaceId(0), key: key(100_000), object };
+    let ask = ExchangeQuestion::Object { namespace: NamespaceId(0), key: key(100_000), object };
     let mut frame = Vec::new();
     wire::encode(&Message::Exchange { op: OpId(1), terms, ask: Box::new(ask) }, &mut frame);
     frame.len() as u64

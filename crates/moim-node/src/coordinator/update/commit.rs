@@ -14,14 +14,14 @@ use moim_core::ring::Partition;
 
 use super::StepPart;
 use super::step::Step;
-use crate::admitted::{Admitted, NewVersion, unavailable};
-use crate::api::{Failure, Intent, Outcome, Why};
+use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
+use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::coordinator::sibling_write::seen_in;
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::turn::{Task, Turn};
 
 /// How often a step runs before it gives up. Each repetition means that another node's write came
@@ -41,8 +41,8 @@ pub(super) struct SingleWrite {
 
 impl SingleWrite {
     /// Records the object that the next attempt has read.
-    pub(super) fn note_read(&mut self, stored: Option<&Stored>) {
-        self.own = match stored.map(Stored::whole) {
+    pub(super) fn note_read(&mut self, stored: Option<&StoredObject>) {
+        self.own = match stored.map(StoredObject::whole) {
             Some(Object::Lww(version)) if version.dot == self.dot => Some(version),
             Some(Object::Lww(_) | Object::Siblings(_)) | None => None,
         };
@@ -89,7 +89,7 @@ impl Step {
             edits.iter().filter(|edit| admitted.conflict == Conflict::Lww && !edit.independent);
         let mut stamps = revised.filter_map(|edit| Some(self.held(&edit.key)?.written()));
         let ahead = stamps.find(|&written| !turn.is_plausible(written))?;
-        let why = Why::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
+        let why = ReplicaError::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
         let needed = admitted.w.resolve(admitted.sets.in_force);
         Some(unavailable(
             Intent::Write,
@@ -101,7 +101,10 @@ impl Step {
 
     fn job(&self, key: &[u8], runs_again: bool) -> Job {
         let origin = Origin::Step(StepPart { queue: self.queue, at: 0, runs_again });
-        Job { origin, admitted: Admitted { target: self.target_of(key), ..self.admitted.clone() } }
+        Job {
+            origin,
+            admitted: AdmittedRequest { target: self.target_of(key), ..self.admitted.clone() },
+        }
     }
 }
 

@@ -16,8 +16,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
 
-use crate::admitted::{Admitted, unavailable};
-use crate::api::{Action, Failure, Intent, NotReady, Outcome, Request, Why};
+use crate::admitted::{AdmittedRequest, unavailable};
+use crate::api::{Action, Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use crate::coordinator::{Coordinator, Job, Operation, Origin};
 use crate::membership::REVISIONS_SINCE;
 use crate::message::{Message, OpId};
@@ -50,7 +50,7 @@ impl ForwardOp {
 /// The ids of the forwarded requests that this node received recently, so that a duplicate is not
 /// executed.
 #[derive(Debug, Default)]
-pub(crate) struct Forwarded {
+pub(crate) struct RecentForwards {
     known: BTreeSet<(NodeId, OpId)>,
     order: VecDeque<(NodeId, OpId)>,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Forwarded {
 /// follows the original within moments.
 const FORWARDED_MAX: usize = 65_536;
 
-impl Forwarded {
+impl RecentForwards {
     /// Records a request. Returns whether it is new.
     fn insert(&mut self, from: NodeId, id: OpId) -> bool {
         let first = self.known.insert((from, id));
@@ -83,7 +83,7 @@ const RETURN_MS: u32 = 20;
 impl Coordinator {
     /// Sends a request to the node in `op`.
     pub(in crate::coordinator) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
-        let Admitted { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;
+        let AdmittedRequest { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;
         // This data centre has no owners, so local levels mean the plain ones. Keep that meaning on
         // the receiver.
         if !op.job.admitted.centres.is_empty() && !op.job.admitted.has_near_owners() {
@@ -203,7 +203,7 @@ fn nobody(op: &ForwardOp, last: Outcome) -> Outcome {
     if matches!(last, Outcome::Failed(Failure::DiskFull { .. })) {
         return last;
     }
-    let refused = op.refused.iter().map(|&node| (node, Why::NotReady));
+    let refused = op.refused.iter().map(|&node| (node, ReplicaError::NotReady));
     let admitted = &op.job.admitted;
     unavailable(Intent::Write, admitted.w, (admitted.needs_w(), 0), refused)
 }

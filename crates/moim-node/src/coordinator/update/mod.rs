@@ -30,7 +30,7 @@ mod selection;
 mod step;
 mod watch;
 
-pub(super) use forward::{ForwardOp, Forwarded};
+pub(super) use forward::{ForwardOp, RecentForwards};
 pub(super) use group::Outbox;
 pub(super) use handover::Handover;
 
@@ -41,9 +41,9 @@ use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{Coordinator, Job, Origin};
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, NotReady, Outcome, Queue};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
 pub(super) use step::Task;
@@ -82,7 +82,7 @@ pub(super) enum Event {
     /// The queue may be able to continue.
     Wake,
     /// A key has been read.
-    Read(Option<Stored>),
+    Read(Option<StoredObject>),
     /// A write has ended, or a read has failed.
     Ended(Outcome),
     /// Another node's revision came first. Says whether a reader may have seen this step's write before that.
@@ -148,7 +148,7 @@ impl Updates {
     }
 
     /// Lets `place` update the owners of every request and step.
-    pub(super) fn place_anew(&mut self, mut place: impl FnMut(&mut Admitted)) {
+    pub(super) fn place_anew(&mut self, mut place: impl FnMut(&mut AdmittedRequest)) {
         for (&id, queue) in &mut self.queues {
             queue.waiting.iter_mut().for_each(|waiter| place(&mut waiter.admitted));
             queue.step.iter_mut().flat_map(|step| step.places()).for_each(&mut place);

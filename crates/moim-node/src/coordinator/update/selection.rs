@@ -3,7 +3,7 @@
 
 use moim_core::NodeId;
 
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, NotReady};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::REVISIONS_SINCE;
@@ -14,7 +14,7 @@ impl Coordinator {
     /// The reason to reject a forwarded write before doing any of it, if there is one.
     pub(in crate::coordinator) fn refusal(
         &self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         action: &Action,
         turn: &Turn,
     ) -> Option<Failure> {
@@ -67,7 +67,7 @@ impl Coordinator {
     /// rejected it. Returns `None` if no node qualifies, in which case the caller may still try
     /// this node.
     fn choose_coordinator(
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         action: &Action,
         refused: &[NodeId],
         turn: &Turn,
@@ -102,7 +102,7 @@ impl Coordinator {
     /// Whether a peer can coordinate this request. Older versions do not support programs, so
     /// during a rolling upgrade the first upgraded owner runs them. A request with a local level
     /// must stay in this data centre, because a remote coordinator would count its own.
-    fn can_take(node: NodeId, admitted: &Admitted, action: &Action, turn: &Turn) -> bool {
+    fn can_take(node: NodeId, admitted: &AdmittedRequest, action: &Action, turn: &Turn) -> bool {
         let is_known = action.programs().is_empty() || turn.peers.speaks(node, REVISIONS_SINCE);
         let is_local = admitted.w.is_local() || (action.is_serialised() && admitted.r.is_local());
         let is_near = || turn.placement.may_be_fallback(node, turn.own(), &admitted.target);
@@ -120,7 +120,7 @@ impl Coordinator {
     /// count yet, so its decisions would depend on which peers it has reached. Peers that have not
     /// reached it would meanwhile serialise the key elsewhere.
     pub(in crate::coordinator) fn may_serve(
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         action: &Action,
         turn: &Turn,
     ) -> bool {

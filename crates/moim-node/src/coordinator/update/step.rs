@@ -9,13 +9,13 @@ use moim_core::object::Header;
 
 use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
-use crate::admitted::Admitted;
+use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, Outcome};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
 use crate::program::{KEPT_BYTES_MAX, Program, held_of, outcome_of};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
 use crate::update::Update;
@@ -52,7 +52,7 @@ impl Task {
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) origin: Origin,
-    pub(super) admitted: Admitted,
+    pub(super) admitted: AdmittedRequest,
     /// Whether the request arrived when this node was already stopping.
     pub(super) is_late: bool,
     task: Task,
@@ -61,7 +61,12 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(origin: Origin, admitted: Admitted, task: Task, is_late: bool) -> Self {
+    pub(super) fn new(
+        origin: Origin,
+        admitted: AdmittedRequest,
+        task: Task,
+        is_late: bool,
+    ) -> Self {
         Self { origin, admitted, is_late, task, results: Vec::new() }
     }
 
@@ -119,7 +124,7 @@ pub(super) enum Progress {
 pub(super) struct Step {
     pub(super) queue: QueueId,
     /// The owners and levels of its requests, and the latest of their deadlines.
-    pub(super) admitted: Admitted,
+    pub(super) admitted: AdmittedRequest,
     /// Requests that have not run yet.
     pending: VecDeque<Waiter>,
     /// Requests that have run and wait for the step's writes.
@@ -165,7 +170,7 @@ impl Step {
         step
     }
 
-    fn new(queue: QueueId, admitted: Admitted, turn: &Turn) -> Self {
+    fn new(queue: QueueId, admitted: AdmittedRequest, turn: &Turn) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
         Self {
@@ -240,7 +245,7 @@ impl Step {
     }
 
     /// The step's own placement, and those of its requests.
-    pub(super) fn places(&mut self) -> impl Iterator<Item = &mut Admitted> {
+    pub(super) fn places(&mut self) -> impl Iterator<Item = &mut AdmittedRequest> {
         let waiters = self.pending.iter_mut().chain(&mut self.ran);
         waiters.map(|waiter| &mut waiter.admitted).chain([&mut self.admitted])
     }
@@ -268,7 +273,7 @@ impl Step {
         self.awaited -= 1;
     }
 
-    fn load(&mut self, at: usize, stored: Option<Stored>, turn: &Turn) {
+    fn load(&mut self, at: usize, stored: Option<StoredObject>, turn: &Turn) {
         let part = &mut self.parts[at];
         let key = part.target.shared_key();
         let mut held =
@@ -431,7 +436,8 @@ impl Coordinator {
             let origin = Origin::Step(StepPart { queue: step.queue, at, runs_again: false });
             let target = step.parts[at].target.clone();
             step.awaited += 1;
-            let admitted = Admitted { target, counts_misses: at == first, ..step.admitted.clone() };
+            let admitted =
+                AdmittedRequest { target, counts_misses: at == first, ..step.admitted.clone() };
             self.begin_read(Job { origin, admitted }, turn);
         }
     }

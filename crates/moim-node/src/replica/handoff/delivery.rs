@@ -6,13 +6,13 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_storage::{Family, Write};
 
-use super::Sent;
-use crate::api::{BatchId, Why};
+use super::Delivery;
+use crate::api::{BatchId, ReplicaError};
 use crate::message::{Message, WriteResult};
 use crate::options::Mutation;
 use crate::rate_limiter::{Grant, Reason};
 use crate::replica::{Replica, Work};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
 
@@ -72,7 +72,7 @@ impl Replica {
     pub(crate) fn send_hint(
         &mut self,
         mut handoff: HintTransfer,
-        stored: Option<Stored>,
+        stored: Option<StoredObject>,
         batch: BatchId,
         turn: &mut Turn,
     ) {
@@ -84,7 +84,7 @@ impl Replica {
         handoff.generation = generation;
         let (owner, budget_ms) = (handoff.owner, turn.options.request_timeout_ms);
         let (namespace, user_key) = (handoff.target.namespace, handoff.target.shared_key());
-        let op = self.register(Sent::Hint(handoff), turn);
+        let op = self.register(Delivery::Hint(handoff), turn);
         let object = stored.encoded;
         let message = Message::Write { op, namespace, key: user_key, object, budget_ms };
         turn.send(owner, batch, message);
@@ -101,7 +101,7 @@ impl Replica {
             // An owner that rejects the version as forgotten knows that it was replaced.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
-            | WriteResult::Refused(Why::Forgotten) => self.handed_over(handoff, turn),
+            | WriteResult::Refused(ReplicaError::Forgotten) => self.handed_over(handoff, turn),
             WriteResult::Refused(_) => self.handoff_failed(handoff, turn),
         }
     }

@@ -75,7 +75,7 @@ struct HintQueue {
 
 /// The progress of reading the hint records from disk after a start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Reading {
+enum ReadProgress {
     /// The records from this key on have not been requested.
     From(Bytes),
     /// The records from this key on are being read.
@@ -93,7 +93,7 @@ pub(crate) struct Ledger {
     stamps: BTreeSet<(Hlc, u64)>,
     bytes: u64,
     next: u64,
-    reading: Reading,
+    reading: ReadProgress,
 }
 
 /// The next hint to send.
@@ -114,7 +114,7 @@ impl Ledger {
             stamps: BTreeSet::new(),
             bytes: 0,
             next: 0,
-            reading: Reading::From(Bytes::new()),
+            reading: ReadProgress::From(Bytes::new()),
         }
     }
 
@@ -345,46 +345,46 @@ impl Ledger {
     /// records are still being read from disk, it is zero.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         match self.reading {
-            Reading::Done => self.stamps.first().map(|&(oldest, _)| oldest),
+            ReadProgress::Done => self.stamps.first().map(|&(oldest, _)| oldest),
             _ => Some(Hlc::default()),
         }
     }
 
     /// Whether all records have been read from disk.
     pub(crate) fn is_read(&self) -> bool {
-        self.reading == Reading::Done
+        self.reading == ReadProgress::Done
     }
 
     /// The key at which to continue reading, unless a read is in progress or all are done.
     pub(crate) fn unread(&self) -> Option<Bytes> {
         match &self.reading {
-            Reading::From(key) => Some(key.clone()),
-            Reading::Page(..) | Reading::Done => None,
+            ReadProgress::From(key) => Some(key.clone()),
+            ReadProgress::Page(..) | ReadProgress::Done => None,
         }
     }
 
     /// Records that a page is being read.
     pub(crate) fn begin_page(&mut self, id: ReadId, from: Bytes) {
-        debug_assert_eq!(self.reading, Reading::From(from.clone()), "records were skipped");
-        self.reading = Reading::Page(id, from);
+        debug_assert_eq!(self.reading, ReadProgress::From(from.clone()), "records were skipped");
+        self.reading = ReadProgress::Page(id, from);
     }
 
     /// Whether `id` is the read of the current page.
     pub(crate) fn awaits_page(&self, id: ReadId) -> bool {
-        matches!(self.reading, Reading::Page(awaited, _) if awaited == id)
+        matches!(self.reading, ReadProgress::Page(awaited, _) if awaited == id)
     }
 
     /// Records that the page could not be read, so that it is requested again.
     pub(crate) fn fail_page(&mut self) {
-        if let Reading::Page(_, from) = &self.reading {
-            self.reading = Reading::From(from.clone());
+        if let ReadProgress::Page(_, from) = &self.reading {
+            self.reading = ReadProgress::From(from.clone());
         }
     }
 
     /// Records that the page has arrived. The next one begins at `from`, which is `None` after the
     /// last page.
     pub(crate) fn end_page(&mut self, from: Option<Bytes>) {
-        self.reading = from.map_or(Reading::Done, Reading::From);
+        self.reading = from.map_or(ReadProgress::Done, ReadProgress::From);
     }
 }
 

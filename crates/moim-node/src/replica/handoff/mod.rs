@@ -42,11 +42,11 @@ use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Family, Write};
 
 use super::{Replica, Work};
-use crate::api::{BatchId, Effect, ListedPage, ReadId, Why};
+use crate::api::{BatchId, Effect, ListedPage, ReadId, ReplicaError};
 use crate::keyspace;
 use crate::message::{LONG_HELD, Message, OpId, WriteResult};
 use crate::status::{NodeStats, WriteRetryView};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Timer;
 use crate::turn::Turn;
@@ -68,14 +68,14 @@ pub(crate) struct HintRequest {
 
 /// A write that is in flight to an owner.
 #[derive(Debug)]
-pub(super) enum Sent {
+pub(super) enum Delivery {
     /// A hinted object.
     Hint(HintTransfer),
     /// A write retry.
     Retry(NodeId, RetryId),
 }
 
-impl Sent {
+impl Delivery {
     fn owner(&self) -> NodeId {
         match self {
             Self::Hint(hint) => hint.owner,
@@ -204,7 +204,7 @@ impl Replica {
 
 impl Replica {
     /// Registers a write to an owner, with the default request timeout. Returns its id.
-    fn register(&mut self, sent: Sent, turn: &mut Turn) -> OpId {
+    fn register(&mut self, sent: Delivery, turn: &mut Turn) -> OpId {
         let id = turn.next_op();
         let replaced = self.sent.insert(id, sent);
         assert!(replaced.is_none(), "an operation id was used twice");
@@ -225,8 +225,8 @@ impl Replica {
             return self.on_removal_reply(id, result, turn);
         }
         match self.sent.remove(&id) {
-            Some(Sent::Hint(hint)) => self.on_hint_reply(&hint, result, turn),
-            Some(Sent::Retry(node, retry)) => self.on_retry_reply(node, retry, result, turn),
+            Some(Delivery::Hint(hint)) => self.on_hint_reply(&hint, result, turn),
+            Some(Delivery::Retry(node, retry)) => self.on_retry_reply(node, retry, result, turn),
             None => {}
         }
     }
@@ -234,8 +234,8 @@ impl Replica {
     /// Handles a hint or write retry that will get no reply. Returns whether the id belongs to one.
     pub(crate) fn delivery_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
         match self.sent.remove(&id) {
-            Some(Sent::Hint(hint)) => self.handoff_failed(&hint, turn),
-            Some(Sent::Retry(node, retry)) => self.write_retry_failed(node, retry, turn),
+            Some(Delivery::Hint(hint)) => self.handoff_failed(&hint, turn),
+            Some(Delivery::Retry(node, retry)) => self.write_retry_failed(node, retry, turn),
             None => return false,
         }
         true
@@ -296,7 +296,7 @@ impl Replica {
                 Some(WriteResult::Superseded { by: now, held_ms: LONG_HELD })
             }
             Header::Siblings(_) if age_ms > 2 * margin_ms => {
-                Some(WriteResult::Refused(Why::Overloaded))
+                Some(WriteResult::Refused(ReplicaError::Overloaded))
             }
             Header::Lww(_) | Header::Siblings(_) => None,
         }
@@ -308,7 +308,7 @@ impl Replica {
         request: HintRequest,
         room_bytes: usize,
         turn: &mut Turn,
-    ) -> Result<(Target, Stored), WriteResult> {
+    ) -> Result<(Target, StoredObject), WriteResult> {
         let HintRequest { namespace, key, object, .. } = request;
         let target = Self::hinted_target(namespace, &key, turn).map_err(WriteResult::Refused)?;
         if !turn.placement.owns(&target) {
@@ -320,7 +320,7 @@ impl Replica {
         if turn.placement.version() > 1 && turn.placement.owns(&target) {
             // The coordinator knows a later ring. This node would drop the copy as soon as it hears
             // of that ring.
-            return Err(WriteResult::Refused(Why::NotReady));
+            return Err(WriteResult::Refused(ReplicaError::NotReady));
         }
         Self::too_late(&target, &incoming.header, turn).map_or(Ok((target, incoming)), Err)
     }
@@ -340,23 +340,23 @@ impl Replica {
         target: &Target,
         object_bytes: usize,
         turn: &mut Turn,
-    ) -> Result<(), Why> {
+    ) -> Result<(), ReplicaError> {
         if !self.hints.is_read() {
-            return Err(Why::NotReady);
+            return Err(ReplicaError::NotReady);
         }
         let limit_bytes = turn.options.hints_bytes_max;
         if self.hints.has_room(&target.data_key, object_bytes, limit_bytes) {
             return Ok(());
         }
         turn.stats.hints_refused += 1;
-        Err(Why::HintsFull(limit_bytes))
+        Err(ReplicaError::HintsFull(limit_bytes))
     }
 
     /// Writes the hint that this object must be delivered to the key's owners.
     pub(in crate::replica) fn add_hint(
         &mut self,
         target: &Target,
-        stored: &Stored,
+        stored: &StoredObject,
         fallback_for: Option<NodeId>,
         turn: &mut Turn,
     ) {

@@ -20,17 +20,17 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
-use moim_core::object::{Header, Joined, Object};
+use moim_core::object::{Header, JoinResult, Object};
 use moim_storage::Reclaim;
 
-use super::Sent;
-use crate::api::Why;
+use super::Delivery;
+use crate::api::ReplicaError;
 use crate::keyspace;
 use crate::message::{Message, WriteResult};
 use crate::options::Options;
 use crate::replica::Replica;
 use crate::status::{NodeStats, WriteRetryView};
-use crate::stored::Stored;
+use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Timer;
 use crate::turn::Turn;
@@ -45,7 +45,7 @@ pub(crate) struct RetryId(pub(crate) u64);
 #[derive(Debug)]
 struct WriteRetry {
     target: Target,
-    stored: Stored,
+    stored: StoredObject,
     created_ms: u64,
     /// When the original request began.
     begun: Hlc,
@@ -127,7 +127,13 @@ pub(crate) struct Offer {
 
 impl WriteRetries {
     /// Adds an object that `node` lacks, joining it with any pending retry for the same key.
-    fn add(&mut self, node: NodeId, target: &Target, stored: Stored, (wall_ms, begun): (u64, Hlc)) {
+    fn add(
+        &mut self,
+        node: NodeId,
+        target: &Target,
+        stored: StoredObject,
+        (wall_ms, begun): (u64, Hlc),
+    ) {
         let queue = self.queues.entry(node).or_default();
         let known = queue.by_key.get(&target.data_key).copied();
         if let Some((id, retry)) = known.and_then(|id| Some((id, queue.retries.get_mut(&id)?))) {
@@ -137,14 +143,14 @@ impl WriteRetries {
                 retry.begun = begun;
             }
             let joined = match retry.stored.header.join(&stored.header) {
-                Ok(Joined::Incoming) => stored,
-                Ok(Joined::Merged(object)) => match Stored::readable(&object) {
+                Ok(JoinResult::Incoming) => stored,
+                Ok(JoinResult::Merged(object)) => match StoredObject::readable(&object) {
                     Some(both) => both,
                     // The owner could not store the two together, in either order. Leave the
                     // difference to anti-entropy.
                     None => return,
                 },
-                Ok(Joined::Unchanged) | Err(_) => return,
+                Ok(JoinResult::Unchanged) | Err(_) => return,
             };
             let before_bytes = retry.object_bytes();
             self.bytes = self.bytes + joined.encoded.len() as u64 - before_bytes;
@@ -377,7 +383,7 @@ impl Replica {
     pub(crate) fn add_write_retry(
         &mut self,
         node: NodeId,
-        (target, stored, begun): (Target, Stored, Hlc),
+        (target, stored, begun): (Target, StoredObject, Hlc),
         turn: &mut Turn,
     ) {
         self.write_retries.add(node, &target, stored, (turn.now.wall_ms, begun));
@@ -402,7 +408,7 @@ impl Replica {
         }
         let budget_ms = turn.options.request_timeout_ms;
         for offer in self.offers_that_matter(node, turn) {
-            let id = self.register(Sent::Retry(node, offer.id), turn);
+            let id = self.register(Delivery::Retry(node, offer.id), turn);
             let (namespace, key) = (offer.target.namespace, offer.target.shared_key());
             let object = Self::without_given_back(offer.encoded, turn);
             let message = Message::Write { op: id, namespace, key, object, budget_ms };
@@ -465,7 +471,7 @@ impl Replica {
             // write goes to all owners.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
-            | WriteResult::Refused(Why::Forgotten | Why::TooLarge) => {
+            | WriteResult::Refused(ReplicaError::Forgotten | ReplicaError::TooLarge) => {
                 self.write_retries.delivered(node, retry, &mut turn.stats);
                 self.offer_write_retries(node, turn);
             }
@@ -504,7 +510,7 @@ mod tests {
         let (at, dot) = (Hlc::from_millis(number), Dot { actor, counter: number });
         let version = Version::of_value(at, dot, Bytes::from_static(b"value"));
         let target = Target::new(NamespaceId(0), &key, partition);
-        retries.add(OWNER, &target, Stored::new(Object::Lww(version)), (number, at));
+        retries.add(OWNER, &target, StoredObject::new(Object::Lww(version)), (number, at));
     }
 
     fn offered(retries: &mut WriteRetries, options: &Options) -> Vec<(RetryId, u64)> {

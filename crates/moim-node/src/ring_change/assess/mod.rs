@@ -25,7 +25,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::waiting::{self, Obstacle};
 use super::{RingChange, plan};
-use crate::api::{HeatAnswer, Why};
+use crate::api::{HeatAnswer, ReplicaError};
 use crate::heat::HeatReport;
 use crate::membership::{Change, Record};
 use crate::namespace::{Namespace, Namespaces};
@@ -175,7 +175,7 @@ impl Proposal<'_> {
     fn check_members(&self, found: &mut Assessment) {
         let cannot_vote = |node| match self.survey.reports.get(&node) {
             Some(Ok(report)) => report.fitness.as_ref().is_some_and(|it| !it.has_vote),
-            answer => matches!(answer, Some(Err(Why::Unreachable))),
+            answer => matches!(answer, Some(Err(ReplicaError::Unreachable))),
         };
         if let Some(obstacle) = waiting::no_majority(self.before, cannot_vote) {
             found.lacks_majority = true;
@@ -188,7 +188,7 @@ impl Proposal<'_> {
         }
         for info in plan::awaited(self.after).into_iter().filter_map(|it| self.after.member(it)) {
             let warning = match self.survey.reports.get(&info.member.node) {
-                Some(Err(Why::Unreachable)) => {
+                Some(Err(ReplicaError::Unreachable)) => {
                     format!("the change cannot finish while {}", Obstacle::Down(info.clone()))
                 }
                 Some(Err(_)) => format!(

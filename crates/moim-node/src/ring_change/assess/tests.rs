@@ -64,7 +64,9 @@ impl Cluster {
     }
 
     fn kill(mut self, nodes: &[u64]) -> Self {
-        self.survey.reports.extend(nodes.iter().map(|&node| (NodeId(node), Err(Why::Unreachable))));
+        self.survey
+            .reports
+            .extend(nodes.iter().map(|&node| (NodeId(node), Err(ReplicaError::Unreachable))));
         self
     }
 

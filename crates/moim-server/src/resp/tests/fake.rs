@@ -18,7 +18,7 @@ use moim_core::ring::{Member, Partition, PartitionCount, Ring, Slot};
 use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_node::api::{
     Action, CountsPage, Expiry, Failure, Found, Inspection, Intent, KeysPage, NotReady,
-    PartitionValues, Queue, ReplicaCopy, Why,
+    PartitionValues, Queue, ReplicaCopy, ReplicaError,
 };
 use moim_node::keyspace::key_hash;
 use moim_node::membership::{MemberInfo, Record};
@@ -435,7 +435,7 @@ impl Work<'_> {
         };
         let owners = record.ring.owners_of(partition, 3);
         let copy = |owner: NodeId| match owner {
-            NodeId(3) => (owner, ReplicaCopy::Unknown(Why::Unreachable)),
+            NodeId(3) => (owner, ReplicaCopy::Unknown(ReplicaError::Unreachable)),
             _ => (owner, held.clone()),
         };
         Outcome::Inspected(Inspection {
@@ -491,7 +491,8 @@ fn failure_of(request: &Request) -> Option<Failure> {
         Intent::Read => request.r,
         Intent::Write => request.w,
     };
-    let missing = vec![(NodeId(2), Why::Unreachable), (NodeId(3), Why::NoAnswer(1_000))];
+    let missing =
+        vec![(NodeId(2), ReplicaError::Unreachable), (NodeId(3), ReplicaError::NoAnswer(1_000))];
     Some(match &*request.key {
         b"!unavailable" => {
             let level = level.unwrap_or(Level::Quorum);
