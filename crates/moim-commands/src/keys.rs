@@ -145,6 +145,7 @@ pub struct Keys {
     written_bytes: u64,
     has_edits: bool,
     run: Run,
+    pub(crate) outbox: crate::publish::Outbox,
 }
 
 /// The state of one run of one program.

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
+//! | [`publish`] | messages that scripts publish |
 //! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `sum`, [`glob`], [`payload`] | conversions to and from bytes |
@@ -28,6 +29,7 @@ mod lcs;
 pub mod number;
 pub mod payload;
 pub mod program;
+pub mod publish;
 mod reply;
 pub mod strings;
 mod sum;

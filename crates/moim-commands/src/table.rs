@@ -17,7 +17,7 @@ use crate::{
 pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
 
 /// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
-const GROUPS: [&[Command<Function>]; 8] = [
+const GROUPS: [&[Command<Function>]; 9] = [
     strings::COMMANDS,
     expiry::COMMANDS,
     generic::COMMANDS,
@@ -26,6 +26,7 @@ const GROUPS: [&[Command<Function>]; 8] = [
     bitfield::COMMANDS,
     hyperloglog::COMMANDS,
     lcs::COMMANDS,
+    crate::publish::COMMANDS,
 ];
 
 /// The group of a command in `COMMAND DOCS`.
@@ -40,6 +41,7 @@ pub enum Group {
     Server,
     Transactions,
     Scripting,
+    PubSub,
     Cluster,
     Moim,
 }
@@ -56,6 +58,7 @@ impl Group {
             Self::Server => "server",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
+            Self::PubSub => "pubsub",
             Self::Cluster => "cluster",
             Self::Moim => "moim",
         }
@@ -134,6 +137,7 @@ impl<F> Command<F> {
         add("string", self.group == Group::String);
         add("bitmap", self.group == Group::Bitmap);
         add("hyperloglog", self.group == Group::HyperLogLog);
+        add("pubsub", self.has(Flag::PUBSUB));
         add("admin", self.has(Flag::ADMIN.and(Flag::ON_ADMIN)));
         add("fast", self.has(Flag::FAST));
         add("slow", !self.has(Flag::FAST));

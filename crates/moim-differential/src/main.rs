@@ -6,12 +6,14 @@
 //! - `generate` turns a seed into a sequence of commands.
 //! - `replies` sends a sequence to both servers, compares the replies and shrinks differences.
 //! - `linearizability` runs concurrent clients and checks their history against a model.
+//! - `pubsub` compares the replies and messages that several clients of pub/sub get.
 //! - `servers` starts and stops the processes, `resp` is the client, and `run` loops over seeds.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 
 mod generate;
 mod linearizability;
+mod pubsub;
 mod replies;
 mod resp;
 mod run;
@@ -84,7 +86,9 @@ enum Mode {
     Replies,
     /// Check the histories of concurrent clients
     Linearizability,
-    /// Run both checks for each seed
+    /// Compare subscriptions and messages with those of Redis
+    Pubsub,
+    /// Compare with Redis, including pub/sub, and check histories
     Both,
 }
 

@@ -106,7 +106,7 @@ impl Reply {
                 input.read_exact(&mut end)?;
                 if &end == b"\r\n" { Ok(Self::Blob(marker, bytes)) } else { Err(invalid()) }
             }
-            b'*' | b'~' | b'%' => {
+            b'*' | b'~' | b'%' | b'>' => {
                 let count = length()? * if marker == b'%' { 2 } else { 1 };
                 let items = (0..count).map(|_| Self::read(input)).collect::<Result<_, _>>()?;
                 Ok(Self::Aggregate(marker, items))
@@ -189,6 +189,11 @@ impl Connection {
 
     pub(crate) fn call(&mut self, command: Vec<Bytes>) -> Reply {
         self.pipeline(&[command]).remove(0)
+    }
+
+    /// Reads a reply or a message without sending anything.
+    pub(crate) fn receive(&mut self) -> Reply {
+        Reply::read(&mut self.input).unwrap_or_else(|error| Reply::Missing(error.to_string()))
     }
 
     /// Sends the commands in one write and returns one reply for each of them.

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::{self, Features};
 use crate::replies::{self, Pair};
 use crate::servers::{self, Servers};
-use crate::{Mode, Options, linearizability};
+use crate::{Mode, Options, linearizability, pubsub};
 
 const SEEDS_DEFAULT: u64 = 100;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -113,6 +113,19 @@ impl Run<'_> {
 
     fn one_seed(&mut self, seed: u64) -> Result<()> {
         self.totals.seeds += 1;
+        if let Some(reference) = self.reference.filter(|_| self.options.mode != Mode::Replies) {
+            let round = pubsub::run_round(reference, &self.nodes, seed)?;
+            self.totals.replies += round.replies;
+            if let Some((signature, description)) = round.difference
+                && self.totals.record(signature.clone(), seed)
+            {
+                println!("\nDIFFERENCE at seed {seed}: {signature}\n{description}");
+                println!("{}", self.repeat_hint("pubsub", seed));
+            }
+        }
+        if self.options.mode == Mode::Pubsub {
+            return Ok(());
+        }
         if let Some(reference) = self.reference {
             let pair = Pair { reference, nodes: &self.nodes };
             let case = generate::case(seed, &self.features);

@@ -106,6 +106,7 @@ impl Cluster {
                     }
 
                     Effect::Disconnect(..)
+                    | Effect::Channels(_)
                     | Effect::Introduced(_)
                     | Effect::Learned(_)
                     | Effect::Adopted(_)

@@ -498,6 +498,8 @@ pub enum Input {
     Queued(u32),
     /// A client sent a request.
     Request(RequestId, Request),
+    /// A client publishes a message, or asks about subscriptions.
+    Channels(Box<crate::pubsub::ChannelRequest>),
     /// A peer sent a message.
     Peer(NodeId, Message),
     /// A connection to a peer is open and its hello has been read. It replaces any earlier
@@ -576,6 +578,8 @@ pub enum Effect {
     Send(NodeId, Message),
     /// Send a reply to a client.
     Reply(RequestId, Outcome),
+    /// Tell clients of pub/sub about an event.
+    Channels(Box<crate::pubsub::ChannelEvent>),
     /// Close the connection to a peer and do not dial it again for a while. The text is the reason
     /// to log.
     Disconnect(NodeId, String),

@@ -20,6 +20,7 @@
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `stability` | deciding when tombstones can be forgotten |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
+//! | `channels`, [`pubsub`] | pub/sub, and its interface |
 //! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
 //! | `placement` | which nodes own which partitions |
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
@@ -38,6 +39,7 @@ mod anti_entropy;
 pub mod api;
 mod boot;
 mod cache;
+mod channels;
 mod coordinator;
 mod copies;
 mod drain;
@@ -56,6 +58,7 @@ mod owners;
 mod peers;
 mod placement;
 pub mod program;
+pub mod pubsub;
 pub mod rate_limiter;
 pub mod recovery;
 mod replica;

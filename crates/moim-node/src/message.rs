@@ -329,6 +329,8 @@ pub enum Message {
     Record(Box<Record>),
     /// A question or an answer between the survivors of a forced recovery.
     Recovery(Box<RecoveryMessage>),
+    /// A message of pub/sub.
+    Channels(Box<crate::pubsub::ChannelMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),

@@ -291,6 +291,8 @@ pub enum Mutation {
     /// One node acknowledges data that its disk has not synced (breaks INV-2). The simulator
     /// enables this only on the node with the lowest id.
     FsyncSkippedOnOneNode,
+    /// A node goes on delivering messages to its subscribers after it has missed some.
+    GapsIgnored,
     /// A restarted node serialises updates at once, although another node may still be serialising
     /// the same keys.
     SerialiseAtOnce,
@@ -334,7 +336,7 @@ pub enum Mutation {
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 27] = [
+pub const MUTATIONS: [Mutation; 28] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -346,6 +348,7 @@ pub const MUTATIONS: [Mutation; 27] = [
     Mutation::OneReporter,
     Mutation::ExpiryStaysInTrees,
     Mutation::FsyncSkippedOnOneNode,
+    Mutation::GapsIgnored,
     Mutation::SerialiseAtOnce,
     Mutation::RevisionsAsWrites,
     Mutation::RevisionsOfNothingFirst,

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Access, Code, ScriptCall, keys_of};
+use moim_commands::publish::{Publication, detach};
 use moim_commands::{Held, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
 use moim_core::object::{Context, Version};
@@ -110,6 +111,20 @@ pub fn held_of(live: &[Version]) -> Held {
             Held::Value(Value { bytes: bytes.clone(), expires_ms: version.expires_ms })
         }),
         several => Held::Siblings(u32::try_from(several.len()).unwrap_or(u32::MAX)),
+    }
+}
+
+/// Removes the messages that programs have published from their replies, and passes them to
+/// `publish` in order.
+pub fn detach_publications(outcome: &mut Outcome, publish: &mut impl FnMut(Publication)) {
+    match outcome {
+        Outcome::Ran(Some(reply)) => detach(reply).into_iter().for_each(publish),
+        Outcome::Pipeline(outcomes) => {
+            for outcome in outcomes {
+                detach_publications(outcome, publish);
+            }
+        }
+        _ => {}
     }
 }
 

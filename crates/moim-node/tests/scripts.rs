@@ -287,7 +287,7 @@ impl World {
             Effect::Disconnect(peer, why) => {
                 writeln!(self.out, "{id} disconnects {}: {why}", peer.0).unwrap();
             }
-            Effect::Introduced(_) => {}
+            Effect::Introduced(_) | Effect::Channels(_) => {}
             Effect::Learned(settings) => {
                 machine.namespaces = settings.namespaces;
                 writeln!(self.out, "{id} adopts the cluster's settings").unwrap();

@@ -95,7 +95,7 @@ fn a_script_cannot_catch_a_refusal_and_go_on() {
     for call in [
         "redis.pcall('info')",
         "pcall(redis.call, 'setrange', 'a', 2e6, 'x')",
-        "redis.pcall('publish', 1, 1)",
+        "redis.pcall('monitor')",
     ] {
         let script =
             format!("EVAL|redis.call('incr', 'a') {call} return redis.call('incr', 'a')|0");

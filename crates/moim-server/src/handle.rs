@@ -1,11 +1,12 @@
 //! [`NodeHandle`]: how tasks on the node's thread (Redis connections, HTTP, links) reach the node.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::api::{Failure, NotReady};
+use moim_node::pubsub::ChannelEvent;
 use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
 use moim_script::ScriptRunner;
 use tokio::sync::Notify;
@@ -17,6 +18,29 @@ use crate::stats::LoopStats;
 
 /// What is called with the outcome of a request.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(Outcome)>;
+
+/// Receives the events of pub/sub after each pass of the node's loop.
+#[derive(Default)]
+pub(crate) struct ChannelListener(OnceCell<Box<dyn Fn(Vec<ChannelEvent>)>>);
+
+impl ChannelListener {
+    /// Sets the function that receives the events. A node has one.
+    pub(crate) fn set(&self, listen: impl Fn(Vec<ChannelEvent>) + 'static) {
+        assert!(self.0.set(Box::new(listen)).is_ok(), "a node has one Redis server");
+    }
+
+    pub(crate) fn tell(&self, events: Vec<ChannelEvent>) {
+        if let Some(listen) = self.0.get() {
+            listen(events);
+        }
+    }
+}
+
+impl std::fmt::Debug for ChannelListener {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ChannelListener")
+    }
+}
 
 /// A cheap reference to a node and its loop; stays on the node's thread.
 #[derive(Clone, Debug)]
@@ -31,6 +55,7 @@ pub(crate) struct HandleState {
     pub(crate) clock: Clock,
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
+    pub(crate) channel_listener: ChannelListener,
     pub(crate) stats: LoopStats,
     scripts: ScriptRunner,
     /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
@@ -80,6 +105,7 @@ impl NodeHandle {
             clock,
             inbox,
             waiting,
+            channel_listener: ChannelListener::default(),
             stats,
             scripts,
             leaving,

@@ -32,9 +32,9 @@ pub(crate) struct Used {
     pub(crate) unsynced: u64,
     /// Copies owed to nodes that do not answer.
     pub(crate) owed: u64,
-    /// Buffers of Redis clients' connections.
+    /// Buffers and subscriptions of Redis clients' connections.
     pub(crate) clients: u64,
-    /// What waits for peers to read it.
+    /// Messages that wait for peers to read them, and published messages that wait to be delivered.
     pub(crate) peers: u64,
     /// Merkle trees.
     pub(crate) trees: u64,
@@ -87,13 +87,14 @@ impl Ledger {
             // What was written last is among the objects used last, in the same allocations.
             engine.memory_bytes().saturating_sub(engine.shared_bytes().min(objects))
         });
+        let queued_bytes = self.handle.view(moim_node::Node::queued_message_bytes);
         Used {
             objects,
             engine,
             unsynced: stats.unsynced_bytes,
             owed: stats.tasks_bytes,
             clients,
-            peers: self.links.stats().waiting_bytes as u64,
+            peers: (self.links.stats().waiting_bytes + queued_bytes) as u64,
             trees: stats.tree_bytes,
             program: metrics::program_bytes(),
         }

@@ -10,6 +10,7 @@
 use std::rc::Rc;
 
 use moim_node::membership::{FeatureLevel, Settings};
+use moim_node::pubsub::ChannelEvent;
 use moim_node::{Effect, Input, Node, Now, Outcome};
 use tokio::time::Instant;
 use tracing::error;
@@ -37,6 +38,7 @@ pub(crate) struct TurnTask {
     inputs: Vec<Input>,
     effects: Vec<Effect>,
     ended: Vec<Ended>,
+    channel_events: Vec<ChannelEvent>,
     level_mark: Option<LevelMark>,
     settings_store: Option<SettingsStore>,
 }
@@ -116,6 +118,7 @@ impl TurnTask {
             inputs,
             effects,
             ended,
+            channel_events: Vec::new(),
             level_mark: None,
             settings_store: None,
         }
@@ -202,6 +205,9 @@ impl TurnTask {
         for Ended(reply, outcome) in self.ended.drain(..) {
             reply(outcome);
         }
+        if !self.channel_events.is_empty() {
+            shared.channel_listener.tell(std::mem::take(&mut self.channel_events));
+        }
         self.disk.end_pass();
         shared.inbox.end_pass();
     }
@@ -242,6 +248,7 @@ impl TurnTask {
                     }
                     self.ended.push(Ended(waiter.reply, outcome));
                 }
+                Effect::Channels(event) => self.channel_events.push(*event),
                 Effect::Halted(why) => {
                     error!("this node no longer serves: {why}");
                     self.links.retire();

@@ -34,6 +34,9 @@ const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 /// Runs of a thousand that end with a lost majority and a forced recovery.
 const RECOVERIES: u32 = 125;
 
+/// Runs of a thousand that end with pub/sub, among those without a forced recovery.
+const PUBSUB_RUNS: u32 = 200;
+
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -98,6 +101,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::OneReporter => "one-reporter",
         Mutation::ExpiryStaysInTrees => "expiry-stays-in-trees",
         Mutation::FsyncSkippedOnOneNode => "fsync-skipped-on-one-node",
+        Mutation::GapsIgnored => "gaps-ignored",
         Mutation::SerialiseAtOnce => "serialise-at-once",
         Mutation::RevisionsAsWrites => "revisions-as-writes",
         Mutation::RevisionsOfNothingFirst => "revisions-of-nothing-first",
@@ -122,7 +126,7 @@ pub fn run(settings: Settings) -> Report {
     let mut stage = Stage::new(&settings);
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         stage.play();
-        stage.lose_majority(&settings);
+        stage.play_last_act(&settings);
     }));
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().cloned();
@@ -177,14 +181,17 @@ impl Stage {
         }
     }
 
-    /// Ends some of the runs that have passed so far with a forced recovery.
-    fn lose_majority(&mut self, settings: &Settings) {
+    /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub.
+    fn play_last_act(&mut self, settings: &Settings) {
         let mut random = Random::new(settings.seed).fork("recovery");
         let is_drawn = random.chance(RECOVERIES);
-        if !settings.recovery.unwrap_or(is_drawn) || !self.findings.violations.is_empty() {
-            return;
-        }
-        let played = self.world.play_disaster(random);
+        let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
+        let played = match settings.recovery.unwrap_or(is_drawn) {
+            _ if !self.findings.violations.is_empty() => return,
+            true => self.world.play_disaster(random),
+            false if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
+            false => return,
+        };
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
         if let Some((property, what)) = broken.or_else(|| played.err()) {
             self.fail(property, what);

@@ -73,6 +73,7 @@ fn faults_happen() {
         (Profile::Nemesis, "disks with read errors"),
         (Profile::Nemesis, "clocks drifting"),
         (Profile::Mixed, "values given back"),
+        (Profile::Calm, "subscribers disconnected"),
         (Profile::TwoAway, "two nodes away"),
         (Profile::Centres, "data centres cut apart"),
         (Profile::OneCopy, "disks lost"),
@@ -124,6 +125,7 @@ fn every_rule_that_is_switched_off_is_noticed() {
         (Mutation::OneReporter, Profile::Nemesis, 65),
         (Mutation::ExpiryStaysInTrees, Profile::N5W2R4, 1),
         (Mutation::FsyncSkippedOnOneNode, Profile::Blackouts, 1),
+        (Mutation::GapsIgnored, Profile::Calm, 1),
         (Mutation::SerialiseAtOnce, Profile::Restarts, 1),
         (Mutation::LateReadersJoin, Profile::Contention, 1),
     ] {
@@ -136,7 +138,7 @@ fn every_rule_that_is_switched_off_is_noticed() {
         assert!(caught, "{mutation:?} went unnoticed");
     }
     let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len();
-    assert_eq!(MUTATIONS.len(), 14 + elsewhere, "a mutation without a test");
+    assert_eq!(MUTATIONS.len(), 15 + elsewhere, "a mutation without a test");
 }
 
 #[test]

@@ -116,7 +116,8 @@ impl Code {
         self.commands.iter().map(OwnedArguments::weight).sum()
     }
 
-    /// Runs the commands between [`Keys::begin`] and [`Keys::end`], and returns the encoded reply.
+    /// Runs the commands between [`Keys::begin`] and [`Keys::end`], and returns the encoded reply. If the commands have
+    /// published messages, the caller must [`crate::publish::detach`] them from it.
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> Bytes {
         keys.supply(self.listings.clone(), self.seed);
         let mut out = Vec::new();
@@ -134,7 +135,7 @@ impl Code {
             }
             reply.encode(self.protocol, &mut out);
         }
-        out.into()
+        crate::publish::attach(&mut keys.outbox, out)
     }
 }
 

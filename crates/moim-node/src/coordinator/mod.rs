@@ -317,7 +317,13 @@ impl Coordinator {
             _ => {}
         }
         match origin {
-            Origin::Client(id) => turn.effects.push(Effect::Reply(id, outcome)),
+            Origin::Client(id) => {
+                let mut outcome = outcome;
+                crate::program::detach_publications(&mut outcome, &mut |publication| {
+                    turn.tasks.push_back(crate::turn::Task::Publish(publication));
+                });
+                turn.effects.push(Effect::Reply(id, outcome));
+            }
             Origin::Forwarded(node, op) => {
                 turn.send_plain(node, Message::ForwardReply { op, outcome });
             }

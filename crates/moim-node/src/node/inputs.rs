@@ -11,6 +11,7 @@ use crate::coordinator::Origin;
 use crate::exchange::{ExchangeQuestion, Terms};
 use crate::message::{Message, OpId, ReadPart, RelayedWrite, WriteResult};
 use crate::overload::prefers_waiting;
+use crate::pubsub::ChannelRequest;
 use crate::replica::{HintRequest, LoadResult, Replica, Work};
 use crate::stability::to_forget;
 use crate::stored::StoredObject;
@@ -28,6 +29,7 @@ impl Node {
                 self.coordinator.coordinate(Origin::Client(id), request, 0, turn);
             }
             Input::Request(id, request) => self.coordinator.on_request(id, request, turn),
+            Input::Channels(request) => self.channels.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),
             Input::PeerDown(node) => self.on_peer_down(node),
@@ -58,8 +60,8 @@ impl Node {
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
-            // Every turn ends by advancing the steps.
-            Timer::Updates => {}
+            // Every turn ends by advancing the steps and the deliveries.
+            Timer::Updates | Timer::Channels => {}
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
@@ -109,6 +111,9 @@ impl Node {
             }
             Task::RetryWrite(owner, lacking) => {
                 self.replica.add_write_retry(owner, *lacking, turn);
+            }
+            Task::Publish(publication) => {
+                self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => self.take_early(),
@@ -187,16 +192,14 @@ impl Node {
             | Message::Moving { .. }
             | Message::Checked { .. }
             | Message::Vote { .. }
+            | Message::Draining
+            | Message::DrainHeard
             | Message::Recovery(_) => self.on_membership(from, message),
+            Message::Channels(message) => self.channels.on_message(from, *message, turn),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
             Message::Complete { until } => self.stability.on_complete(from, until, turn),
-            Message::Draining => {
-                turn.peers.leaves(from);
-                turn.send_plain(from, Message::DrainHeard);
-            }
-            Message::DrainHeard => turn.drain.heard_by(from),
             Message::Pong | Message::Unknown { op: None } => {}
         }
     }
@@ -226,6 +229,11 @@ impl Node {
             }
             Message::Vote { version, ballot, vote } => self.on_vote(from, version, ballot, *vote),
             Message::Recovery(message) => self.on_recovery(from, *message),
+            Message::Draining => {
+                turn.peers.leaves(from);
+                turn.send_plain(from, Message::DrainHeard);
+            }
+            Message::DrainHeard => turn.drain.heard_by(from),
             _ => unreachable!("on_message handles all other messages"),
         }
     }

@@ -57,6 +57,7 @@ impl Node {
         }
         self.compare_records(node);
         self.greet(&hello.info);
+        self.channels.on_peer_up(node, &mut self.turn);
         self.replica.deliver(node, &mut self.turn);
     }
 
@@ -120,6 +121,7 @@ impl Node {
         self.coordinator.give_up_on(node, turn);
         self.replica.give_up_on(node, turn);
         self.anti_entropy.give_up_on(node, turn);
+        self.channels.give_up_on(node, turn);
         self.run_tasks();
     }
 
@@ -136,7 +138,9 @@ impl Node {
         }
         for node in self.turn.peers.take_overdue(self.turn.now.mono_ms, &self.turn.options) {
             self.coordinator.give_up_on(node, &mut self.turn);
+            self.channels.give_up_on(node, &mut self.turn);
         }
+        self.channels.on_tick(&mut self.turn);
         self.turn.peers.judge_majority(&self.turn.info.member.dc);
         self.turn.refresh_full_disks();
         self.judge_members();

@@ -41,10 +41,12 @@ use moim_core::clock::Hlc;
 use crate::anti_entropy::AntiEntropy;
 use crate::api::{Effect, Failure, Input, Now};
 use crate::boot::{Boot, BootError};
+use crate::channels::Channels;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::message::Message;
+use crate::pubsub::Subscriptions;
 use crate::replica::Replica;
 use crate::ring_change::{Recovery, RingChange};
 use crate::stability::Stability;
@@ -62,6 +64,7 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     stability: Stability,
     ring_change: RingChange,
+    channels: Channels,
     recovery: Recovery,
     transfers: Transfers,
     peer_settings: PeerSettings,
@@ -87,6 +90,7 @@ impl Node {
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             ring_change: RingChange::new(votes),
+            channels: Channels::default(),
             recovery: Recovery::default(),
             transfers: Transfers::default(),
             peer_settings: PeerSettings::default(),
@@ -140,6 +144,9 @@ impl Node {
         // timers.
         self.run_local();
         while self.coordinator.advance_updates(scripts, &mut self.turn) {
+            self.run_local();
+        }
+        while self.channels.advance(&mut self.turn) {
             self.run_local();
         }
         self.coordinator.hand_over_keys(&mut self.turn);
@@ -221,6 +228,22 @@ impl Node {
         }
     }
 
+    /// The subscriptions of this node's clients.
+    pub fn subscriptions(&self) -> &Subscriptions {
+        self.channels.subscriptions()
+    }
+
+    /// Changes the subscriptions between two turns. A change applies to all later turns, so the
+    /// server can confirm it at once.
+    pub fn subscriptions_mut(&mut self) -> &mut Subscriptions {
+        self.channels.subscriptions_mut()
+    }
+
+    /// The bytes of the messages that have arrived and wait to be matched with subscriptions.
+    pub fn queued_message_bytes(&self) -> usize {
+        self.channels.queued_bytes()
+    }
+
     /// The adopted cluster record.
     pub fn record(&self) -> Option<&Record> {
         self.turn.record()
@@ -282,6 +305,7 @@ impl Node {
         self.coordinator.end_all(&mut self.turn);
         self.replica.end_all(&mut self.turn);
         self.anti_entropy.end_all(&mut self.turn);
+        self.channels.end_all(&mut self.turn);
         debug_assert_eq!(self.operations(), 0, "operations remain after the node halted");
         self.turn.effects.push(Effect::Halted(reason));
     }

@@ -24,6 +24,8 @@ pub(crate) enum Task {
     /// Asks the replica to retry a write that an owner missed. The time is the start of the
     /// request.
     RetryWrite(NodeId, Box<(Target, StoredObject, Hlc)>),
+    /// Asks for a message to be published. A script has published it, and its step is acknowledged.
+    Publish(crate::pubsub::Publication),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<Record>),
     /// The first record is durable, so handle the requests from peers that had it earlier.

@@ -19,6 +19,8 @@ pub(crate) enum Timer {
     Restamp(OpId),
     /// Resume the steps that had used up their turn's budget.
     Updates,
+    /// Resume the delivery of messages to subscribers, which had used up its turn's budget.
+    Channels,
     /// Ping quiet peers and update their states.
     PeerTick,
     /// Increment the heartbeat and gossip it.

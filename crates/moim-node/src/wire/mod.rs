@@ -13,6 +13,7 @@
 //! copying, and new fields go at the end, where older nodes ignore them.
 
 pub mod bundle;
+mod channels;
 mod cluster;
 mod count;
 mod exchange;
@@ -122,6 +123,7 @@ mod kind {
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
     pub(super) const RECOVERY: u8 = 0xb0;
     pub(super) const DISK_FULL: u8 = 0xc0;
+    pub(super) const CHANNELS: u8 = 0xd0;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -276,6 +278,8 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         }),
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
+        kind::CHANNELS => Ok(channels::take(&mut reader)?
+            .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
         kind::VOTE => vote::take(reader),
         kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
         _ => Ok(Message::Unknown { op: None }),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::message::{Message, ReadResult};
+use moim_node::pubsub::{ChannelMessage, Publication};
 use moim_node::wire;
 
 use crate::shards::Shard;
@@ -80,6 +81,11 @@ fn bytes(message: &Message) -> usize {
         Message::Read { key, .. } => key.len(),
         Message::ReadReply { result: ReadResult::Object(Some(object)), .. } => object.len(),
         Message::Ping | Message::Pong | Message::WriteReply { .. } | Message::ReadReply { .. } => 0,
+        Message::Channels(message)
+            if let ChannelMessage::Published { publications, .. } = &**message =>
+        {
+            publications.iter().map(Publication::weight).sum()
+        }
         rare => {
             let mut frame = Vec::new();
             wire::encode(rare, &mut frame);

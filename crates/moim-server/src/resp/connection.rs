@@ -17,6 +17,7 @@ use super::dispatch::Queued;
 use super::encode::Reply;
 use super::flow::{CommandNumber, Flow, Load};
 use super::order::Order;
+use super::pubsub::Mailbox;
 use super::redirect::Redirects;
 use super::redis_server::{RedisServer, SHARE_BYTES};
 use super::session::Session;
@@ -53,6 +54,9 @@ pub(crate) struct Connection {
     pub(crate) flow: RefCell<Flow>,
     pub(crate) order: RefCell<Order<Queued>>,
     pub(crate) seen: Seen,
+    /// The numbers of its subscriptions to channels, patterns and shard channels.
+    pub(crate) subscriptions: Cell<[usize; 3]>,
+    pub(crate) mailbox: Mailbox,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was woken since its task last looked: a turn answers many commands, and one call is enough.
@@ -109,6 +113,8 @@ impl Connection {
                 output: Cell::default(),
                 unread_since: Cell::new(now),
             },
+            subscriptions: Cell::default(),
+            mailbox: Mailbox::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),
@@ -217,7 +223,7 @@ impl Connection {
         }
         let settings = &self.server.settings;
         let limit = settings.buffers_bytes_max.saturating_add(settings.output_bytes_max);
-        if self.server.counted().buffers_bytes + weight as u64 > limit as u64 {
+        if self.server.buffers_bytes() + weight as u64 > limit as u64 {
             return Reply::error(format!(
                 "TOOLARGE the command was executed, but its reply of {weight} bytes was dropped because unsent replies \
                  would exceed {limit} bytes; request fewer large values at once, or raise node.memory_bytes"
@@ -250,7 +256,7 @@ impl Connection {
     /// what all connections have together, within the limit of one. So many of them have less each. The other half is for what
     /// they had begun when room became scarce, and for commands that have to arrive whole.
     pub(crate) fn room_bytes(&self) -> usize {
-        let held = self.server.counted().buffers_bytes - self.charged.get() as u64;
+        let held = self.server.buffers_bytes() - self.charged.get() as u64;
         let held = usize::try_from(held).unwrap_or(usize::MAX);
         let settings = &self.server.settings;
         let room = (settings.buffers_bytes_max / 2).saturating_sub(held) / 2;
@@ -267,6 +273,11 @@ impl Connection {
         self.session.borrow().kept_bytes() + self.executing_bytes.get()
     }
 
+    /// Whether `EXEC` is running the queued commands one by one.
+    pub(crate) fn is_executing_transaction(&self) -> bool {
+        self.executing_bytes.get() > 0
+    }
+
     /// Gives that back.
     pub(crate) fn forget_kept(&self) {
         let mut session = self.session.borrow_mut();
@@ -280,12 +291,10 @@ impl Connection {
         if before == bytes {
             return true;
         }
-        let mut total = 0;
         self.server.count(|stats| {
             stats.buffers_bytes = stats.buffers_bytes + bytes as u64 - before as u64;
-            total = stats.buffers_bytes;
         });
-        bytes <= before || total <= self.server.settings.buffers_bytes_max as u64
+        bytes <= before || !self.server.is_over_budget()
     }
 
     /// A request for a key of the session's namespace, at its levels.

@@ -105,7 +105,8 @@ impl Connection {
                 admits(*role) || order.is_only(self.lane_of(request.namespace, &request.key))
             }
             Step::Many(jobs, _) => jobs.first().is_none_or(|job| admits(job.role)),
-            Step::Task(_) => false,
+            // A subscriber that reacts to a message must see the writes that were sent before it.
+            Step::Task(_) | Step::Publish(_) => false,
         }
     }
 

@@ -19,6 +19,7 @@
 //! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `session` | the connection's options, which `RESET` clears |
+//! | `pubsub` | passing messages to subscribers |
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands |
@@ -37,6 +38,7 @@ mod flow;
 mod login;
 mod order;
 mod parse;
+mod pubsub;
 mod rate;
 mod redirect;
 mod redis_server;

@@ -43,7 +43,8 @@ pub(crate) fn check(
     command: &Command,
     arguments: Arguments<'_>,
 ) -> Option<Reply> {
-    if connection.port != Port::Cluster {
+    // Shard channels have key positions, but their messages go to all nodes.
+    if connection.port != Port::Cluster || command.has(Flag::PUBSUB) {
         return None;
     }
     let (mut redirects, mut session) =

@@ -7,12 +7,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use moim_node::pubsub::Kind;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::command::{self, Configuration, Scripts};
 use super::connection::{Closing, Connection};
 use super::failure;
+use super::pubsub::PubSub;
 use super::rate::Rate;
 use super::settings::{Port, RespSettings};
 use super::slow_log::SlowLog;
@@ -70,6 +72,7 @@ pub struct RedisServer {
     pub(crate) store: Store,
     pub(crate) settings: RespSettings,
     pub(crate) throttle: Throttle,
+    pub(crate) pubsub: PubSub,
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
@@ -108,8 +111,9 @@ impl RedisServer {
         // A hasher's keys are drawn at random for each process.
         let chance = std::hash::RandomState::new().build_hasher().finish();
         let commands = command::all().map(|command| CommandStats::new(command.name)).collect();
-        Rc::new(Self {
+        let server = Rc::new(Self {
             store,
+            pubsub: PubSub::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),
@@ -135,7 +139,14 @@ impl RedisServer {
             slow_log: SlowLog::default(),
             turned_away: Cell::default(),
             reclaimed: Cell::default(),
-        })
+        });
+        let listener = Rc::downgrade(&server);
+        server.store.channel_listener().set(move |events| {
+            if let Some(server) = listener.upgrade() {
+                server.on_channel_events(events);
+            }
+        });
+        server
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
@@ -173,6 +184,11 @@ impl RedisServer {
     pub fn stats(&self) -> RespStats {
         let mut stats = self.stats.borrow().clone();
         stats.connections = self.connections.borrow().len() as u64;
+        stats.buffers_bytes = self.buffers_bytes();
+        self.store.subscriptions(|subscriptions| {
+            stats.subscribers = subscriptions.subscribers() as u64;
+            stats.subscribed_names = Kind::ALL.map(|kind| subscriptions.names(kind) as u64);
+        });
         stats.commands.retain(|command| command.calls > 0);
         stats
     }
@@ -232,6 +248,16 @@ impl RedisServer {
         connections.iter().for_each(&mut look);
     }
 
+    /// The connection with this id.
+    pub(crate) fn connection(&self, id: u64) -> Option<Rc<Connection>> {
+        self.connections.borrow().get(&id).cloned()
+    }
+
+    /// The memory that counts against the budget for clients: buffers beyond each connection's share, and pub/sub.
+    pub(crate) fn buffers_bytes(&self) -> u64 {
+        self.counted().buffers_bytes + self.pubsub.bytes() as u64
+    }
+
     /// Changes the stats.
     pub(crate) fn count(&self, change: impl FnOnce(&mut RespStats)) {
         change(&mut self.stats.borrow_mut());
@@ -268,7 +294,7 @@ impl RedisServer {
 
     /// Whether the buffers of all connections hold more than their budget.
     pub(crate) fn is_over_budget(&self) -> bool {
-        self.counted().buffers_bytes > self.settings.buffers_bytes_max as u64
+        self.buffers_bytes() > self.settings.buffers_bytes_max as u64
     }
 
     /// How full the queue of the node's disk is, in percent.
@@ -408,6 +434,7 @@ impl Drop for ConnectionGuard {
         let server = &self.connection.server;
         self.connection.close(Closing::Now);
         self.connection.charge(0);
+        self.connection.unsubscribe_all();
         server.connections.borrow_mut().remove(&self.connection.id);
     }
 }

@@ -54,6 +54,16 @@ pub struct RespStats {
     pub hits: u64,
     /// Reads of one key that found none.
     pub misses: u64,
+    /// Connections that have a subscription now.
+    pub subscribers: u64,
+    /// Distinct channels, patterns and shard channels that have a subscriber now.
+    pub subscribed_names: [u64; 3],
+    /// Messages that were passed to subscribers.
+    pub messages: u64,
+    /// Subscribers that were disconnected because they read too slowly.
+    pub subscribers_too_slow: u64,
+    /// Subscribers that were disconnected because their node had missed messages.
+    pub subscribers_after_gap: u64,
     /// Each command that was called.
     pub commands: Vec<CommandStats>,
 }
@@ -84,6 +94,7 @@ impl RespStats {
     /// Returns these figures as Prometheus metrics.
     pub fn metrics(&self) -> Vec<Metric> {
         let mut metrics = self.totals();
+        metrics.extend(self.of_pubsub());
         metrics.push(Metric {
             name: "moim_redis_command_seconds",
             help: "Time from a command's arrival until its reply could be sent.",
@@ -97,6 +108,40 @@ impl RespStats {
             samples: self.commands.iter().map(CommandStats::errors).collect(),
         });
         metrics
+    }
+
+    fn of_pubsub(&self) -> [Metric; 5] {
+        let names = ["channel", "pattern", "shard"].into_iter().zip(self.subscribed_names);
+        [
+            Metric::gauge(
+                "moim_pubsub_subscribers",
+                "Connections that have a subscription.",
+                count(self.subscribers),
+            ),
+            Metric {
+                name: "moim_pubsub_channels",
+                help: "Distinct channels, patterns and shard channels that have a subscriber on this node.",
+                kind: MetricKind::Gauge,
+                samples: names
+                    .map(|(kind, names)| Sample::new(count(names)).label("kind", kind))
+                    .collect(),
+            },
+            Metric::counter(
+                "moim_pubsub_messages_total",
+                "Messages passed to subscribers, counted once for each subscriber.",
+                self.messages,
+            ),
+            Metric::counter(
+                "moim_pubsub_too_slow_total",
+                "Subscribers disconnected because too many messages were waiting for them.",
+                self.subscribers_too_slow,
+            ),
+            Metric::counter(
+                "moim_pubsub_missed_total",
+                "Subscribers disconnected because this node had missed messages of another node.",
+                self.subscribers_after_gap,
+            ),
+        ]
     }
 
     /// The metrics that are not broken down by command.
@@ -148,7 +193,7 @@ impl RespStats {
             counter("moim_redis_sent_bytes_total", "Bytes sent to clients.", self.output_bytes),
             gauge(
                 "moim_redis_buffers_bytes",
-                "Bytes in client buffers, not counting the fixed allowance of each connection.",
+                "Bytes in client buffers and subscriptions, not counting the fixed allowance of each connection.",
                 self.buffers_bytes,
             ),
             counter(

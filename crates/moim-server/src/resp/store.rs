@@ -12,12 +12,13 @@ use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, DiskRoom, Failure};
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::Namespaces;
+use moim_node::pubsub::{ChannelRequest, Subscriptions};
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
-use moim_node::{Now, Outcome, Request};
+use moim_node::{Input, Now, Outcome, Request};
 
 #[cfg(test)]
 use super::tests::fake::FakeNode;
-use crate::handle::NodeHandle;
+use crate::handle::{ChannelListener, NodeHandle};
 use crate::latency::Reads;
 use moim_script::ScriptRunner;
 
@@ -59,6 +60,42 @@ impl Store {
             Self::Node(handle) => handle.submit(request, reply),
             #[cfg(test)]
             Self::Fake(fake) => fake.submit(request, reply),
+        }
+    }
+
+    /// Hands a request of pub/sub to the next turn. The answer goes to the listener.
+    pub(crate) fn submit_to_channels(&self, request: ChannelRequest) {
+        match self {
+            Self::Node(handle) => handle.input(Input::Channels(Box::new(request))),
+            #[cfg(test)]
+            Self::Fake(fake) => fake.submit_to_channels(request),
+        }
+    }
+
+    /// The receiver of the events of pub/sub.
+    pub(crate) fn channel_listener(&self) -> &ChannelListener {
+        match self {
+            Self::Node(handle) => &handle.shared().channel_listener,
+            #[cfg(test)]
+            Self::Fake(fake) => &fake.channel_listener,
+        }
+    }
+
+    /// Looks at the subscriptions of this node's clients.
+    pub(crate) fn subscriptions<T>(&self, look: impl FnOnce(&Subscriptions) -> T) -> T {
+        match self {
+            Self::Node(handle) => handle.view(|node| look(node.subscriptions())),
+            #[cfg(test)]
+            Self::Fake(fake) => look(&fake.subscriptions.borrow()),
+        }
+    }
+
+    /// Changes the subscriptions of this node's clients.
+    pub(crate) fn subscriptions_mut<T>(&self, change: impl FnOnce(&mut Subscriptions) -> T) -> T {
+        match self {
+            Self::Node(handle) => change(handle.shared().node.borrow_mut().subscriptions_mut()),
+            #[cfg(test)]
+            Self::Fake(fake) => change(&mut fake.subscriptions.borrow_mut()),
         }
     }
 

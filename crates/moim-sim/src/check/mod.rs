@@ -10,6 +10,7 @@
 //! | [`grants`] | writes that apply only if the key is missing |
 //! | [`text`] | keys that all commands change: the replies are linearizable (`order`) |
 //! | [`lineage`] | the same keys: no acknowledged blind write is undone |
+//! | [`delivery`] | pub/sub: each message once and in order, or the connection closes |
 //! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //!
@@ -22,6 +23,7 @@ pub mod bundle;
 pub mod cart;
 pub mod counter;
 pub mod deadline;
+pub mod delivery;
 pub mod grants;
 mod levels;
 pub mod lineage;
@@ -103,6 +105,8 @@ pub enum Property {
     RecoveryKeepsWrites,
     /// At the moment of its acknowledgement a write is on the synced disks of W owners (INV-2, INV-5).
     AcknowledgedIsHeld,
+    /// A subscriber gets each message once and in order, or its connection closes.
+    MessagesArriveInOrder,
     /// A listing of keys has every live key, and no other.
     ListingsAreRight,
     /// A node starts with whatever its disk kept, and never panics.
@@ -142,6 +146,7 @@ impl Property {
             Self::RecoveryKeepsWrites => "a recovery keeps the survivors' writes",
             Self::DeletedIsGone => "deleted namespaces are gone",
             Self::AcknowledgedIsHeld => "acknowledged writes are durable",
+            Self::MessagesArriveInOrder => "messages arrive once and in order",
             Self::ListingsAreRight => "listings are right",
             Self::NodesRun => "nodes run",
         }

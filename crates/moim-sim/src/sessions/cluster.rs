@@ -263,6 +263,7 @@ impl Cluster {
             Effect::Send(to, message) => self.send(index, to, message),
             Effect::Reply(id, outcome) => drop(self.answers.insert(id, outcome)),
             Effect::Disconnect(..)
+            | Effect::Channels(_)
             | Effect::Introduced(_)
             | Effect::Learned(_)
             | Effect::Adopted(_)

@@ -104,6 +104,7 @@ impl World {
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
+            Effect::Channels(event) => self.channel_events.push(*event),
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
             // Everybody dials everybody.
             Effect::Introduced(_) | Effect::Learned(_) => {}

@@ -16,6 +16,7 @@
 //! | `commands` | translating requests into programs of Redis commands |
 //! | `faults` | injecting and healing faults |
 //! | `disaster` | losing a majority and forcing a recovery |
+//! | `pubsub` | subscribing and publishing during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
@@ -40,6 +41,7 @@ mod holders;
 mod logged;
 mod network;
 mod old_disks;
+mod pubsub;
 mod queue;
 #[cfg(test)]
 mod scenarios;
@@ -158,6 +160,8 @@ pub(crate) struct World {
     /// Requests outside of the history so far, and the answer to the last.
     looks: u64,
     looked: Option<(u64, Outcome)>,
+    /// The events of pub/sub that the clients have not taken yet.
+    channel_events: Vec<moim_node::pubsub::ChannelEvent>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.
     pub(crate) unheld: Vec<(u64, u8, u8)>,
     /// Requests that failed although enough owners could be reached.
@@ -237,6 +241,7 @@ impl World {
             reclaimed_ms: 0,
             looks: 0,
             looked: None,
+            channel_events: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),
             stirred_us: 0,

@@ -74,6 +74,7 @@ fn title(group: &str) -> String {
     match group {
         "generic" => "Keys".to_owned(),
         "hyperloglog" => "HyperLogLog".to_owned(),
+        "pubsub" => "Pub/sub".to_owned(),
         _ => capitalized(group),
     }
 }

@@ -299,6 +299,7 @@ impl Step {
         turn: &Turn,
     ) -> Result<Outcome, Unfinished> {
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
+        self.keys.allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::STEPS);
         self.keys.begin(turn.now.wall_ms);
         let outcome = match (&waiter.task, waiter.next_program()) {
             (Task::Update(update), _) => update.apply(&mut self.keys, waiter.admitted.target.key()),

@@ -94,7 +94,8 @@ pub(super) async fn run(
             .await
             .into_iter()
             .find(|outcome| matches!(outcome, Outcome::Failed(_)));
-        return failed.unwrap_or(Outcome::Ran(Some(reply)));
+        return failed
+            .unwrap_or_else(|| Outcome::Ran(Some(connection.server.publish_attached(reply))));
     }
     outcome_of(Refusal::Other(Reply::error(format!(
         "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \

@@ -103,10 +103,10 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
 
 pub(super) fn list(call: &Call<'_>) -> Decided {
     let mut wanted: Option<BTreeSet<u64>> = None;
-    let mut none = false;
+    let mut kind = None;
     match call.len() {
         2 => {}
-        4 if call.is(2, "TYPE") => none = !is_normal(call, 3)?,
+        4 if call.is(2, "TYPE") => kind = Some(ClientType::parse(call, 3)?),
         4.. if call.is(2, "ID") => {
             let ids = call.arguments.skip(3).map(|id| number::integer(id).filter(|id| *id > 0));
             let ids = ids.map(|id| id.and_then(|id| u64::try_from(id).ok()));
@@ -118,19 +118,40 @@ pub(super) fn list(call: &Call<'_>) -> Decided {
     let now = Instant::now();
     let mut text = String::new();
     call.server().each(|connection| {
-        if !none && wanted.as_ref().is_none_or(|ids| ids.contains(&connection.id)) {
+        if kind.is_none_or(|kind| kind.has(connection))
+            && wanted.as_ref().is_none_or(|ids| ids.contains(&connection.id))
+        {
             describe(connection, now, &mut text);
         }
     });
     Ok(Step::Done(Reply::Verbatim(text)))
 }
 
-/// Whether a type is that of all our connections: there are no replicas and no subscribers.
-fn is_normal(call: &Call<'_>, index: usize) -> Result<bool, Reply> {
-    match call.get(index).to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(true),
-        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
-        _ => Err(Reply::error(format!("ERR Unknown client type '{}'", call.text(index)))),
+/// The `TYPE` of `CLIENT LIST` and `CLIENT KILL`.
+#[derive(Clone, Copy)]
+enum ClientType {
+    Normal,
+    Subscriber,
+    /// A primary or a replica, which Moim does not have.
+    Replication,
+}
+
+impl ClientType {
+    fn parse(call: &Call<'_>, index: usize) -> Result<Self, Reply> {
+        match call.get(index).to_ascii_lowercase().as_slice() {
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::Subscriber),
+            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
+            _ => Err(Reply::error(format!("ERR Unknown client type '{}'", call.text(index)))),
+        }
+    }
+
+    fn has(self, connection: &Connection) -> bool {
+        match self {
+            Self::Normal => !connection.is_subscriber(),
+            Self::Subscriber => connection.is_subscriber(),
+            Self::Replication => false,
+        }
     }
 }
 
@@ -149,7 +170,9 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let session = connection.session.borrow();
     let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
     let (input, input_free) = seen.input.get();
-    let output = seen.output.get();
+    let buffered = seen.output.get();
+    let output = buffered + connection.mailbox.backlog_bytes();
+    let [channels, patterns, shard_channels] = connection.subscriptions.get();
     let (multi, multi_bytes) = match &session.transaction {
         Some(transaction) => {
             (i64::try_from(transaction.len()).unwrap_or(i64::MAX), transaction.bytes())
@@ -157,9 +180,12 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
         None => (-1, 0),
     };
     let mut flags = String::new();
-    for (flag, set) in
-        [('x', multi >= 0), ('e', session.marks.no_evict), ('T', session.marks.no_touch)]
-    {
+    for (flag, set) in [
+        ('P', connection.is_subscriber()),
+        ('x', multi >= 0),
+        ('e', session.marks.no_evict),
+        ('T', session.marks.no_touch),
+    ] {
         flags.extend(set.then_some(flag));
     }
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
@@ -168,9 +194,10 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let user = if session.admitted { "default" } else { "(none)" };
     writeln!(
         text,
-        "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub=0 psub=0 \
-         ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 \
-         obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} user={user} redir=-1 resp={} lib-name={library} \
+        "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
+         psub={patterns} ssub={shard_channels} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem=0 \
+         multi-mem={multi_bytes} rbs=0 rbp=0 \
+         obl={buffered} oll=0 omem={output} tot-mem={} events=r cmd={} user={user} redir=-1 resp={} lib-name={library} \
          lib-ver={version}",
         session.name,
         seconds(connection.created),
@@ -187,13 +214,13 @@ struct Filter {
     id: Option<u64>,
     peer: Option<String>,
     local: Option<String>,
-    none: bool,
+    kind: Option<ClientType>,
     skip_own: bool,
 }
 
 impl Filter {
     fn parse(call: &Call<'_>) -> Result<Self, Reply> {
-        let mut filter = Self { id: None, peer: None, local: None, none: false, skip_own: true };
+        let mut filter = Self { id: None, peer: None, local: None, kind: None, skip_own: true };
         if !call.len().is_multiple_of(2) {
             return Err(syntax_error());
         }
@@ -206,7 +233,7 @@ impl Filter {
                     let text = "ERR client-id should be greater than 0";
                     filter.id = Some(id.ok_or_else(|| Reply::error(text))?);
                 }
-                b"TYPE" => filter.none |= !is_normal(call, at + 1)?,
+                b"TYPE" => filter.kind = Some(ClientType::parse(call, at + 1)?),
                 b"ADDR" => filter.peer = Some(call.text(at + 1)),
                 b"LADDR" => filter.local = Some(call.text(at + 1)),
                 b"USER" if call.get(at + 1) == b"default" => {}
@@ -225,7 +252,7 @@ impl Filter {
         let is = |wanted: &Option<String>, address: SocketAddr| {
             wanted.as_ref().is_none_or(|wanted| *wanted == address.to_string())
         };
-        !self.none
+        self.kind.is_none_or(|kind| kind.has(connection))
             && self.id.is_none_or(|id| id == connection.id)
             && is(&self.peer, connection.peer)
             && is(&self.local, connection.local)
@@ -235,7 +262,7 @@ impl Filter {
 pub(super) fn kill(call: &Call<'_>) -> Decided {
     if call.len() == 3 {
         let peer = Some(call.text(2));
-        let filter = Filter { id: None, peer, local: None, none: false, skip_own: false };
+        let filter = Filter { id: None, peer, local: None, kind: None, skip_own: false };
         return match kill_all(call, &filter) {
             0 => Err(Reply::error("ERR No such client")),
             _ => Ok(Step::Done(Reply::OK)),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::super::encode::Reply;
 use super::super::glob::Glob;
 use super::super::number;
+use super::super::pubsub::BACKLOG_BYTES_MAX;
 use super::super::redis_server::RedisServer;
 use super::super::settings::RespSettings;
 use super::super::slow_log::{ENTRIES_MAX, SlowLog};
@@ -127,7 +128,7 @@ impl Configuration {
         let output = settings.output_bytes_max;
         values.insert(
             "client-output-buffer-limit",
-            format!("normal {output} 0 0 slave 0 0 0 pubsub 0 0 0"),
+            format!("normal {output} 0 0 slave 0 0 0 pubsub {BACKLOG_BYTES_MAX} 0 0"),
         );
         values.insert("client-query-buffer-limit", settings.query_bytes_max.to_string());
         values.insert("maxclients", settings.clients_max.to_string());

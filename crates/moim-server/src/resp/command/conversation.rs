@@ -22,6 +22,9 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 pub(super) fn ping(call: &Call<'_>) -> Decided {
     match call.len() {
+        1 | 2 if super::pubsub::is_in_subscriber_mode(call.connection) => {
+            Ok(Step::Done(Reply::Array(vec![Reply::word("pong"), Reply::copy(call.get(1))])))
+        }
         1 => Ok(Step::Done(Reply::Simple("PONG".into()))),
         2 => echo(call),
         _ => Err(wrong_arity(call.command.name)),
@@ -199,6 +202,7 @@ pub(super) fn quit(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn reset(call: &Call<'_>) -> Decided {
+    call.connection.unsubscribe_all();
     let open = call.server().settings.password.is_none();
     let mut session = call.connection.session.borrow_mut();
     if session.admitted {

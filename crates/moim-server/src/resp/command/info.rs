@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use moim_node::api::DiskRoom;
+use moim_node::pubsub::{Kind, Subscriptions};
 use moim_node::status::PeerState;
 
 use super::super::encode::Reply;
@@ -151,6 +152,7 @@ fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("client_recent_max_output_buffer", output);
     lines.put("blocked_clients", 0);
     lines.put("tracking_clients", 0);
+    lines.put("pubsub_clients", server.store.subscriptions(Subscriptions::subscribers));
 }
 
 fn persistence(server: &RedisServer, _port: Port, lines: &mut Lines) {
@@ -195,8 +197,12 @@ fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("keyspace_misses", counted.misses);
     // The first version had this in place of the databases.
     lines.put("moim_keys", "see DBSIZE");
-    lines.put("pubsub_channels", 0);
-    lines.put("pubsub_patterns", 0);
+    server.store.subscriptions(|subscriptions| {
+        lines.put("pubsub_channels", subscriptions.names(Kind::Channel));
+        lines.put("pubsub_patterns", subscriptions.names(Kind::Pattern));
+        lines.put("pubsubshard_channels", subscriptions.names(Kind::Shard));
+    });
+    lines.put("client_output_buffer_limit_disconnections", counted.subscribers_too_slow);
     lines.put("total_error_replies", counted.errors);
     lines.put("acl_access_denied_auth", counted.login_failures);
     lines.put("moim_reads", stats.reads);

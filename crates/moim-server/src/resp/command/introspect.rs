@@ -185,7 +185,7 @@ fn keys_of(call: &Call<'_>) -> Result<(&'static Command, Vec<usize>), Reply> {
     let command =
         table::named(&full).ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
     let count = call.len() - 2;
-    if command.keys.0 == 0 && !command.has(Flag::MOVABLEKEYS) {
+    if command.keys.0 == 0 && !command.has(Flag::MOVABLEKEYS) || command.has(Flag::PUBSUB) {
         return Err(Reply::error("ERR The command has no key arguments"));
     }
     if !command.takes(count) {

@@ -19,7 +19,7 @@ struct MemoryNow {
 
 impl MemoryNow {
     fn of(server: &RedisServer) -> Self {
-        let clients = server.counted().buffers_bytes;
+        let clients = server.buffers_bytes();
         let (used, budget_bytes) = if let Some(ledger) = server.memory.get() {
             (ledger.used(clients), ledger.budget.total_bytes)
         } else {

@@ -24,6 +24,7 @@ mod memory;
 mod moim;
 mod moves;
 mod program;
+mod pubsub;
 mod reference;
 mod refused;
 mod script;
@@ -41,11 +42,13 @@ pub(crate) use moim_commands::program::reply_too_large;
 use moim_commands::{not_an_integer, syntax_error, wrong_arity};
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
+use moim_node::pubsub::Publication;
 
 use super::arguments::Arguments;
 use super::connection::Connection;
 use super::dispatch::Job;
 use super::encode::Reply;
+use super::failure;
 use super::flow::CommandNumber;
 use super::redirect;
 use super::redis_server::RedisServer;
@@ -75,6 +78,8 @@ pub(crate) enum Step {
     Many(Vec<Job>, Together),
     /// More than that.
     Task(Task),
+    /// A message for all nodes.
+    Publish(Publication),
 }
 
 /// A command that was found, and whether it is let through.
@@ -122,6 +127,13 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
     if command.has(Flag::SINCE_STEPS)
         && connection.server.store.feature_level() < FeatureLevel::STEPS
     {
+        // A node that has no cluster yet does not know the level.
+        if let Err(why) = connection.server.store.admission() {
+            return refuse(
+                index,
+                failure::reply(&why, session.namespace, &connection.server.store),
+            );
+        }
         return refuse(
             index,
             Reply::error(format!(
@@ -129,6 +141,9 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
                 command.name.to_ascii_uppercase()
             )),
         );
+    }
+    if let Err(reply) = pubsub::check_mode(connection, command) {
+        return refuse(index, reply);
     }
     if session.transaction.is_some() && !command.has(Flag::IN_MULTI) {
         if command.has(Flag::NO_MULTI) {
@@ -171,7 +186,12 @@ pub(crate) fn execute(
         }
     };
     let muted = connection.session.borrow_mut().end_command();
-    if muted {
+    // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
+    let is_confirmation = || {
+        pubsub::changes_subscriptions(found.command)
+            && matches!(step, Step::Done(Reply::Encoded(_)))
+    };
+    if muted && !is_confirmation() {
         connection.flow.borrow_mut().mute(number);
     }
     step
@@ -199,6 +219,13 @@ async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> R
         Step::One(job) => job.run(connection).await,
         Step::Many(jobs, together) => in_windows(connection, jobs.into_iter(), together).await,
         Step::Task(task) => task.await,
+        Step::Publish(publication) => {
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            connection.server.publish(publication, |reply| drop(sender.send(reply)));
+            receiver
+                .await
+                .unwrap_or_else(|_| Reply::error(failure::leaving(&connection.server.store)))
+        }
     }
 }
 

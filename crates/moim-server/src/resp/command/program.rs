@@ -195,7 +195,7 @@ impl Plan {
         let rules =
             Rules { reads_before_writes: true, ..rules_of(&server.store, self.template.namespace) };
         match run_here(server, &self.program.code, &mut Keys::new(rules)).await {
-            Ok(reply) => Outcome::Ran(Some(reply)),
+            Ok(reply) => Outcome::Ran(Some(server.publish_attached(reply))),
             Err(Unfinished::Refused(refusal)) => outcome_of(refusal),
             Err(Unfinished::Unread(mut keys)) => {
                 outcome_of(Refusal::Needs(Need::Key(keys.swap_remove(0))))
@@ -293,6 +293,7 @@ pub(super) async fn run_here(
     keys: &mut Keys,
 ) -> Result<Bytes, Unfinished> {
     let mut spent_ns = server.local_work_ns.lock().await;
+    keys.allow_publishing(server.store.feature_level() >= FeatureLevel::STEPS);
     keys.begin(server.store.now().wall_ms);
     let reply = server.store.scripts(|mut scripts| code.run(keys, &mut scripts));
     *spent_ns += keys.spent_ns();

@@ -14,7 +14,6 @@ use super::{Call, Decided};
 const QUOTED_MAX: usize = 128;
 
 const BLOCKING: &str = "Moim has no blocking commands; poll instead";
-const CHANNELS: &str = "Moim has no pub/sub; use a separate message broker";
 const STREAMS: &str = "Moim has no streams; use a separate message broker";
 const REPLICATION: &str =
     "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
@@ -47,20 +46,6 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
             "waitaof",
         ],
         BLOCKING,
-    ),
-    (
-        &[
-            "subscribe",
-            "psubscribe",
-            "ssubscribe",
-            "unsubscribe",
-            "punsubscribe",
-            "sunsubscribe",
-            "publish",
-            "spublish",
-            "pubsub",
-        ],
-        CHANNELS,
     ),
     (
         &[

@@ -270,8 +270,9 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     if command.has(Flag::NOSCRIPT) {
         return Reply::error("ERR This Redis command is not allowed from script");
     }
-    // Redis counts `PFCOUNT` as a write here, because it may store its result.
-    if read_only && (command.has(Flag::WRITE) || command.name == "pfcount") {
+    // Redis counts these as writes here: `PFCOUNT` may store its result, and messages are replicated.
+    let counts_as_write = matches!(command.name, "pfcount" | "publish" | "spublish");
+    if read_only && (command.has(Flag::WRITE) || counts_as_write) {
         return Reply::error("ERR Write commands are not allowed from read-only scripts.");
     }
     match moim_commands::table::find(arguments) {

@@ -11,7 +11,7 @@ use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, client, cluster, config, conversation, data, idle, info, introspect,
-    memory, moim, moves, refused, script, server, transaction, walk,
+    memory, moim, moves, pubsub, refused, script, server, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -32,6 +32,7 @@ fn handler_of(name: &str) -> Handler {
         "dbsize" => walk::dbsize,
         "randomkey" => walk::randomkey,
         "flushdb" => walk::flushdb,
+        "publish" | "spublish" => pubsub::publish,
         "ping" => conversation::ping,
         "echo" => conversation::echo,
         "time" => server::time,
@@ -149,6 +150,21 @@ const OWN: &[Command] = commands! {
     "function|flush" -2 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" script::function_flush, "Does nothing: there are no functions.";
     "function|list" -2 [NOSCRIPT] (0 0 0) {ANY_ORDER} Scripting "7.0.0" server::nothing, "Returns an empty list: there are no functions.";
     "function|help" 2 [LOADING STALE] (0 0 0) Scripting "7.0.0" introspect::help, "Lists the subcommands.";
+
+    // Pub/sub.
+    "subscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to channels.";
+    "psubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (0 0 0) PubSub "2.0.0" pubsub::subscribe, "Subscribes to the channels that match patterns.";
+    "ssubscribe" -2 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::subscribe, "Subscribes to shard channels.";
+    "unsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given channels, or to all.";
+    "punsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (0 0 0) PubSub "2.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given patterns, or to all.";
+    "sunsubscribe" -1 [PUBSUB NOSCRIPT LOADING STALE ALONE SINCE_STEPS] (1 -1 1 [not_key]) PubSub "7.0.0" pubsub::unsubscribe, "Ends the subscriptions to the given shard channels, or to all.";
+    "pubsub" -2 [CONTAINER] (0 0 0) PubSub "2.8.0" refused::subcommand, "Subcommands that inspect subscriptions.";
+    "pubsub|channels" -2 [PUBSUB LOADING STALE SINCE_STEPS] (0 0 0) PubSub "2.8.0" pubsub::channels, "Lists the channels that have subscribers.";
+    "pubsub|shardchannels" -2 [PUBSUB LOADING STALE SINCE_STEPS] (0 0 0) PubSub "7.0.0" pubsub::channels, "Lists the shard channels that have subscribers.";
+    "pubsub|numsub" -2 [PUBSUB LOADING STALE SINCE_STEPS] (0 0 0) PubSub "2.8.0" pubsub::numsub, "Counts the subscribers of channels.";
+    "pubsub|shardnumsub" -2 [PUBSUB LOADING STALE SINCE_STEPS] (0 0 0) PubSub "7.0.0" pubsub::numsub, "Counts the subscribers of shard channels.";
+    "pubsub|numpat" 2 [PUBSUB LOADING STALE SINCE_STEPS] (0 0 0) PubSub "2.8.0" pubsub::numpat, "Counts the distinct patterns that have subscribers.";
+    "pubsub|help" 2 [LOADING STALE] (0 0 0) PubSub "6.2.0" introspect::help, "Lists the subcommands.";
 
     // Cluster.
     "cluster" -2 [CONTAINER] (0 0 0) Cluster "3.0.0" refused::subcommand, "Subcommands that describe the cluster.";

@@ -24,11 +24,14 @@ use moim_node::keyspace::key_hash;
 use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::{Conflict, Namespace, Namespaces};
 use moim_node::program::{Program, Watched, held_of, outcome_of};
+use moim_node::pubsub::{ChannelEvent, ChannelRequest, Subscriptions};
 use moim_node::status::{MemberState, PeerState, PeerView};
 use moim_node::{Now, Outcome, Request};
 use tokio::sync::Notify;
 
 use moim_script::{Limits, ScriptRunner};
+
+use crate::handle::ChannelListener;
 
 /// When the fake's clock begins, in Unix milliseconds.
 const BEGIN_MS: u64 = 1_700_000_000_000;
@@ -59,6 +62,8 @@ pub(crate) struct FakeNode {
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
     filling: Cell<bool>,
+    pub(crate) subscriptions: RefCell<Subscriptions>,
+    pub(crate) channel_listener: ChannelListener,
 }
 
 impl std::fmt::Debug for FakeNode {
@@ -98,6 +103,8 @@ impl FakeNode {
             answered: RefCell::default(),
             programs_run: Cell::new(0),
             filling: Cell::new(false),
+            subscriptions: RefCell::default(),
+            channel_listener: ChannelListener::default(),
         })
     }
 
@@ -132,6 +139,28 @@ impl FakeNode {
     pub(crate) fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
         self.queue.borrow_mut().push_back((request, reply));
         self.work.notify_one();
+    }
+
+    /// Answers at once, for this node's subscribers alone.
+    pub(crate) fn submit_to_channels(&self, request: ChannelRequest) {
+        let mut subscriptions = self.subscriptions.borrow_mut();
+        let events = match request {
+            ChannelRequest::Publish { id, publication } => {
+                self.answered.borrow_mut().push(publication.channel.clone());
+                let audiences = subscriptions.audiences(&publication, &mut 0);
+                let count = audiences.iter().map(|it| it.subscribers.len() as u64).sum();
+                let published = id.map(|id| ChannelEvent::Published(id, count));
+                published
+                    .into_iter()
+                    .chain([ChannelEvent::Deliver(publication, audiences)])
+                    .collect()
+            }
+            ChannelRequest::Survey { id, survey, .. } => {
+                vec![ChannelEvent::Surveyed(id, subscriptions.survey(&survey, &mut 0))]
+            }
+        };
+        drop(subscriptions);
+        self.channel_listener.tell(events);
     }
 
     pub(crate) fn now(&self) -> Now {

@@ -8,6 +8,7 @@ mod order;
 mod pacing;
 mod patience;
 mod pipelines;
+mod pubsub;
 mod races;
 mod scripts;
 mod time;

@@ -10,17 +10,27 @@
 use std::collections::VecDeque;
 
 use crate::out::Out;
+use crate::resp::connection::Connection;
 use crate::resp::encode::{self, Protocol, Reply};
+use crate::resp::pubsub::Push;
 use crate::resp::redis_server::{RedisServer, SHARE_BYTES};
 
 /// A piece of replies takes no more once it has so many bytes; with the next reply it still fits into a buffer, unless that
 /// is a large one.
 const PIECE_BYTES: usize = SHARE_BYTES - (4 << 10);
 
+/// A part of the output that waits.
+#[derive(Debug)]
+enum Piece {
+    Replies(Out),
+    /// Messages for a subscriber. They are not encoded yet, and their memory is counted elsewhere.
+    Messages(VecDeque<Push>),
+}
+
 /// Replies and commands that wait.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    replies: VecDeque<Out>,
+    replies: VecDeque<Piece>,
     reply_bytes: usize,
     commands: VecDeque<Vec<u8>>,
     command_bytes: usize,
@@ -47,23 +57,48 @@ impl Backlog {
 
     /// Appends a reply behind all others.
     pub(super) fn push_reply(&mut self, reply: &Reply, protocol: Protocol, server: &RedisServer) {
-        if self.replies.back().is_none_or(|last| last.bytes() >= PIECE_BYTES) {
-            let mut piece = Out::default();
-            *piece.own() = server.lend();
-            self.reply_bytes += piece.memory_bytes();
-            self.replies.push_back(piece);
-        }
-        let last = self.replies.back_mut().expect("there is one now");
-        let before = last.memory_bytes();
-        encode::send(reply, protocol, last);
-        self.reply_bytes += last.memory_bytes() - before;
+        let has_room =
+            |last: &mut Piece| matches!(last, Piece::Replies(it) if it.bytes() < PIECE_BYTES);
+        let mut piece = match self.replies.pop_back_if(has_room) {
+            Some(Piece::Replies(piece)) => {
+                self.reply_bytes -= piece.memory_bytes();
+                piece
+            }
+            _ => empty_piece(server),
+        };
+        encode::send(reply, protocol, &mut piece);
+        self.reply_bytes += piece.memory_bytes();
+        self.replies.push_back(Piece::Replies(piece));
     }
 
-    /// The replies that are next.
-    pub(super) fn next_replies(&mut self) -> Option<Out> {
-        let next = self.replies.pop_front()?;
-        self.reply_bytes -= next.memory_bytes();
-        Some(next)
+    /// Appends messages behind all replies.
+    pub(super) fn push_messages(&mut self, mut messages: VecDeque<Push>) {
+        match self.replies.back_mut() {
+            Some(Piece::Messages(last)) => last.append(&mut messages),
+            _ => self.replies.push_back(Piece::Messages(messages)),
+        }
+    }
+
+    /// The replies or messages that are next.
+    pub(super) fn next_replies(&mut self, connection: &Connection) -> Option<Out> {
+        match self.replies.pop_front()? {
+            Piece::Replies(next) => {
+                self.reply_bytes -= next.memory_bytes();
+                Some(next)
+            }
+            Piece::Messages(mut messages) => {
+                let mut next = empty_piece(&connection.server);
+                while next.bytes() < PIECE_BYTES
+                    && let Some(message) = messages.pop_front()
+                {
+                    connection.mailbox.encode(&message, &mut next);
+                }
+                if !messages.is_empty() {
+                    self.replies.push_front(Piece::Messages(messages));
+                }
+                Some(next)
+            }
+        }
     }
 
     /// A buffer with room for what comes in, behind all that has come.
@@ -85,12 +120,20 @@ impl Backlog {
 
     /// Gives all of it back.
     pub(super) fn clear(&mut self, server: &RedisServer) {
-        while let Some(mut replies) = self.next_replies() {
-            server.give_back(std::mem::take(replies.own()));
+        for piece in self.replies.drain(..) {
+            if let Piece::Replies(mut replies) = piece {
+                server.give_back(std::mem::take(replies.own()));
+            }
         }
         while let Some(commands) = self.next_commands() {
             server.give_back(commands);
         }
         *self = Self::default();
     }
+}
+
+fn empty_piece(server: &RedisServer) -> Out {
+    let mut piece = Out::default();
+    *piece.own() = server.lend();
+    piece
 }

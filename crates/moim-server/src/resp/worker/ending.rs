@@ -131,6 +131,7 @@ impl Worker {
         let connection = Rc::clone(&self.connection);
         (self.stalled, self.running) = (None, None);
         self.backlog.clear(&connection.server);
+        drop(connection.mailbox.take());
         connection.server.give_back(std::mem::take(&mut self.input));
         (self.begin, self.parser) = (0, Parser::default());
         connection.abandon();

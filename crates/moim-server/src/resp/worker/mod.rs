@@ -190,7 +190,7 @@ impl Worker {
         self.collect();
     }
 
-    /// Moves replies that are ready into the output, or behind what waits there.
+    /// Moves replies that are ready into the output, or behind what waits there. Messages for a subscriber follow them.
     fn collect(&mut self) {
         let connection = Rc::clone(&self.connection);
         let soft = connection.server.settings.output_bytes_soft;
@@ -224,6 +224,15 @@ impl Worker {
                 connection.seen.unread_since.set(ended);
             }
             encode::send(&reply, protocol, &mut self.output);
+        }
+        // A transaction may subscribe, and its confirmation must come before the first message.
+        if !connection.is_executing_transaction()
+            && let Some(messages) = connection.mailbox.take()
+        {
+            if self.output.is_empty() && !self.backlog.has_replies() {
+                connection.seen.unread_since.set(self.now);
+            }
+            self.backlog.push_messages(messages);
         }
         connection.seen.output.set(self.waiting_bytes());
     }
@@ -357,6 +366,10 @@ impl Worker {
             Step::One(job) => connection.submit(number, job),
             Step::Many(jobs, together) => connection.submit_all(number, jobs, together),
             Step::Task(task) => self.running = Some((number, task)),
+            Step::Publish(publication) => {
+                let asker = Rc::clone(connection);
+                connection.server.publish(publication, move |reply| asker.fill(number, reply));
+            }
         }
         true
     }
@@ -413,7 +426,7 @@ impl Worker {
 
     /// Has the replies that waited behind the last ones written next. Says whether there are any.
     fn take_next_replies(&mut self) -> bool {
-        let Some(next) = self.backlog.next_replies() else { return false };
+        let Some(next) = self.backlog.next_replies(&self.connection) else { return false };
         let mut written = std::mem::replace(&mut self.output, next);
         self.connection.server.give_back(std::mem::take(written.own()));
         true

@@ -80,7 +80,8 @@ impl Item {
 pub(super) fn is_for_programs(arguments: Arguments<'_>) -> bool {
     moim_commands::table::find(arguments).is_some_and(|command| match command.name {
         // A connection answers these better: in pages, without a listing of all keys, and in microseconds.
-        "scan" | "randomkey" | "flushdb" | "time" => false,
+        // Messages follow the main step once it is acknowledged, and their subscribers can then be counted.
+        "scan" | "randomkey" | "flushdb" | "time" | "publish" | "spublish" => false,
         "copy" => arguments.len() <= 4,
         _ => true,
     })

@@ -1,0 +1,193 @@
+//! `PUBLISH` and `SPUBLISH` in scripts.
+//!
+//! A script may be undone or run again, so it only collects its messages. They are [`attach`]ed to the program's reply,
+//! which leaves the slot's owner once the step is acknowledged. The client's node [`detach`]es and publishes them. They
+//! therefore keep their order with the other messages of that client.
+
+use bytes::{BufMut as _, Bytes};
+use moim_core::codec::{DecodeError, Put as _, Reader};
+
+use crate::table::{Command, Function};
+use crate::{Arguments, Keys, Reply};
+
+/// The longest name of a channel, in bytes. Matching a pattern takes time in proportion to it.
+pub const CHANNEL_BYTES_MAX: usize = 4_096;
+
+/// The most bytes that one program may publish.
+const PROGRAM_BYTES_MAX: usize = 8 << 20;
+
+/// The first byte of a reply that carries messages. No other reply and no [`crate::program::Need`] begins with it.
+const TAG: u8 = 8;
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
+    "publish" 3 [PUBSUB LOADING STALE FAST SINCE_STEPS] (0 0 0) PubSub "2.0.0" publish, "Sends a message to the subscribers of a channel on all nodes.";
+    "spublish" 3 [PUBSUB LOADING STALE FAST SINCE_STEPS] (1 1 1 [not_key]) PubSub "7.0.0" publish, "Sends a message to the subscribers of a shard channel on all nodes.";
+};
+
+/// A message and its channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Publication {
+    /// Whether the channel is a shard channel. These have names of their own, and patterns do not match them.
+    pub is_sharded: bool,
+    /// The channel.
+    pub channel: Bytes,
+    /// The message.
+    pub payload: Bytes,
+}
+
+impl Publication {
+    /// Parses the arguments of `PUBLISH` or `SPUBLISH`.
+    pub fn parse(arguments: Arguments<'_>) -> Result<Self, Reply> {
+        check_name(arguments.get(1))?;
+        let is_sharded = arguments.is(0, "spublish");
+        Ok(Self { is_sharded, channel: arguments.bytes(1), payload: arguments.bytes(2) })
+    }
+
+    /// The bytes of memory that it takes.
+    pub fn weight(&self) -> usize {
+        size_of::<Self>() + self.channel.len() + self.payload.len()
+    }
+
+    /// Appends the bytes that [`Self::decode_all`] reads.
+    pub fn encode_all(publications: &[Self], out: &mut Vec<u8>) {
+        out.put_varint(publications.len() as u64);
+        for publication in publications {
+            out.put_u8(u8::from(publication.is_sharded));
+            out.put_length_prefixed(&publication.channel);
+            out.put_length_prefixed(&publication.payload);
+        }
+    }
+
+    /// Reads a list of messages.
+    pub fn decode_all(reader: &mut Reader) -> Result<Vec<Self>, DecodeError> {
+        let count = reader.count("number of messages", reader.remaining())?;
+        let decode = |_| {
+            let is_sharded = reader.u8("is sharded")? == 1;
+            let length = reader.count("channel length", CHANNEL_BYTES_MAX)?;
+            let channel = reader.take("channel", length)?;
+            Ok(Self { is_sharded, channel, payload: reader.slice("message")? })
+        };
+        (0..count).map(decode).collect()
+    }
+}
+
+/// Rejects a channel name or a pattern that is too long.
+pub fn check_name(name: &[u8]) -> Result<(), Reply> {
+    if name.len() <= CHANNEL_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "TOOLARGE the channel name or pattern has {} bytes, the limit is {CHANNEL_BYTES_MAX}; use a shorter one",
+        name.len()
+    )))
+}
+
+/// The messages of the program that is running.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    is_allowed: bool,
+    publications: Vec<Publication>,
+    bytes: usize,
+}
+
+impl Keys {
+    /// Says whether the cluster's feature level lets programs publish. By default it does not.
+    pub fn allow_publishing(&mut self, is_allowed: bool) {
+        self.outbox.is_allowed = is_allowed;
+    }
+}
+
+/// The reply is 0, because the message has not been delivered yet.
+fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
+    if !keys.outbox.is_allowed {
+        return Err(keys.refuse_with(
+            "ERR PUBLISH needs a higher feature level of the cluster; run `moim upgrade finish` once every node runs \
+             this version",
+        ));
+    }
+    let publication = Publication::parse(arguments)?;
+    keys.outbox.bytes += publication.weight();
+    if keys.outbox.bytes > PROGRAM_BYTES_MAX {
+        return Err(keys.refuse_with(format!(
+            "TOOLARGE a script may publish {PROGRAM_BYTES_MAX} bytes; nothing was changed or published. Send the \
+             messages with PUBLISH commands of their own"
+        )));
+    }
+    keys.outbox.publications.push(publication);
+    Ok(Reply::Integer(0))
+}
+
+/// Empties the outbox, and returns the reply with the messages in front of it.
+pub(crate) fn attach(outbox: &mut Outbox, reply: Vec<u8>) -> Bytes {
+    outbox.bytes = 0;
+    if outbox.publications.is_empty() {
+        return reply.into();
+    }
+    let mut out = vec![TAG];
+    Publication::encode_all(&std::mem::take(&mut outbox.publications), &mut out);
+    out.extend(reply);
+    out.into()
+}
+
+/// Removes the messages from the front of a program's reply, and returns them.
+pub fn detach(reply: &mut Bytes) -> Vec<Publication> {
+    if reply.first() != Some(&TAG) {
+        return Vec::new();
+    }
+    let mut reader = Reader::new(reply.slice(1..));
+    let Ok(publications) = Publication::decode_all(&mut reader) else {
+        *reply =
+            Bytes::from_static(b"-ERR the node that ran the script sent a malformed reply\r\n");
+        return Vec::new();
+    };
+    *reply = reader.rest();
+    publications
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::{Code, NoScripts, Unfinished};
+    use crate::testing::{NOW_MS, command};
+    use crate::{Held, OwnedArguments};
+
+    fn run(keys: &mut Keys, commands: Vec<OwnedArguments>) -> Result<Bytes, Unfinished> {
+        keys.begin(NOW_MS);
+        let reply = Code::transaction(commands).run(keys, &mut NoScripts);
+        keys.end().map(|()| reply)
+    }
+
+    fn allowed() -> Keys {
+        let mut keys = Keys::default();
+        keys.allow_publishing(true);
+        keys
+    }
+
+    #[test]
+    fn a_program_that_runs_again_publishes_its_messages_once() {
+        let commands = || ["publish a 1", "incr n", "spublish b 2"].map(command).to_vec();
+        let mut keys = allowed();
+        assert!(matches!(run(&mut keys, commands()), Err(Unfinished::Unread(_))));
+        keys.load("n".into(), Held::Missing);
+        let mut reply = run(&mut keys, commands()).unwrap();
+        let expected = [
+            Publication { is_sharded: false, channel: "a".into(), payload: "1".into() },
+            Publication { is_sharded: true, channel: "b".into(), payload: "2".into() },
+        ];
+        assert_eq!(detach(&mut reply), expected);
+        assert_eq!(reply, "*3\r\n:0\r\n:1\r\n:0\r\n");
+        assert_eq!(detach(&mut reply), []);
+    }
+
+    #[test]
+    fn publishing_too_much_or_before_the_upgrade_refuses_the_program() {
+        let large = OwnedArguments::of(&["publish", "a", &"x".repeat(PROGRAM_BYTES_MAX / 2)]);
+        let mut keys = allowed();
+        let too_much = run(&mut keys, vec![large.clone(), large.clone()]);
+        assert!(matches!(too_much, Err(Unfinished::Refused(_))));
+        assert!(run(&mut keys, vec![large]).is_ok(), "each program has the whole limit");
+        let too_early = run(&mut Keys::default(), vec![command("publish a 1")]);
+        assert!(matches!(too_early, Err(Unfinished::Refused(_))));
+    }
+}

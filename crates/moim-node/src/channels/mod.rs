@@ -1,0 +1,190 @@
+//! Pub/sub. Subscriptions stay on the subscriber's node. The publisher's node sends each message to
+//! all connected nodes, including itself, and adds up their counts of deliveries. Nothing is stored
+//! or sent twice.
+//!
+//! Invariant: a subscriber gets the messages that a node publishes after the subscription once each,
+//! in order and without a gap. Publishers number their messages. A node that finds a number missing
+//! ends its subscriptions, and the server closes those connections, which is how Redis clients learn
+//! of a loss. The last messages of a node that crashes can be lost without notice.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `sending` | numbering and sending messages, and collecting their counts |
+//! | `receiving` | finding gaps, and delivering messages within a budget for each turn |
+//! | `surveys` | asking all nodes about their subscriptions |
+
+mod receiving;
+mod sending;
+mod surveys;
+#[cfg(test)]
+mod tests;
+
+use moim_core::NodeId;
+
+use crate::api::{Effect, Failure, Queue, RequestId};
+use crate::message::Message;
+use crate::pubsub::{ChannelEvent, ChannelMessage, ChannelRequest, Subscriptions};
+use crate::turn::Turn;
+use receiving::Receiver;
+use sending::Sender;
+use surveys::Surveys;
+
+/// The state of pub/sub on one node.
+#[derive(Debug, Default)]
+pub(crate) struct Channels {
+    subscriptions: Subscriptions,
+    sender: Sender,
+    receiver: Receiver,
+    surveys: Surveys,
+}
+
+impl Channels {
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.subscriptions
+    }
+
+    pub(crate) fn subscriptions_mut(&mut self) -> &mut Subscriptions {
+        &mut self.subscriptions
+    }
+
+    /// The bytes of the messages that have arrived and wait to be delivered.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.receiver.queued_bytes()
+    }
+
+    /// Handles a request of the server, which has checked the feature level.
+    pub(crate) fn on_request(&mut self, request: ChannelRequest, turn: &mut Turn) {
+        match request {
+            ChannelRequest::Publish { id, publication } => {
+                if id.is_none_or(|id| self.admit(id, turn)) && turn.halted.is_none() {
+                    self.sender.publish(id, publication, turn);
+                }
+            }
+            ChannelRequest::Survey { id, survey, is_local } => {
+                if self.admit(id, turn) {
+                    self.surveys.begin(id, &survey, is_local, turn);
+                }
+            }
+        }
+    }
+
+    /// Returns whether the node takes a client's request, and rejects the request if it does not.
+    fn admit(&self, id: RequestId, turn: &mut Turn) -> bool {
+        let limit = turn.options.operations_max;
+        let failure = match turn.admission() {
+            Err(failure) => failure,
+            Ok(()) if self.sender.len() + self.surveys.len() < limit => return true,
+            Ok(()) => Failure::Overloaded { queue: Queue::Operations, limit: limit as u64 },
+        };
+        emit(ChannelEvent::Rejected(id, failure), turn);
+        false
+    }
+
+    pub(crate) fn on_message(&mut self, from: NodeId, message: ChannelMessage, turn: &mut Turn) {
+        if turn.halted.is_some() {
+            return;
+        }
+        let Self { subscriptions, sender, receiver, surveys } = self;
+        match message {
+            ChannelMessage::Published { run, first, publications } => {
+                receiver.on_published((from, run), first, publications, subscriptions, turn);
+            }
+            ChannelMessage::Position { run, next, quiet_ms } => {
+                receiver.on_position((from, run), next, quiet_ms, subscriptions, turn);
+            }
+            ChannelMessage::Delivered { run, first, counts } => {
+                if run == turn.run {
+                    sender.on_delivered(from, first, &counts, turn);
+                }
+            }
+            ChannelMessage::Survey { id, survey } => receiver.on_survey(from, id, survey, turn),
+            ChannelMessage::Surveyed { id, result } => surveys.on_result(from, id, result, turn),
+        }
+    }
+
+    /// Sends this turn's publications and delivers those that have arrived. Returns whether this
+    /// node has sent messages to itself, after which it must be called again.
+    pub(crate) fn advance(&mut self, turn: &mut Turn) -> bool {
+        self.subscriptions.set_time(turn.now.mono_ms);
+        self.sender.flush(turn);
+        self.receiver.work(&mut self.subscriptions, turn);
+        !turn.local.is_empty()
+    }
+
+    /// Tells a peer that has connected how much this node has published.
+    pub(crate) fn on_peer_up(&mut self, peer: NodeId, turn: &mut Turn) {
+        self.sender.greet(peer, turn);
+    }
+
+    /// Stops waiting for a peer that will send no more replies.
+    pub(crate) fn give_up_on(&mut self, peer: NodeId, turn: &mut Turn) {
+        self.stop_waiting(&|node, _| node == peer, turn);
+    }
+
+    /// Ends the requests whose time is up, and repeats the position to peers that may lack it.
+    pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
+        let now_mono_ms = turn.now.mono_ms;
+        self.stop_waiting(&|_, deadline_mono_ms| deadline_mono_ms <= now_mono_ms, turn);
+        self.sender.remind(turn);
+        self.receiver.forget_former_members(turn);
+    }
+
+    /// Answers all requests with the counts that have arrived, because the node has halted.
+    pub(crate) fn end_all(&mut self, turn: &mut Turn) {
+        self.sender.drop_unsent();
+        self.receiver = Receiver::default();
+        self.stop_waiting(&|_, _| true, turn);
+    }
+
+    fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
+        self.sender.stop_waiting(gives_up, turn);
+        self.surveys.stop_waiting(gives_up, turn);
+    }
+}
+
+/// Says whether a request with this deadline stops waiting for this node.
+type GivesUp<'a> = &'a dyn Fn(NodeId, u64) -> bool;
+
+/// The nodes whose answers a client's request waits for.
+#[derive(Debug)]
+struct Awaited {
+    request: RequestId,
+    nodes: Vec<NodeId>,
+    deadline_mono_ms: u64,
+}
+
+impl Awaited {
+    /// Waits for this node, and for the peers that are up unless `is_local`.
+    fn new(request: RequestId, is_local: bool, turn: &Turn) -> Self {
+        let peers = turn.peers.iter().map(|(peer, _)| peer);
+        let peers = peers.filter(|&peer| !is_local && turn.peers.is_up(peer));
+        // The node gives up on a silent peer sooner. This limit is for a peer that is only busy.
+        let timeout_ms = 2 * u64::from(turn.options.request_timeout_ms);
+        let nodes = peers.chain([turn.own()]).collect();
+        Self { request, nodes, deadline_mono_ms: turn.now.mono_ms + timeout_ms }
+    }
+
+    /// Records a node's answer. Returns whether it was still awaited.
+    fn hear(&mut self, node: NodeId) -> bool {
+        let position = self.nodes.iter().position(|awaited| *awaited == node);
+        position.map(|position| self.nodes.swap_remove(position)).is_some()
+    }
+
+    /// Stops waiting for some nodes. Returns whether none is left.
+    fn give_up(&mut self, gives_up: GivesUp<'_>) -> bool {
+        self.nodes.retain(|&node| !gives_up(node, self.deadline_mono_ms));
+        self.is_complete()
+    }
+
+    fn is_complete(&self) -> bool {
+        self.nodes.is_empty()
+    }
+}
+
+fn send(to: NodeId, message: ChannelMessage, turn: &mut Turn) {
+    turn.send_plain(to, Message::Channels(Box::new(message)));
+}
+
+fn emit(event: ChannelEvent, turn: &mut Turn) {
+    turn.effects.push(Effect::Channels(Box::new(event)));
+}

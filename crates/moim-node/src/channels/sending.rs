@@ -1,0 +1,128 @@
+//! Numbers this node's publications, sends them to all nodes, and adds up the counts of deliveries.
+
+use std::collections::BTreeMap;
+
+use moim_core::NodeId;
+
+use super::{Awaited, GivesUp, emit, send};
+use crate::api::RequestId;
+use crate::pubsub::{ChannelEvent, ChannelMessage, Publication};
+use crate::turn::Turn;
+
+/// The publications of one turn travel together until they take this many bytes.
+const BATCH_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    /// The number of publications that have been sent.
+    sent: u64,
+    sent_mono_ms: u64,
+    /// The publications that follow them.
+    batch: Vec<Publication>,
+    batch_bytes: usize,
+    /// The publications whose clients wait, by number, with the deliveries counted so far.
+    pending: BTreeMap<u64, (Awaited, u64)>,
+    /// For each peer, the number of publications that it has received or knows to have missed.
+    confirmed: BTreeMap<NodeId, u64>,
+}
+
+impl Sender {
+    /// The number of clients' requests in progress.
+    pub(super) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(super) fn publish(
+        &mut self,
+        request: Option<RequestId>,
+        publication: Publication,
+        turn: &mut Turn,
+    ) {
+        if let Some(request) = request {
+            let number = self.sent + self.batch.len() as u64;
+            self.pending.insert(number, (Awaited::new(request, false, turn), 0));
+        }
+        self.batch_bytes += publication.weight();
+        self.batch.push(publication);
+        if self.batch_bytes >= BATCH_BYTES {
+            self.flush(turn);
+        }
+    }
+
+    /// Sends the batch. Peers that are silent get it too, because their connection may recover.
+    pub(super) fn flush(&mut self, turn: &mut Turn) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let (run, first, publications) = (turn.run, self.sent, std::mem::take(&mut self.batch));
+        self.sent += publications.len() as u64;
+        (self.sent_mono_ms, self.batch_bytes) = (turn.now.mono_ms, 0);
+        let message = ChannelMessage::Published { run, first, publications };
+        for peer in turn.peers.connected() {
+            send(peer, message.clone(), turn);
+        }
+        send(turn.own(), message, turn);
+    }
+
+    pub(super) fn drop_unsent(&mut self) {
+        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+    }
+
+    pub(super) fn on_delivered(
+        &mut self,
+        from: NodeId,
+        first: u64,
+        counts: &[u64],
+        turn: &mut Turn,
+    ) {
+        let end = first.saturating_add(counts.len() as u64);
+        let confirmed = self.confirmed.entry(from).or_default();
+        *confirmed = end.max(*confirmed);
+        for (number, count) in (first..end).zip(counts) {
+            let Some((awaited, sum)) = self.pending.get_mut(&number) else { continue };
+            if awaited.hear(from) {
+                *sum = sum.saturating_add(*count);
+            }
+            if awaited.is_complete() {
+                emit(ChannelEvent::Published(awaited.request, *sum), turn);
+                self.pending.remove(&number);
+            }
+        }
+    }
+
+    pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
+        let ended = self.pending.extract_if(.., |_, (awaited, _)| awaited.give_up(gives_up));
+        for (_, (awaited, sum)) in ended {
+            emit(ChannelEvent::Published(awaited.request, sum), turn);
+        }
+    }
+
+    /// Sends the position to a peer that has connected. It may have restarted or missed messages.
+    pub(super) fn greet(&mut self, peer: NodeId, turn: &mut Turn) {
+        self.confirmed.remove(&peer);
+        if self.sent > 0 {
+            self.send_position(peer, turn);
+        }
+    }
+
+    /// Once publishing has paused, sends the position to the peers that have not confirmed it.
+    /// While publishing goes on, the next message shows them a gap.
+    pub(super) fn remind(&mut self, turn: &mut Turn) {
+        self.confirmed.retain(|&peer, _| turn.peers.is_connected(peer));
+        let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
+        if self.sent == 0 || quiet_ms < u64::from(turn.options.ping_interval_ms) {
+            return;
+        }
+        for peer in turn.peers.connected() {
+            let is_behind = self.confirmed.get(&peer).is_none_or(|&number| number < self.sent);
+            if is_behind && turn.peers.is_up(peer) {
+                self.send_position(peer, turn);
+            }
+        }
+    }
+
+    fn send_position(&self, peer: NodeId, turn: &mut Turn) {
+        let quiet_ms = turn.now.mono_ms.saturating_sub(self.sent_mono_ms);
+        send(peer, ChannelMessage::Position { run: turn.run, next: self.sent, quiet_ms }, turn);
+    }
+}

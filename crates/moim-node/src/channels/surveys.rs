@@ -1,0 +1,94 @@
+//! Asks all nodes about their subscriptions, and adds up their answers. A node that does not answer
+//! is left out, as it is from the count of `PUBLISH`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+
+use super::{Awaited, GivesUp, emit, send};
+use crate::api::RequestId;
+use crate::pubsub::{
+    ChannelEvent, ChannelMessage, SURVEY_BYTES_MAX, SURVEY_ENTRY_BYTES, Survey, SurveyResult,
+};
+use crate::turn::Turn;
+
+/// The surveys in progress, by their ids.
+#[derive(Debug, Default)]
+pub(super) struct Surveys {
+    pending: BTreeMap<u64, Pending>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    awaited: Awaited,
+    sums: BTreeMap<Bytes, u64>,
+    bytes: usize,
+}
+
+impl Surveys {
+    pub(super) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        request: RequestId,
+        survey: &Survey,
+        is_local: bool,
+        turn: &mut Turn,
+    ) {
+        let (id, awaited) = (turn.next_op().0, Awaited::new(request, is_local, turn));
+        for &node in &awaited.nodes {
+            send(node, ChannelMessage::Survey { id, survey: survey.clone() }, turn);
+        }
+        self.pending.insert(id, Pending { awaited, sums: BTreeMap::new(), bytes: 0 });
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        result: SurveyResult,
+        turn: &mut Turn,
+    ) {
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        if !pending.awaited.hear(from) {
+            return;
+        }
+        if !result.is_some_and(|counts| pending.add(counts)) {
+            emit(ChannelEvent::Surveyed(pending.awaited.request, None), turn);
+            self.pending.remove(&id);
+        } else if pending.awaited.is_complete()
+            && let Some(pending) = self.pending.remove(&id)
+        {
+            pending.finish(turn);
+        }
+    }
+
+    pub(super) fn stop_waiting(&mut self, gives_up: GivesUp<'_>, turn: &mut Turn) {
+        for (_, pending) in self.pending.extract_if(.., |_, it| it.awaited.give_up(gives_up)) {
+            pending.finish(turn);
+        }
+    }
+}
+
+impl Pending {
+    /// Adds the counts of one node. Returns whether the result is still within its limit.
+    fn add(&mut self, counts: Vec<(Bytes, u64)>) -> bool {
+        for (name, count) in counts {
+            let bytes = name.len() + SURVEY_ENTRY_BYTES;
+            let sum = self.sums.entry(name).or_insert_with(|| {
+                self.bytes += bytes;
+                0
+            });
+            *sum = sum.saturating_add(count);
+        }
+        self.bytes <= SURVEY_BYTES_MAX
+    }
+
+    fn finish(self, turn: &mut Turn) {
+        let sums = self.sums.into_iter().collect();
+        emit(ChannelEvent::Surveyed(self.awaited.request, Some(sums)), turn);
+    }
+}

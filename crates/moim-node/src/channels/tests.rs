@@ -1,0 +1,166 @@
+//! Tests of pub/sub on the first of three nodes. The test plays the other two.
+
+use moim_core::ring::{Member, PartitionCount, Ring};
+use moim_core::{MachineId, NodeId};
+
+use super::*;
+use crate::api::Now;
+use crate::boot::Boot;
+use crate::membership::{Hello, MemberInfo, PROTOCOL, Record};
+use crate::pubsub::{Kind, PATTERN_UNITS_MAX, Publication, SubscriberId};
+
+const PEER: NodeId = NodeId(2);
+
+struct Fixture {
+    channels: Channels,
+    turn: Turn,
+}
+
+fn info(number: u64) -> MemberInfo {
+    let (zone, dc) = ("z".to_owned(), "dc".to_owned());
+    MemberInfo {
+        member: Member { node: NodeId(number), machine: MachineId(number), zone, dc, weight: 1 },
+        peer_address: format!("10.0.0.{number}:1"),
+        redis_address: String::new(),
+        cluster_address: String::new(),
+        http_address: String::new(),
+    }
+}
+
+fn publication(payload: impl Into<bytes::Bytes>) -> Publication {
+    Publication { is_sharded: false, channel: "news".into(), payload: payload.into() }
+}
+
+fn published(run: u64, first: u64, payload: &'static str) -> ChannelMessage {
+    ChannelMessage::Published { run, first, publications: vec![publication(payload)] }
+}
+
+impl Fixture {
+    /// Subscriber 1 has subscribed to the channel of all publications.
+    fn new() -> Self {
+        let members: Vec<_> = (1..=3).map(info).collect();
+        let placed = members.iter().map(|info| info.member.clone()).collect();
+        let ring = Ring::found(PartitionCount::DEFAULT, placed, 3).unwrap();
+        let stored_record = Some(crate::wire::encode_record(&Record::new(7, ring, members)));
+        let boot = Boot { stored_record, founding_members: 3, ..Boot::on_empty_disk(info(1)) };
+        let mut turn = Turn::new(Now { mono_ms: 5_000, wall_ms: 1 << 40 }, boot).unwrap();
+        for number in [2, 3] {
+            let hello = Hello {
+                protocol: PROTOCOL,
+                cluster: Some(7),
+                settings: 0,
+                agreed: None,
+                run: 1,
+                info: info(number),
+                record: 1,
+                joins: false,
+                challenge: None,
+                one_slot: [].into(),
+            };
+            turn.peers.up(&hello, 5_000, &turn.options);
+        }
+        let mut fixture = Self { channels: Channels::default(), turn };
+        fixture.subscribe(1);
+        fixture
+    }
+
+    fn subscribe(&mut self, id: u64) {
+        self.channels.advance(&mut self.turn);
+        self.channels.subscriptions.subscribe(SubscriberId(id), Kind::Channel, b"news");
+    }
+
+    /// Ends the turn, and describes its events.
+    fn events(&mut self) -> Vec<String> {
+        while self.channels.advance(&mut self.turn) {
+            while let Some(Message::Channels(message)) = self.turn.local.pop_front() {
+                self.channels.on_message(NodeId(1), *message, &mut self.turn);
+            }
+        }
+        let describe = |effect| match effect {
+            Effect::Channels(event) => Some(match *event {
+                ChannelEvent::Deliver(it, _) => format!("deliver {}", it.payload.escape_ascii()),
+                ChannelEvent::Lost(ids) => {
+                    format!("lost {:?}", ids.iter().map(|id| id.0).collect::<Vec<_>>())
+                }
+                ChannelEvent::Published(_, count) => format!("count {count}"),
+                other => format!("{other:?}"),
+            }),
+            Effect::Send(NodeId(to), Message::Channels(message)) => {
+                matches!(*message, ChannelMessage::Position { .. })
+                    .then(|| format!("position to {to}"))
+            }
+            _ => None,
+        };
+        self.turn.effects.drain(..).filter_map(describe).collect()
+    }
+
+    fn receive(&mut self, message: ChannelMessage) -> Vec<String> {
+        self.channels.on_message(PEER, message, &mut self.turn);
+        self.events()
+    }
+
+    fn tick_after(&mut self, ms: u64) -> Vec<String> {
+        self.turn.now.mono_ms += ms;
+        self.channels.on_tick(&mut self.turn);
+        self.events()
+    }
+}
+
+#[test]
+fn duplicates_are_dropped_and_a_gap_ends_the_subscriptions() {
+    let mut node = Fixture::new();
+    assert_eq!(node.receive(published(1, 0, "a")), ["deliver a"]);
+    assert!(node.receive(published(1, 0, "a")).is_empty());
+    assert_eq!(node.receive(published(2, 0, "b")), ["deliver b"], "a new run begins at 0");
+    assert_eq!(node.receive(published(2, 2, "d")), ["lost [1]"]);
+    node.subscribe(2);
+    assert!(node.receive(published(2, 1, "c")).is_empty(), "it would be out of order");
+    assert_eq!(node.receive(published(2, 3, "e")), ["deliver e"]);
+}
+
+#[test]
+fn a_lost_last_message_affects_only_earlier_subscribers() {
+    let mut node = Fixture::new();
+    node.tick_after(2_000);
+    node.subscribe(2);
+    let position = ChannelMessage::Position { run: 1, next: 1, quiet_ms: 1_000 };
+    assert_eq!(node.receive(position), ["lost [1]"]);
+    assert_eq!(node.receive(published(1, 1, "b")), ["deliver b"]);
+}
+
+#[test]
+fn a_publisher_counts_each_node_once_and_reminds_the_node_that_did_not_answer() {
+    let mut node = Fixture::new();
+    let request = ChannelRequest::Publish { id: Some(RequestId(1)), publication: publication("a") };
+    node.channels.on_request(request, &mut node.turn);
+    assert_eq!(node.events(), ["deliver a"]);
+    let delivered = ChannelMessage::Delivered { run: node.turn.run, first: 0, counts: vec![5] };
+    assert!(node.receive(delivered.clone()).is_empty());
+    assert!(node.receive(delivered).is_empty());
+    assert_eq!(node.tick_after(60_000), ["count 6", "position to 3"]);
+    let confirmed = ChannelMessage::Delivered { run: node.turn.run, first: 1, counts: vec![] };
+    node.channels.on_message(NodeId(3), confirmed, &mut node.turn);
+    assert!(node.tick_after(100).is_empty());
+}
+
+#[test]
+fn expensive_messages_are_spread_over_turns_and_a_full_queue_is_a_gap() {
+    let mut node = Fixture::new();
+    for number in 0..PATTERN_UNITS_MAX {
+        let pattern = number.to_string();
+        node.channels.subscriptions.subscribe(SubscriberId(2), Kind::Pattern, pattern.as_bytes());
+    }
+    let publications = vec![publication("a"); 30];
+    let mut delivered =
+        node.receive(ChannelMessage::Published { run: 1, first: 0, publications }).len();
+    assert!((1..30).contains(&delivered), "{delivered} in one turn");
+    for _ in 0..30 {
+        delivered += node.tick_after(1).len();
+    }
+    assert_eq!((delivered, node.channels.queued_bytes()), (30, 0));
+
+    let publications = vec![publication(vec![0; 1 << 20]); receiving::QUEUE_BYTES_MAX >> 20];
+    let large = ChannelMessage::Published { run: 2, first: 0, publications };
+    node.channels.on_message(PEER, large, &mut node.turn);
+    assert_eq!(node.receive(published(2, 64, "b")), ["lost [1, 2]"]);
+}

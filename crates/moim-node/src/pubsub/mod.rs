@@ -1,0 +1,153 @@
+//! The interface of pub/sub: a node's subscriptions, the requests that the server makes, the events
+//! that it gets back, and the messages between nodes. The part `channels` implements it.
+
+mod subscriptions;
+
+use bytes::Bytes;
+pub use moim_commands::publish::Publication;
+
+pub use subscriptions::{Limit, PATTERN_UNITS_MAX, Subscriptions};
+
+use crate::api::{Failure, RequestId};
+
+/// The most bytes of names in a [`Survey`] or in its result.
+pub const SURVEY_BYTES_MAX: usize = 16 << 20;
+
+/// The memory that a name takes in a survey or its result, apart from its bytes.
+pub const SURVEY_ENTRY_BYTES: usize = 48;
+
+/// Identifies a subscriber on its node. The server uses the id of the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubscriberId(pub u64);
+
+/// The three kinds of subscriptions. Each has its own names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// `SUBSCRIBE`.
+    Channel,
+    /// `PSUBSCRIBE`.
+    Pattern,
+    /// `SSUBSCRIBE`.
+    Shard,
+}
+
+impl Kind {
+    /// All kinds, in the order of their numbers on the wire.
+    pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+}
+
+/// A question about subscriptions, for `PUBSUB`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Survey {
+    /// The kind of subscriptions to count.
+    pub kind: Kind,
+    /// The names to count them for.
+    pub selection: Selection,
+}
+
+/// The names that a [`Survey`] asks about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// All names.
+    All,
+    /// The names that match this pattern.
+    Matching(Bytes),
+    /// These names, each listed once.
+    Named(Vec<Bytes>),
+}
+
+/// The selected names that have subscribers, with the number of subscribers of each. It is `None`
+/// if the result would be too large, or too expensive to compute.
+pub type SurveyResult = Option<Vec<(Bytes, u64)>>;
+
+/// A request of the server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChannelRequest {
+    /// Sends a message to all nodes.
+    Publish {
+        /// The id for [`ChannelEvent::Published`], or `None` if no client waits for the count.
+        id: Option<RequestId>,
+        /// The message.
+        publication: Publication,
+    },
+    /// Counts subscriptions. The answer is [`ChannelEvent::Surveyed`].
+    Survey {
+        /// The id for the answer.
+        id: RequestId,
+        /// The question.
+        survey: Survey,
+        /// Whether to ask only this node.
+        is_local: bool,
+    },
+}
+
+/// Something that the server has to tell its clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChannelEvent {
+    /// Send a message to subscribers.
+    Deliver(Publication, Vec<Audience>),
+    /// These subscribers may have missed a message. Their subscriptions have ended, and their
+    /// connections must be closed.
+    Lost(Vec<SubscriberId>),
+    /// A message has been published. The number counts the deliveries on the nodes that answered.
+    Published(RequestId, u64),
+    /// The result of a survey, summed over the nodes that answered and sorted by name.
+    Surveyed(RequestId, SurveyResult),
+    /// A request was rejected, and nothing was published.
+    Rejected(RequestId, Failure),
+}
+
+/// The subscribers of one channel or pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audience {
+    /// The pattern that has matched, or `None` for the subscribers of the channel itself.
+    pub pattern: Option<Bytes>,
+    /// The subscribers.
+    pub subscribers: Vec<SubscriberId>,
+}
+
+/// A message of pub/sub between two nodes. A node numbers the publications of each run from 0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChannelMessage {
+    /// Consecutive publications of the sender.
+    Published {
+        /// The sender's run.
+        run: u64,
+        /// The number of the first publication.
+        first: u64,
+        /// The publications.
+        publications: Vec<Publication>,
+    },
+    /// Tells a receiver how much the sender has published, so that it notices a lost last message.
+    Position {
+        /// The sender's run.
+        run: u64,
+        /// The number of the sender's next publication.
+        next: u64,
+        /// The time since the sender's last publication, in milliseconds.
+        quiet_ms: u64,
+    },
+    /// The reply to [`Self::Published`], or to [`Self::Position`] with no counts.
+    Delivered {
+        /// The publisher's run.
+        run: u64,
+        /// The number of the publication that the first count belongs to.
+        first: u64,
+        /// The number of deliveries of each publication.
+        counts: Vec<u64>,
+    },
+    /// Asks the receiver to count its subscriptions.
+    Survey {
+        /// The id to reply with.
+        id: u64,
+        /// The question.
+        survey: Survey,
+    },
+    /// The reply to [`Self::Survey`].
+    Surveyed {
+        /// The id of the survey.
+        id: u64,
+        /// The receiver's subscriptions.
+        result: SurveyResult,
+    },
+}

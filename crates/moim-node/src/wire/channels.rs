@@ -1,0 +1,144 @@
+//! Encodes and decodes the messages of pub/sub.
+
+use bytes::BufMut;
+use moim_commands::glob::PATTERN_BYTES_MAX;
+use moim_core::codec::{DecodeError, Put, Reader};
+
+use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey};
+
+pub(super) fn put(out: &mut Vec<u8>, message: &ChannelMessage) {
+    let mut head = |tag: u8, numbers: &[u64]| {
+        out.put_slice(&[super::kind::CHANNELS, tag]);
+        for number in numbers {
+            out.put_u64(*number);
+        }
+    };
+    match message {
+        ChannelMessage::Published { run, first, publications } => {
+            head(0, &[*run, *first]);
+            Publication::encode_all(publications, out);
+        }
+        ChannelMessage::Position { run, next, quiet_ms } => head(1, &[*run, *next, *quiet_ms]),
+        ChannelMessage::Delivered { run, first, counts } => {
+            head(2, &[*run, *first]);
+            put_list(out, counts, |out, count| out.put_varint(*count));
+        }
+        ChannelMessage::Survey { id, survey } => {
+            head(3, &[*id]);
+            put_survey(out, survey);
+        }
+        ChannelMessage::Surveyed { id, result: None } => head(4, &[*id]),
+        ChannelMessage::Surveyed { id, result: Some(counts) } => {
+            head(5, &[*id]);
+            put_list(out, counts, |out, (name, count)| {
+                out.put_length_prefixed(name);
+                out.put_varint(*count);
+            });
+        }
+    }
+}
+
+/// Returns `None` for a message of a newer version.
+pub(super) fn take(reader: &mut Reader) -> Result<Option<ChannelMessage>, DecodeError> {
+    Ok(Some(match reader.u8("kind")? {
+        0 => ChannelMessage::Published {
+            run: reader.u64("run")?,
+            first: reader.u64("number")?,
+            publications: Publication::decode_all(reader)?,
+        },
+        1 => ChannelMessage::Position {
+            run: reader.u64("run")?,
+            next: reader.u64("number")?,
+            quiet_ms: reader.u64("quiet time")?,
+        },
+        2 => ChannelMessage::Delivered {
+            run: reader.u64("run")?,
+            first: reader.u64("number")?,
+            counts: list(reader, |reader| reader.varint("count"))?,
+        },
+        3 => ChannelMessage::Survey { id: reader.u64("survey")?, survey: survey(reader)? },
+        4 => ChannelMessage::Surveyed { id: reader.u64("survey")?, result: None },
+        5 => ChannelMessage::Surveyed {
+            id: reader.u64("survey")?,
+            result: Some(list(reader, |it| Ok((it.slice("name")?, it.varint("count")?)))?),
+        },
+        _ => return Ok(None),
+    }))
+}
+
+fn put_survey(out: &mut Vec<u8>, survey: &Survey) {
+    out.put_u8(survey.kind as u8);
+    match &survey.selection {
+        Selection::All => out.put_u8(0),
+        Selection::Matching(pattern) => {
+            out.put_u8(1);
+            out.put_length_prefixed(pattern);
+        }
+        Selection::Named(names) => {
+            out.put_u8(2);
+            put_list(out, names, |out, name| out.put_length_prefixed(name));
+        }
+    }
+}
+
+fn survey(reader: &mut Reader) -> Result<Survey, DecodeError> {
+    let kind = Kind::ALL.get(usize::from(reader.u8("kind of subscription")?));
+    let kind = *kind.ok_or(DecodeError::Invalid("kind of subscription"))?;
+    let selection = match reader.u8("selection")? {
+        0 => Selection::All,
+        1 => {
+            let length = reader.count("pattern length", PATTERN_BYTES_MAX)?;
+            Selection::Matching(reader.take("pattern", length)?)
+        }
+        2 => Selection::Named(list(reader, |reader| reader.slice("name"))?),
+        _ => return Err(DecodeError::Invalid("selection")),
+    };
+    Ok(Survey { kind, selection })
+}
+
+fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
+    out.put_varint(items.len() as u64);
+    for item in items {
+        put_item(out, item);
+    }
+}
+
+fn list<T>(
+    reader: &mut Reader,
+    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..reader.count("list length", reader.remaining())?).map(|_| item(reader)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::message::Message;
+    use crate::wire::{FRAME_FRONT_BYTES, decode_said, encode};
+
+    #[test]
+    fn messages_round_trip_and_truncated_ones_are_rejected() {
+        let publication =
+            Publication { is_sharded: true, channel: "c".into(), payload: "m".into() };
+        let survey =
+            |kind, selection| ChannelMessage::Survey { id: 9, survey: Survey { kind, selection } };
+        for message in [
+            ChannelMessage::Published { run: 1, first: 2, publications: vec![publication; 2] },
+            ChannelMessage::Position { run: 1, next: 2, quiet_ms: 3 },
+            ChannelMessage::Delivered { run: 1, first: 2, counts: vec![0, 300] },
+            survey(Kind::Pattern, Selection::All),
+            survey(Kind::Channel, Selection::Matching("a*".into())),
+            survey(Kind::Shard, Selection::Named(vec!["a".into(), "".into()])),
+            ChannelMessage::Surveyed { id: 9, result: None },
+            ChannelMessage::Surveyed { id: 9, result: Some(vec![("a".into(), 2)]) },
+        ] {
+            let (message, mut frame) = (Message::Channels(Box::new(message)), Vec::new());
+            encode(&message, &mut frame);
+            let body = Bytes::from(frame).slice(FRAME_FRONT_BYTES..);
+            assert!((0..body.len()).all(|end| decode_said(body.slice(..end)).is_err()));
+            assert_eq!(decode_said(body), Ok(message));
+        }
+    }
+}
