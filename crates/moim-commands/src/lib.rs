@@ -10,6 +10,7 @@
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
+//! | `range`, `random`, `scan`, `multi_pop` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
@@ -25,10 +26,14 @@ mod hyperloglog;
 mod keys;
 mod keyspace;
 mod lcs;
+mod multi_pop;
 pub mod number;
 pub mod payload;
 pub mod program;
+mod random;
+mod range;
 mod reply;
+mod scan;
 pub mod strings;
 mod sum;
 pub mod table;

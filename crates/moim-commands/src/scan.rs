@@ -1,0 +1,171 @@
+//! Cursors and pages of `HSCAN`, `SSCAN` and `ZSCAN`.
+//!
+//! A scan visits elements in the order of a hash of their names, and a cursor is the lowest hash that it has not visited.
+//! That order depends on nothing else. So a cursor is valid on every node and after any change of the collection, and a
+//! scan returns every element that is present from its first page to its last.
+
+use crate::glob::{Glob, PATTERN_BYTES_MAX};
+use crate::{Arguments, Reply, syntax_error};
+
+/// A collection of up to this many elements is returned as one page, whatever the cursor and the count. Redis does the
+/// same with small collections.
+const WHOLE_ELEMENTS_MAX: usize = 128;
+
+/// The elements of a page if the client names no count.
+const DEFAULT_COUNT: usize = 10;
+
+/// Each page looks at every name, so a page has at least this fraction of the elements. That keeps the cost of a whole
+/// scan proportional to the size of the collection.
+const PAGES_MAX: usize = 256;
+
+/// Some clients parse a cursor as a double, which holds 53 bits.
+const CURSOR_BITS: u32 = 52;
+
+/// The work of hashing and ranking one name, apart from its bytes, in nanoseconds.
+const NAME_NS: u64 = 30;
+
+/// Parses a cursor as C's `strtoul` does, without leading spaces.
+pub(crate) fn cursor(text: &[u8]) -> Result<u64, Reply> {
+    let parse = |digits: &[u8]| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();
+    let cursor = match text {
+        [] => Some(0),
+        [b'-', digits @ ..] if !digits.starts_with(b"+") => parse(digits).map(u64::wrapping_neg),
+        digits => parse(digits),
+    };
+    cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))
+}
+
+/// The reply of a scan. A missing key gets `reply(0, Vec::new())` before the options are checked.
+pub(crate) fn reply(cursor: u64, elements: Vec<Reply>) -> Reply {
+    Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(elements)])
+}
+
+/// One call of a scan.
+#[derive(Debug)]
+pub(crate) struct Scan {
+    cursor: u64,
+    count: usize,
+    pattern: Option<Glob>,
+    /// Whether the client has asked for names alone.
+    pub(crate) names_only: bool,
+}
+
+impl Scan {
+    /// Parses `key cursor [MATCH pattern] [COUNT count]`. `names_only` is the command's option that leaves out values,
+    /// if it has one.
+    pub(crate) fn parse(arguments: Arguments<'_>, names_only: Option<&str>) -> Result<Self, Reply> {
+        let cursor = cursor(arguments.get(2))?;
+        let mut scan = Self { cursor, count: DEFAULT_COUNT, pattern: None, names_only: false };
+        let (mut pattern, mut at) = (b"*".as_slice(), 3);
+        while at < arguments.len() {
+            let has_value = at + 1 < arguments.len();
+            if has_value && arguments.is(at, "COUNT") {
+                at += 1;
+                let count = usize::try_from(arguments.integer(at)?).ok();
+                scan.count = count.filter(|count| *count > 0).ok_or_else(syntax_error)?;
+            } else if has_value && arguments.is(at, "MATCH") {
+                at += 1;
+                pattern = arguments.get(at);
+            } else if names_only.is_some_and(|word| arguments.is(at, word)) {
+                scan.names_only = true;
+            } else {
+                return Err(syntax_error());
+            }
+            at += 1;
+        }
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(Reply::error(format!("ERR the pattern exceeds {PATTERN_BYTES_MAX} bytes")));
+        }
+        scan.pattern = (pattern != b"*").then(|| Glob::new(pattern));
+        Ok(scan)
+    }
+
+    /// The most work that [`Self::page`] does on `elements` elements of `bytes` bytes in all, in nanoseconds.
+    pub(crate) fn work_ns(&self, elements: usize, bytes: usize) -> u64 {
+        let matching = self.pattern.as_ref().map_or(0, |pattern| pattern.steps(bytes + 256));
+        elements as u64 * NAME_NS + (bytes / 8 + matching) as u64
+    }
+
+    /// Selects a page from all elements of a collection. Returns the next cursor and the elements that match.
+    pub(crate) fn page<T>(
+        &mut self,
+        elements: impl Iterator<Item = T>,
+        name: impl Fn(&T) -> &[u8],
+    ) -> (u64, Vec<T>) {
+        let mut page: Vec<T> = elements.collect();
+        let mut next = 0;
+        if page.len() > WHOLE_ELEMENTS_MAX {
+            let rank = |element: &T| moim_core::fingerprint(name(element)) >> (64 - CURSOR_BITS);
+            let ranks: Vec<u64> = page.iter().map(rank).collect();
+            next = self.end_of_page(&ranks);
+            let mut is_on_page =
+                ranks.iter().map(|rank| *rank >= self.cursor && (next == 0 || *rank < next));
+            page.retain(|_| is_on_page.next() == Some(true));
+        }
+        if let Some(pattern) = &mut self.pattern {
+            page.retain(|element| pattern.matches(name(element)));
+        }
+        (next, page)
+    }
+
+    /// The lowest rank after this page, or 0 if this page is the last. Elements of equal rank share a page.
+    fn end_of_page(&self, ranks: &[u64]) -> u64 {
+        let count = self.count.max(ranks.len() / PAGES_MAX);
+        let mut left: Vec<u64> = ranks.iter().copied().filter(|it| *it >= self.cursor).collect();
+        if left.len() <= count {
+            return 0;
+        }
+        let (_, last, later) = left.select_nth_unstable(count - 1);
+        later.iter().copied().filter(|rank| rank > last).min().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::testing::command;
+
+    fn page(options: &str, names: &BTreeSet<String>) -> (u64, Vec<String>) {
+        let mut scan = Scan::parse(command(&format!("SSCAN k {options}")).borrow(), None).unwrap();
+        scan.page(names.iter().cloned(), |name| name.as_bytes())
+    }
+
+    #[test]
+    fn a_scan_returns_each_lasting_element_once_while_others_come_and_go() {
+        let lasting: BTreeSet<_> = (0..500).map(|number| format!("lasting{number}")).collect();
+        let (mut cursor, mut seen) = (0, Vec::new());
+        for round in 0.. {
+            let passing = (0..round * 37 % 400).map(|number| format!("passing{round}.{number}"));
+            let names = lasting.iter().cloned().chain(passing).collect();
+            let (next, found) = page(&format!("{cursor} MATCH l* COUNT 20"), &names);
+            assert!(found.len() <= 20);
+            seen.extend(found);
+            cursor = next;
+            if cursor == 0 {
+                break;
+            }
+        }
+        seen.sort();
+        assert_eq!(seen, Vec::from_iter(lasting));
+    }
+
+    #[test]
+    fn the_size_of_a_page_depends_on_the_collection() {
+        let names = |count: usize| (0..count).map(|number| number.to_string()).collect();
+        assert_eq!(page("7 COUNT 1", &names(128)), (0, Vec::from_iter(names(128))));
+        assert_eq!(page("0", &names(129)).1.len(), DEFAULT_COUNT);
+        assert_eq!(page("0 COUNT 1", &names(PAGES_MAX * 30)).1.len(), 30);
+    }
+
+    #[test]
+    fn cursors_are_parsed_as_in_c() {
+        for (text, expected) in [("", 0), ("007", 7), ("+1", 1), ("-1", u64::MAX)] {
+            assert_eq!(cursor(text.as_bytes()), Ok(expected), "{text}");
+        }
+        for bad in ["x", " 1", "1 ", "-", "-+1", "0x1", "18446744073709551616"] {
+            assert!(cursor(bad.as_bytes()).is_err(), "{bad}");
+        }
+    }
+}
