@@ -2,7 +2,7 @@
 
 use crate::payload::{self, DumpError};
 use crate::table::{Command, Function};
-use crate::{Arguments, Expiry, Keys, Reply, number, syntax_error};
+use crate::{Arguments, Content, Expiry, Keys, Reply, number, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -96,7 +96,7 @@ fn copy_key(keys: &mut Keys, source: &[u8], target: &[u8], replace: bool) -> Res
 fn dump(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let Some(value) = keys.string(arguments.get(1))? else { return Ok(Reply::Null) };
     keys.spend(3 * value.len() as u64)?;
-    Ok(Reply::Bulk(payload::encode(&value)))
+    Ok(Reply::Bulk(payload::encode(&Content::String(value))))
 }
 
 /// `RESTORE key ttl dump [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two options tell Redis what to
@@ -134,9 +134,12 @@ fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         Ok(at_ms) if absolute => Expiry::At(at_ms),
         Ok(ttl_ms) => Expiry::At(keys.now_ms().saturating_add(ttl_ms)),
     };
-    let value = payload::decode(arguments.get(3), RESTORED_BYTES_MAX).map_err(bad_dump)?;
-    keys.spend(3 * (value.len() + arguments.get(3).len()) as u64)?;
-    keys.set(arguments.get(1), value.into(), expiry)?;
+    let decoded = payload::decode(arguments.get(3), RESTORED_BYTES_MAX);
+    keys.spend(decoded.work_ns)?;
+    let Content::String(value) = decoded.content.map_err(bad_dump)? else {
+        return Err(bad_dump(DumpError::Type));
+    };
+    keys.set(arguments.get(1), value, expiry)?;
     Ok(Reply::OK)
 }
 
@@ -145,6 +148,10 @@ fn bad_dump(error: DumpError) -> Reply {
         DumpError::Checksum => Reply::error("ERR DUMP payload version or checksum are wrong"),
         DumpError::Content => Reply::error("ERR Bad data format"),
         DumpError::Type => Reply::error("ERR Bad data format: only strings can be restored"),
+        DumpError::FieldExpiry => Reply::error(
+            "ERR Bad data format: a field of the hash has an expiry, which Moim does not support. Remove it with \
+             HPERSIST before DUMP",
+        ),
         DumpError::TooLong => Reply::error(format!(
             "ERR Bad data format: the value has more than {RESTORED_BYTES_MAX} bytes, the most that is taken"
         )),

@@ -16,6 +16,7 @@
 pub mod arguments;
 mod bitfield;
 mod bits;
+mod content;
 pub mod decimal;
 mod errors;
 pub mod expiry;
@@ -42,6 +43,7 @@ mod testing;
 pub mod tip;
 
 pub use arguments::{Arguments, OwnedArguments};
+pub use content::Content;
 pub use errors::{before_nul, error_ending, not_an_integer, syntax_error, wrong_arity};
 pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;

@@ -1,0 +1,184 @@
+//! The payloads of `DUMP` and `RESTORE`: one value in Redis's snapshot format (RDB), so that values move between Moim
+//! and Redis in either direction.
+//!
+//! A payload consists of a type byte, the value, the version of the format and a checksum of all that. Moim writes only
+//! the plain, uncompressed types, which every Redis since version 5 reads. It reads every type that Redis 6.2 to 8 and
+//! Valkey write for strings, lists, sets, sorted sets and hashes.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `reader` | the value of each type; lengths and strings |
+//! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
+//! | `lzf` | the compression of strings |
+
+mod lzf;
+mod packed;
+mod reader;
+
+use bytes::{BufMut, Bytes};
+use crc::{CRC_64_REDIS, Crc};
+
+use crate::Content;
+use reader::Reader;
+
+/// The format of Redis 5 to 6.2. Each Redis reads the versions up to its own.
+const VERSION: u16 = 9;
+
+/// The newest version that is read. It leaves room for later releases of Redis and of Valkey, which continues at 80.
+const VERSION_MAX: u16 = 255;
+
+/// The type bytes.
+mod kind {
+    pub(super) const STRING: u8 = 0;
+    pub(super) const LIST: u8 = 1;
+    pub(super) const SET: u8 = 2;
+    pub(super) const SORTED_SET_WITH_TEXT_SCORES: u8 = 3;
+    pub(super) const HASH: u8 = 4;
+    pub(super) const SORTED_SET: u8 = 5;
+    pub(super) const LIST_ZIPLIST: u8 = 10;
+    pub(super) const SET_INTSET: u8 = 11;
+    pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
+    pub(super) const HASH_ZIPLIST: u8 = 13;
+    pub(super) const LIST_OF_ZIPLISTS: u8 = 14;
+    pub(super) const HASH_LISTPACK: u8 = 16;
+    pub(super) const SORTED_SET_LISTPACK: u8 = 17;
+    pub(super) const LIST_OF_LISTPACKS: u8 = 18;
+    pub(super) const SET_LISTPACK: u8 = 20;
+    pub(super) const VALKEY_HASH_WITH_EXPIRY: u8 = 22;
+    pub(super) const HASH_WITH_EXPIRY: u8 = 24;
+    pub(super) const HASH_LISTPACK_WITH_EXPIRY: u8 = 25;
+}
+
+static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+
+/// Why a payload cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DumpError {
+    /// It was cut or changed on its way, or no server has its version.
+    Checksum,
+    /// It has a type that Moim does not store, such as a stream.
+    Type,
+    /// It is a hash in which a field has an expiry of its own.
+    FieldExpiry,
+    /// Its value exceeds the limit when it is unpacked.
+    TooLong,
+    /// Its checksum is right, but its value is malformed.
+    Content,
+}
+
+/// The payload of a value.
+pub fn encode(content: &Content) -> Bytes {
+    // Most lengths take one or two bytes. The type, the count, the version and the checksum take at most 20.
+    let mut out = Vec::with_capacity(content.bytes() + 4 * content.elements() + 24);
+    out.put_u8(match content {
+        Content::String(_) => kind::STRING,
+        Content::List(_) => kind::LIST,
+        Content::Set(_) => kind::SET,
+        Content::SortedSet(_) => kind::SORTED_SET,
+        Content::Hash(_) => kind::HASH,
+    });
+    match content {
+        Content::String(string) => put_string(&mut out, string),
+        Content::List(items) | Content::Set(items) => {
+            put_length(&mut out, items.len());
+            for item in items {
+                put_string(&mut out, item);
+            }
+        }
+        Content::SortedSet(members) => {
+            put_length(&mut out, members.len());
+            for (member, score) in members {
+                put_string(&mut out, member);
+                out.put_f64_le(*score);
+            }
+        }
+        Content::Hash(fields) => {
+            put_length(&mut out, fields.len());
+            for (field, value) in fields {
+                put_string(&mut out, field);
+                put_string(&mut out, value);
+            }
+        }
+    }
+    out.put_u16_le(VERSION);
+    out.put_u64_le(CHECKSUM.checksum(&out));
+    out.into()
+}
+
+fn put_string(out: &mut Vec<u8>, string: &[u8]) {
+    put_length(out, string.len());
+    out.put_slice(string);
+}
+
+fn put_length(out: &mut Vec<u8>, length: usize) {
+    match (u8::try_from(length), u16::try_from(length), u32::try_from(length)) {
+        (Ok(length @ ..0x40), ..) => out.put_u8(length),
+        (_, Ok(length @ ..0x4000), _) => out.put_u16(length | 0x4000),
+        (.., Ok(length)) => {
+            out.put_u8(0x80);
+            out.put_u32(length);
+        }
+        _ => {
+            out.put_u8(0x81);
+            out.put_u64(length as u64);
+        }
+    }
+}
+
+/// The result of [`decode`].
+#[derive(Debug)]
+pub struct Decoded {
+    /// The value, or the reason why there is none.
+    pub content: Result<Content, DumpError>,
+    /// An estimate of the time that decoding took, in nanoseconds. A short payload can unpack to a large value, and it
+    /// may turn out to be malformed only after that.
+    pub work_ns: u64,
+}
+
+/// Decodes a payload whose strings have at most `bytes_max` bytes in all when they are unpacked. That limit also bounds
+/// the number of elements.
+pub fn decode(payload: &[u8], bytes_max: usize) -> Decoded {
+    let mut reader = Reader::new(bytes_max);
+    let content = verify(payload).and_then(|(body, version)| reader.content(body, version));
+    Decoded { content, work_ns: 3 * payload.len() as u64 + reader.work_ns() }
+}
+
+/// Checks the end of a payload. Returns what comes before it, and the version.
+fn verify(payload: &[u8]) -> Result<(&[u8], u16), DumpError> {
+    let (covered, checksum) = payload.split_last_chunk::<8>().ok_or(DumpError::Checksum)?;
+    // Redis writes 0 when checksums are switched off.
+    let checksum = u64::from_le_bytes(*checksum);
+    if checksum != 0 && checksum != CHECKSUM.checksum(covered) {
+        return Err(DumpError::Checksum);
+    }
+    let (body, version) = covered.split_last_chunk().ok_or(DumpError::Checksum)?;
+    match u16::from_le_bytes(*version) {
+        version @ ..=VERSION_MAX => Ok((body, version)),
+        _ => Err(DumpError::Checksum),
+    }
+}
+
+/// Removes the first `length` bytes from the input and returns them.
+fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], DumpError> {
+    input.split_off(..length).ok_or(DumpError::Content)
+}
+
+/// Removes the first `N` bytes from the input and returns them.
+fn take_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], DumpError> {
+    take(input, N)?.try_into().or(Err(DumpError::Content))
+}
+
+/// Removes a signed little-endian integer of 1 to 8 bytes from the input.
+fn take_integer(input: &mut &[u8], width: usize) -> Result<i64, DumpError> {
+    let mut bytes = [0; 8];
+    bytes[8 - width..].copy_from_slice(take(input, width)?);
+    Ok(i64::from_le_bytes(bytes) >> (8 * (8 - width)))
+}
+
+/// Redis stores a string that is the text of an integer as that integer.
+fn text_of(integer: i64) -> Bytes {
+    integer.to_string().into()
+}
+
+#[cfg(test)]
+mod tests;
