@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Reply, not_an_integer, number};
+use crate::{Reply, double, not_a_float, not_an_integer, number};
 
 /// Where an argument lies: offset and length.
 pub type ArgumentSpan = (u32, u32);
@@ -44,6 +44,29 @@ impl<'a> Arguments<'a> {
     /// An argument as an integer, or Redis's error.
     pub fn integer(self, index: usize) -> Result<i64, Reply> {
         number::integer(self.get(index)).ok_or_else(not_an_integer)
+    }
+
+    /// An argument as a 64-bit float that may be infinite, or Redis's error.
+    pub fn double(self, index: usize) -> Result<f64, Reply> {
+        double::strict(self.get(index)).ok_or_else(not_a_float)
+    }
+
+    /// The timeout of a blocking command, which is given in seconds, or Redis's error. Zero means no timeout.
+    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, and that is checked")]
+    pub fn timeout_ms(self, index: usize) -> Result<u64, Reply> {
+        let seconds = double::strict(self.get(index))
+            .ok_or_else(|| Reply::error("ERR timeout is not a float or out of range"))?;
+        // Redis also reports a timeout that overflows as negative.
+        let milliseconds = Some((seconds * 1_000.0).ceil() as i64).filter(|it| *it < i64::MAX);
+        milliseconds
+            .and_then(|milliseconds| u64::try_from(milliseconds).ok())
+            .ok_or_else(|| Reply::error("ERR timeout is negative"))
+    }
+
+    /// The arguments from one on, numbered from zero again.
+    #[must_use]
+    pub fn tail(self, first: usize) -> Self {
+        Self { places: self.places.get(first..).unwrap_or_default(), ..self }
     }
 
     /// A copy of an argument.

@@ -7,6 +7,11 @@ pub fn general(number: f64, digits: usize) -> String {
         return if number < 0.0 { format!("-{text}") } else { text.to_owned() };
     }
     let digits = digits.max(1);
+    if let Some(whole) = short_integer(number).map(|whole| whole.to_string())
+        && whole.len() <= digits
+    {
+        return whole;
+    }
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -21,6 +26,18 @@ pub fn general(number: f64, digits: usize) -> String {
             format!("{}e{sign}{:02}", shortened(mantissa), exponent.unsigned_abs())
         }
     }
+}
+
+/// The text of a number with up to 17 digits after the point and no exponent, as Redis prints coordinates.
+pub fn fixed(number: f64) -> String {
+    let text = shortened(&format!("{number:.17}"));
+    if text == "-0" { "0".to_owned() } else { text }
+}
+
+/// Most scores are whole numbers, which are much faster to print as integers. Zero is left out because it has a sign.
+#[expect(clippy::cast_possible_truncation, reason = "the number is whole and in range")]
+fn short_integer(number: f64) -> Option<i64> {
+    (number.fract() == 0.0 && (1.0..1e17).contains(&number.abs())).then_some(number as i64)
 }
 
 fn shortened(text: &str) -> String {
@@ -50,6 +67,8 @@ mod tests {
             (0.000_1, 14, "0.0001"),
             (0.000_01, 14, "1e-05"),
             (-3.5, 14, "-3.5"),
+            (-120.0, 3, "-120"),
+            (1_200.0, 3, "1.2e+03"),
             (99.99, 3, "100"),
             (f64::INFINITY, 14, "inf"),
         ] {

@@ -12,6 +12,11 @@ pub fn not_an_integer() -> Reply {
     Reply::error("ERR value is not an integer or out of range")
 }
 
+/// An argument or a value is not a 64-bit float.
+pub fn not_a_float() -> Reply {
+    Reply::error("ERR value is not a valid float")
+}
+
 /// A command has too few or too many arguments.
 pub fn wrong_arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))

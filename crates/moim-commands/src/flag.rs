@@ -23,6 +23,7 @@ impl Flag {
     pub const SKIP_SLOWLOG: Self = Self(1 << 13);
     pub const SKIP_MONITOR: Self = Self(1 << 14);
     pub const NO_MANDATORY_KEYS: Self = Self(1 << 15);
+    pub const BLOCKING: Self = Self(1 << 31);
     /// Not shown: in the category of dangerous commands without being for administrators.
     pub const DANGEROUS: Self = Self(1 << 16);
     /// Not shown: runs when all before it are answered.
@@ -47,12 +48,13 @@ impl Flag {
     pub const SINCE_STEPS: Self = Self(1 << 26);
 
     /// The flags that `COMMAND` shows, by name.
-    pub const SHOWN: [(Self, &'static str); 16] = [
+    pub const SHOWN: [(Self, &'static str); 17] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
         (Self::ADMIN, "admin"),
         (Self::NOSCRIPT, "noscript"),
+        (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
         (Self::STALE, "stale"),
         (Self::SKIP_MONITOR, "skip_monitor"),

@@ -8,22 +8,24 @@
 //! |---|---|
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
-//! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
+//! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
 //! | `range`, `random`, `scan`, `multi_pop` | the arguments and algorithms that commands on several kinds of collection share |
-//! | `reply`, [`arguments`], [`number`], [`decimal`], `sum`, [`glob`], [`payload`] | conversions to and from bytes |
+//! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
 mod bitfield;
 mod bits;
 mod content;
 pub mod decimal;
+mod double;
 mod errors;
 pub mod expiry;
 mod flag;
 mod generic;
 pub mod glob;
 mod hyperloglog;
+mod key_places;
 mod keys;
 mod keyspace;
 mod lcs;
@@ -44,9 +46,12 @@ pub mod tip;
 
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
-pub use errors::{before_nul, error_ending, not_an_integer, syntax_error, wrong_arity};
+pub use errors::{
+    before_nul, error_ending, not_a_float, not_an_integer, syntax_error, wrong_arity,
+};
 pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;
+pub use key_places::{KeyPlaces, MoreKeys};
 pub use keys::{Edit, Held, KEYS_MAX, Keys, Refusal, Rules, Value, WRITTEN_BYTES_MAX};
 pub use keyspace::{Listings, check_flush};
 pub use reply::{Protocol, Reply, split_array};

@@ -42,6 +42,8 @@ pub enum Reply {
     Formatted([u8; 3], Bytes),
     /// A float.
     Double(f64),
+    /// A float that is printed with up to 17 digits after the point.
+    Coordinate(f64),
     /// True or false.
     Boolean(bool),
     /// Nothing where a value could be.
@@ -54,6 +56,8 @@ pub enum Reply {
     Set(Vec<Self>),
     /// Names and values.
     Map(Vec<(Self, Self)>),
+    /// A list of pairs: one flat array in RESP2, and an array of two-element arrays in RESP3.
+    Pairs(Vec<(Self, Self)>),
     /// Something the client did not ask for. RESP2 has no place for it but an array.
     Push(Vec<Self>),
     /// A whole number of any length, as digits.
@@ -130,11 +134,12 @@ impl Reply {
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                 items.iter().map(Self::weight).sum()
             }
-            Self::Map(pairs) => {
+            Self::Map(pairs) | Self::Pairs(pairs) => {
                 pairs.iter().map(|(name, value)| name.weight() + value.weight()).sum()
             }
             Self::Integer(_)
             | Self::Double(_)
+            | Self::Coordinate(_)
             | Self::Boolean(_)
             | Self::Null
             | Self::NullArray
@@ -165,6 +170,10 @@ impl Reply {
             Self::Formatted(_, text) => put_bulk(out, b'$', text),
             Self::Double(number) if new => put_line(out, b',', double(*number).as_bytes()),
             Self::Double(number) => put_bulk(out, b'$', double(*number).as_bytes()),
+            Self::Coordinate(number) if new => {
+                put_line(out, b',', decimal::fixed(*number).as_bytes())
+            }
+            Self::Coordinate(number) => put_bulk(out, b'$', decimal::fixed(*number).as_bytes()),
             Self::Boolean(truth) if new => put_line(out, b'#', if *truth { b"t" } else { b"f" }),
             Self::Boolean(truth) => put_header(out, b':', i64::from(*truth)),
             Self::Null | Self::NullArray if new => out.extend_from_slice(b"_\r\n"),
@@ -173,7 +182,8 @@ impl Reply {
             Self::Array(items) => put_items(out, protocol, b'*', items),
             Self::Set(items) => put_items(out, protocol, if new { b'~' } else { b'*' }, items),
             Self::Push(items) => put_items(out, protocol, if new { b'>' } else { b'*' }, items),
-            Self::Map(pairs) => put_pairs(out, protocol, pairs),
+            Self::Pairs(pairs) if new => put_nested_pairs(out, pairs),
+            Self::Map(pairs) | Self::Pairs(pairs) => put_pairs(out, protocol, pairs),
             Self::BigNumber(digits) if new => put_line(out, b'(', digits.as_bytes()),
             Self::BigNumber(digits) => put_bulk(out, b'$', digits.as_bytes()),
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
@@ -262,6 +272,15 @@ fn put_pairs(out: &mut Vec<u8>, protocol: Protocol, pairs: &[(Reply, Reply)]) {
     }
 }
 
+fn put_nested_pairs(out: &mut Vec<u8>, pairs: &[(Reply, Reply)]) {
+    put_header(out, b'*', length(pairs.len()));
+    for (first, second) in pairs {
+        put_header(out, b'*', 2);
+        first.encode(Protocol::Resp3, out);
+        second.encode(Protocol::Resp3, out);
+    }
+}
+
 fn length(length: usize) -> i64 {
     i64::try_from(length).expect("what is in memory has fewer than 2^63 bytes")
 }
@@ -302,6 +321,8 @@ mod tests {
         check(&Reply::Push(one()), "*1\r\n:1\r\n", ">1\r\n:1\r\n");
         let map = Reply::map([("a", Reply::Integer(1))]);
         check(&map, "*2\r\n$1\r\na\r\n:1\r\n", "%1\r\n$1\r\na\r\n:1\r\n");
+        let pairs = Reply::Pairs(vec![(Reply::Integer(1), Reply::Coordinate(0.5))]);
+        check(&pairs, "*2\r\n:1\r\n$3\r\n0.5\r\n", "*1\r\n*2\r\n:1\r\n,0.5\r\n");
         check(&Reply::Silence, "", "");
     }
 

@@ -341,7 +341,7 @@ pub fn add_float(keys: &mut Keys, key: &[u8], amount: &[u8]) -> Result<Bytes, Re
     let held = held.as_deref().unwrap_or(b"0");
     keys.spend(sum::work_ns(held) + sum::work_ns(amount))?;
     let sum = sum::sum(held, amount).map_err(|error| match error {
-        SumError::NotAFloat => Reply::error("ERR value is not a valid float"),
+        SumError::NotAFloat => crate::not_a_float(),
         SumError::NotFinite => Reply::error("ERR increment would produce NaN or Infinity"),
     })?;
     let sum = Bytes::from(sum);

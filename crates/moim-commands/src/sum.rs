@@ -179,7 +179,7 @@ impl Decimal {
     }
 }
 
-fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+pub(crate) fn split_sign(text: &[u8]) -> (bool, &[u8]) {
     match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] | rest => (false, rest),
@@ -187,7 +187,7 @@ fn split_sign(text: &[u8]) -> (bool, &[u8]) {
 }
 
 /// Returns the text before the marker, and the exponent after it. An exponent far out of range is reduced.
-fn split_exponent(text: &[u8], marker: u8) -> Option<(&[u8], i64)> {
+pub(crate) fn split_exponent(text: &[u8], marker: u8) -> Option<(&[u8], i64)> {
     let Some(at) = text.iter().position(|byte| byte.eq_ignore_ascii_case(&marker)) else {
         return Some((text, 0));
     };
@@ -201,7 +201,7 @@ fn split_exponent(text: &[u8], marker: u8) -> Option<(&[u8], i64)> {
 }
 
 /// Returns the digits of a mantissa from left to right, and how many of them follow the point.
-fn digits_of(text: &[u8], radix: u32) -> Option<(Vec<u8>, i64)> {
+pub(crate) fn digits_of(text: &[u8], radix: u32) -> Option<(Vec<u8>, i64)> {
     let mut parts = text.splitn(2, |byte| *byte == b'.');
     let (whole, fraction) = (parts.next()?, parts.next().unwrap_or_default());
     let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(radix)?).ok();

@@ -4,13 +4,11 @@
 //! connections and the cluster.
 
 use std::collections::BTreeMap;
-use std::iter::StepBy;
-use std::ops::Range;
 use std::sync::LazyLock;
 
 use crate::{
-    Arguments, Flag, Keys, Reply, bitfield, bits, expiry, generic, hyperloglog, keyspace, lcs,
-    strings, wrong_arity,
+    Arguments, Flag, KeyPlaces, Keys, MoreKeys, Reply, bitfield, bits, expiry, generic,
+    hyperloglog, keyspace, lcs, strings, wrong_arity,
 };
 
 /// The function of a command. An error reply is returned as `Err` so that `?` works.
@@ -36,6 +34,11 @@ pub enum Group {
     String,
     Bitmap,
     HyperLogLog,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Geo,
     Connection,
     Server,
     Transactions,
@@ -52,6 +55,11 @@ impl Group {
             Self::String => "string",
             Self::Bitmap => "bitmap",
             Self::HyperLogLog => "hyperloglog",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "sorted-set",
+            Self::Geo => "geo",
             Self::Connection => "connection",
             Self::Server => "server",
             Self::Transactions => "transactions",
@@ -73,6 +81,8 @@ pub struct Command<F> {
     pub flags: Flag,
     /// Where its keys are: first, last (negative counts from the end) and step; no keys if the first is 0.
     pub keys: (i8, i8, i8),
+    /// Its keys whose positions depend on other arguments.
+    pub more_keys: MoreKeys,
     /// What it does with its keys, in the words of Redis's key specifications: one list for all, or one for each.
     pub key_uses: &'static [&'static [&'static str]],
     /// How clients spread it over nodes and sum up the answers.
@@ -90,8 +100,10 @@ pub struct Command<F> {
 impl<F> Command<F> {
     /// The same row with another function.
     pub fn with<G>(&self, run: G) -> Command<G> {
-        let Self { name, arity, flags, keys, key_uses, tips, group, since, summary, .. } = *self;
-        Command { name, arity, flags, keys, key_uses, tips, group, since, summary, run }
+        let Self {
+            name, arity, flags, keys, more_keys, key_uses, tips, group, since, summary, ..
+        } = *self;
+        Command { name, arity, flags, keys, more_keys, key_uses, tips, group, since, summary, run }
     }
 
     /// Whether it has a flag.
@@ -105,15 +117,14 @@ impl<F> Command<F> {
         if self.arity < 0 { count >= named } else { count == named }
     }
 
-    /// Where its keys are among `count` arguments.
-    pub fn key_places(&self, count: usize) -> StepBy<Range<usize>> {
-        let (first, last, step) = self.keys;
-        let at = |place: i8| match usize::try_from(place) {
-            Ok(place) => place,
-            Err(_) => count.saturating_sub(usize::from(place.unsigned_abs())),
-        };
-        let end = if first == 0 { 0 } else { (at(last) + 1).min(count) };
-        (at(first)..end).step_by(usize::from(step.unsigned_abs()).max(1))
+    /// Whether it can have keys.
+    pub fn has_keys(&self) -> bool {
+        self.keys.0 != 0 || self.more_keys != MoreKeys::None
+    }
+
+    /// Where its keys are among these arguments.
+    pub fn key_places(&self, arguments: Arguments<'_>) -> KeyPlaces {
+        KeyPlaces::new(self.keys, self.more_keys, arguments)
     }
 
     /// Its categories, as `ACL CAT` names them.
@@ -126,17 +137,24 @@ impl<F> Command<F> {
         };
         // Redis puts what only has subcommands into no category of its group.
         let within = |group| self.group == group && !self.has(Flag::CONTAINER);
-        let generic = within(Group::Generic) && !self.has(Flag::ON_CONNECTION);
+        let sorts = matches!(self.more_keys, MoreKeys::Patterns | MoreKeys::SortStore);
+        let generic = within(Group::Generic) && !self.has(Flag::ON_CONNECTION) && !sorts;
         add("keyspace", generic || self.has(Flag::ON_KEYSPACE));
         // What a script reads is not known, so Redis says nothing of it.
         add("read", self.has(Flag::READONLY) && self.group != Group::Scripting);
         add("write", self.has(Flag::WRITE));
+        add("set", self.group == Group::Set || sorts);
+        add("sortedset", self.group == Group::SortedSet || sorts);
+        add("list", self.group == Group::List || sorts);
+        add("hash", self.group == Group::Hash);
         add("string", self.group == Group::String);
         add("bitmap", self.group == Group::Bitmap);
         add("hyperloglog", self.group == Group::HyperLogLog);
+        add("geo", self.group == Group::Geo);
         add("admin", self.has(Flag::ADMIN.and(Flag::ON_ADMIN)));
         add("fast", self.has(Flag::FAST));
         add("slow", !self.has(Flag::FAST));
+        add("blocking", self.has(Flag::BLOCKING));
         add("dangerous", self.has(Flag::ADMIN.and(Flag::DANGEROUS)));
         add("connection", within(Group::Connection) || self.has(Flag::ON_CONNECTION));
         add("transaction", within(Group::Transactions));
@@ -164,17 +182,18 @@ impl Command<Function> {
     }
 }
 
-/// Builds rows of the table. A row reads: name, arity, flags, key positions and uses, tips, group, first version,
-/// function and summary.
+/// Builds rows of the table. A row reads: name, arity, flags, key positions and uses, [`MoreKeys`] after a `+`, tips,
+/// group, first version, function and summary.
 #[macro_export]
 macro_rules! commands {
     ($($name:literal $arity:literal [$($flag:ident)*] ($first:literal $last:literal $step:literal $([$($use:ident)*])*)
-        $({$($tip:ident)*})? $group:ident $since:literal $run:path, $summary:literal;)*) => {
+        $(+ $more:ident $(($more_at:literal))?)? $({$($tip:ident)*})? $group:ident $since:literal $run:path, $summary:literal;)*) => {
         &[$($crate::table::Command {
             name: $name,
             arity: $arity,
             flags: $crate::Flag::NONE$(.and($crate::Flag::$flag))*,
             keys: ($first, $last, $step),
+            more_keys: [$($crate::MoreKeys::$more $(($more_at))?,)? $crate::MoreKeys::None][0],
             key_uses: &[$(&[$(stringify!($use)),*]),*],
             tips: &[$($($crate::tip::$tip),*)?],
             group: $crate::table::Group::$group,

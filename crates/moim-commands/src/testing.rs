@@ -50,6 +50,13 @@ fn show(reply: &Reply) -> String {
         Reply::Array(items) => {
             format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(", "))
         }
+        Reply::Pairs(pairs) => {
+            let pair =
+                |(first, second): &(Reply, Reply)| format!("{}={}", show(first), show(second));
+            format!("[{}]", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
+        }
+        Reply::Double(number) => crate::decimal::general(*number, 17),
+        Reply::Coordinate(number) => crate::decimal::fixed(*number),
         other => format!("{other:?}"),
     }
 }

@@ -29,8 +29,11 @@ pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) | Reply::Formatted(_, bytes) => text(&bytes),
         Reply::Verbatim(words) => text(words.as_bytes()),
-        Reply::Double(number) if resp3 => field(lua, "double", Value::Number(number)),
+        Reply::Double(number) | Reply::Coordinate(number) if resp3 => {
+            field(lua, "double", Value::Number(number))
+        }
         Reply::Double(number) => text(decimal::general(number, DOUBLE_DIGITS).as_bytes()),
+        Reply::Coordinate(number) => text(decimal::fixed(number).as_bytes()),
         Reply::Boolean(truth) if resp3 => Ok(Value::Boolean(truth)),
         Reply::Boolean(truth) => Ok(Value::Integer(truth.into())),
         Reply::BigNumber(digits) if resp3 => field(lua, "big_number", text(digits.as_bytes())?),
@@ -56,7 +59,10 @@ pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value
             }
             field(lua, "map", Value::Table(map))
         }
-        Reply::Map(pairs) => {
+        Reply::Pairs(pairs) if resp3 => {
+            list(host, lua, pairs.into_iter().map(|pair| Reply::Array(<[_; 2]>::from(pair).into())))
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) => {
             list(host, lua, pairs.into_iter().flat_map(|(name, value)| [name, value]))
         }
     }

@@ -174,11 +174,11 @@ fn access_of(arguments: Arguments<'_>) -> Access {
 /// The keys that a command or a script names, in order and with repetitions.
 pub fn keys_of(arguments: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
     let places = match table::find(arguments) {
-        Some(command) => command.key_places(arguments.len()),
+        Some(command) => command.key_places(arguments),
         None if ScriptCall::is_script(arguments) => {
-            ScriptCall::parse(arguments).map_or(0..0, |call| call.key_places()).step_by(1)
+            ScriptCall::parse(arguments).map_or(0..0, |call| call.key_places()).into()
         }
-        None => (0..0).step_by(1),
+        None => (0..0).into(),
     };
     places.map(move |at| arguments.get(at))
 }

@@ -79,7 +79,7 @@ fn read(command: &OwnedArguments, found: &Found, now_ms: u64) -> Result<Reply, O
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Ok(mismatch()) };
     let mut keys = Keys::default();
-    row.key_places(arguments.len())
+    row.key_places(arguments)
         .for_each(|at| keys.load(arguments.bytes(at), held_of(&found.versions)));
     keys.begin(now_ms);
     let reply = row.call(&mut keys, arguments);

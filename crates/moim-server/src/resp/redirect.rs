@@ -17,11 +17,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use moim_commands::program::ScriptCall;
 use moim_core::ring::Slot;
 
 use super::arguments::Arguments;
-use super::command::{Command, Flag};
+use super::command::Command;
 use super::connection::Connection;
 use super::encode::Reply;
 use super::redis_server::RedisServer;
@@ -217,11 +216,7 @@ impl Redirects {
 
 /// The slot of each key of a command. Clients compute it from the key alone, so the namespace plays no part.
 fn slots_of(command: &Command, arguments: Arguments<'_>) -> impl Iterator<Item = Slot> {
-    let script =
-        command.has(Flag::MOVABLEKEYS).then(|| ScriptCall::parse(arguments).ok()).flatten();
-    let movable = script.map_or(0..0, |script| script.key_places());
-    let places = command.key_places(arguments.len()).chain(movable);
-    places.map(move |place| Slot::of_key(arguments.get(place)))
+    command.key_places(arguments).map(move |place| Slot::of_key(arguments.get(place)))
 }
 
 /// Clients take what follows the last colon for the port and the rest as it is, so an IPv6 host has no brackets.

@@ -37,7 +37,9 @@ pub(super) enum Writes {
 /// One command whose first key is the one that it writes, if it writes any.
 pub(super) fn command(call: &Call<'_>) -> Step {
     let connection = Rc::clone(call.connection);
-    let first = call.command.key_places(call.len()).next().map_or(&[][..], |at| call.get(at));
+    let mut places = call.command.key_places(call.arguments);
+    let place = if call.command.more_keys.is_destination() { places.last() } else { places.next() };
+    let first = place.map_or(&[][..], |at| call.get(at));
     let template = connection.request(first, Action::Get);
     let writes = if call.command.has(Flag::WRITE) {
         Writes::Home(connection.lane_of(template.namespace, first))

@@ -60,7 +60,7 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     if command.keys.2 == 2 && call.len().is_multiple_of(2) {
         return Err(wrong_arity(command.name));
     }
-    let keys = || command.key_places(call.len()).map(|at| call.get(at));
+    let keys = || command.key_places(arguments).map(|at| call.get(at));
     let (first, count) = (keys().next().unwrap_or_default(), keys().len());
     let template = connection.request(first, Action::Get);
     if count == 1 && !command.has(Flag::WRITE) && command.name != "mget" {
@@ -78,7 +78,8 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     if is_old && let Some(job) = first_release::job(connection, &template, arguments)? {
         return Ok(Step::One(job));
     }
-    if !is_one_slot || is_old || count > keys_max(&connection.server.store) {
+    // A command whose number of keys is invalid has no keys, so this node answers it.
+    if count == 0 || !is_one_slot || is_old || count > keys_max(&connection.server.store) {
         return match command.name {
             "rename" | "renamenx" => moves::rename(call),
             "copy" => moves::copy_across(call),

@@ -1,5 +1,7 @@
 //! `COMMAND`, and the `HELP` subcommand of other commands. All replies are generated from the command table.
 
+use moim_commands::MoreKeys;
+
 use super::super::encode::Reply;
 use super::super::glob::{Glob, PATTERN_BYTES_MAX};
 use super::Flag;
@@ -67,37 +69,42 @@ fn number(number: i8) -> Reply {
 /// Where the keys are and what becomes of them, in the form that cluster clients of Redis 7 read.
 fn key_specifications(command: &Command) -> Vec<Reply> {
     let (first, last, step) = command.keys;
-    if command.has(Flag::MOVABLEKEYS) {
-        // Behind a script: how many keys there are, then the keys.
-        let keys = [("keynumidx", number(0)), ("firstkey", number(1)), ("keystep", number(1))];
-        return vec![key_specification(script_key_uses(command), 2, "keynum", Reply::map(keys))];
-    }
+    let search = |kind, spec| Reply::map([("type", Reply::word(kind)), ("spec", spec)]);
+    let index = |at: i64| search("index", Reply::map([("index", Reply::Integer(at))]));
+    let range = |last| {
+        let spec = [("lastkey", number(last)), ("keystep", number(step)), ("limit", number(0))];
+        search("range", Reply::map(spec))
+    };
+    // Keys at fixed positions come first. A command with more keys has at most one of those.
+    let fixed_count = match command.more_keys {
+        MoreKeys::None => command.key_uses.len(),
+        _ => usize::from(first != 0),
+    };
     // One specification for all keys; or one for each, if the command does not do the same with them.
     // The last one covers all remaining keys. Its end counts from its beginning, or from the end if it is negative.
-    let final_at = first + i8::try_from(command.key_uses.len()).unwrap_or(1) - 1;
+    let final_at = first + i8::try_from(fixed_count).unwrap_or(1) - 1;
     let last = if last < 0 { last } else { last - final_at };
-    let range = |last| {
-        Reply::map([("lastkey", number(last)), ("keystep", number(step)), ("limit", number(0))])
+    let fixed = (first..=final_at)
+        .map(|at| (index(at.into()), range(if at == final_at { last } else { 0 })));
+    let unknown = || search("unknown", Reply::map([]));
+    let more = match command.more_keys {
+        MoreKeys::None => Vec::new(),
+        MoreKeys::Counted(at) => {
+            let spec = [("keynumidx", number(0)), ("firstkey", number(1)), ("keystep", number(1))];
+            vec![(index(at.into()), search("keynum", Reply::map(spec)))]
+        }
+        MoreKeys::GeoStore(from) => Vec::from(["STORE", "STOREDIST"].map(|keyword| {
+            let spec = [("keyword", Reply::word(keyword)), ("startfrom", Reply::count(from))];
+            (search("keyword", Reply::map(spec)), range(0))
+        })),
+        MoreKeys::Patterns => vec![(unknown(), unknown())],
+        MoreKeys::SortStore => vec![(unknown(), unknown()); 2],
     };
-    let uses = (first..).zip(command.key_uses);
-    uses.map(|(at, uses)| {
-        key_specification(uses, at, "range", range(if at == final_at { last } else { 0 }))
-    })
-    .collect()
-}
-
-/// Nobody knows what a script does with its keys, but for one that only reads.
-fn script_key_uses(command: &Command) -> &'static [&'static str] {
-    if command.has(Flag::READONLY) { &["RO", "access"] } else { &["RW", "access", "update"] }
-}
-
-fn key_specification(uses: &[&'static str], begin: i8, kind: &'static str, find: Reply) -> Reply {
-    let at = Reply::map([("index", number(begin))]);
-    Reply::map([
-        ("flags", Reply::Set(uses.iter().map(|word| simple(word)).collect())),
-        ("begin_search", Reply::map([("type", Reply::word("index")), ("spec", at)])),
-        ("find_keys", Reply::map([("type", Reply::word(kind)), ("spec", find)])),
-    ])
+    let specifications = fixed.chain(more).zip(command.key_uses).map(|((begin, find), uses)| {
+        let flags = Reply::Set(uses.iter().map(|word| simple(word)).collect());
+        Reply::map([("flags", flags), ("begin_search", begin), ("find_keys", find)])
+    });
+    specifications.collect()
 }
 
 pub(super) fn docs(call: &Call<'_>) -> Decided {
@@ -161,14 +168,14 @@ pub(super) fn getkeysandflags(call: &Call<'_>) -> Decided {
     let (command, places) = keys_of(call)?;
     let keys = places.into_iter().enumerate().map(|(number, place)| {
         let uses = match command.key_uses {
-            [] => script_key_uses(command),
             // What SET does depends on whether it also gives the former value.
             [uses] if uses.contains(&"variable_flags") => {
                 let gives = (5..call.len()).any(|at| call.is(at, "GET"));
                 if gives { &["RW", "access", "update"][..] } else { &["OW", "update"][..] }
             }
-            [uses] => *uses,
-            each => each[number],
+            // The last list describes all remaining keys, or the destination of a command that may store.
+            [.., last] if number > 0 && command.more_keys.is_destination() => *last,
+            each => each.get(number).or(each.last()).copied().unwrap_or_default(),
         };
         let uses = Reply::Set(uses.iter().map(|word| simple(word)).collect());
         Reply::Array(vec![Reply::copy(call.get(place + 2)), uses])
@@ -185,18 +192,16 @@ fn keys_of(call: &Call<'_>) -> Result<(&'static Command, Vec<usize>), Reply> {
     let command =
         table::named(&full).ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
     let count = call.len() - 2;
-    if command.keys.0 == 0 && !command.has(Flag::MOVABLEKEYS) {
+    if !command.has_keys() {
         return Err(Reply::error("ERR The command has no key arguments"));
     }
     if !command.takes(count) {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
-    let places: Vec<usize> = if command.has(Flag::MOVABLEKEYS) {
-        let keys = usize::try_from(call.integer(4)?).unwrap_or(0);
-        (3..count.min(keys.saturating_add(3))).collect()
-    } else {
-        command.key_places(count).collect()
-    };
+    let places: Vec<usize> = command.key_places(call.arguments.tail(2)).collect();
+    if places.is_empty() && !command.has(Flag::NO_MANDATORY_KEYS) {
+        return Err(Reply::error("ERR Invalid arguments specified for command"));
+    }
     Ok((command, places))
 }
 

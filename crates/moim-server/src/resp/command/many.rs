@@ -75,7 +75,7 @@ pub(super) fn step(
     make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
     together: Together,
 ) -> Step {
-    let mut places = call.command.key_places(call.len());
+    let mut places = call.command.key_places(call.arguments);
     if places.len() == 1
         && together != Together::List
         && let Some(at) = places.next()

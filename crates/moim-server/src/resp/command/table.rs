@@ -135,10 +135,10 @@ const OWN: &[Command] = commands! {
     "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "2.0.0" transaction::discard, "Discards the queued commands.";
     "watch" -2 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY ALONE IN_MULTI] (1 -1 1 [RO]) Transactions "2.2.0" transaction::watch, "Watches keys; EXEC aborts if any of them changes.";
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] (0 0 0) Transactions "2.2.0" transaction::unwatch, "Stops watching keys.";
-    "eval" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0) Scripting "2.6.0" script::eval, "Runs a Lua script atomically.";
-    "evalsha" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0) Scripting "2.6.0" script::eval, "Runs a stored Lua script by its SHA-1.";
-    "eval_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0) Scripting "7.0.0" script::eval, "Runs a read-only Lua script.";
-    "evalsha_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0) Scripting "7.0.0" script::eval, "Runs a stored read-only Lua script by its SHA-1.";
+    "eval" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "2.6.0" script::eval, "Runs a Lua script atomically.";
+    "evalsha" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "2.6.0" script::eval, "Runs a stored Lua script by its SHA-1.";
+    "eval_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a read-only Lua script.";
+    "evalsha_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a stored read-only Lua script by its SHA-1.";
     "script" -2 [CONTAINER] (0 0 0) Scripting "2.6.0" refused::subcommand, "Subcommands that manage Lua scripts.";
     "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::load, "Stores a script for EVALSHA.";
     "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" script::exists, "Checks whether scripts are stored.";
@@ -259,6 +259,8 @@ mod tests {
             assert_eq!(command.name, command.name.to_ascii_lowercase());
             assert!(command.summary.ends_with('.'), "{}", command.name);
             assert!(!(command.has(Flag::WRITE) && command.has(Flag::READONLY)), "{}", command.name);
+            let has_more_keys = command.more_keys != moim_commands::MoreKeys::None;
+            assert_eq!(command.has(Flag::MOVABLEKEYS), has_more_keys, "{}", command.name);
             if let Some(parent) = command.parent() {
                 assert!(named(parent.as_bytes()).unwrap().has(Flag::CONTAINER), "{}", command.name);
             }
@@ -272,7 +274,8 @@ mod tests {
     #[test]
     fn keys_are_where_the_row_says() {
         let places = |name: &str, count| {
-            named(name.as_bytes()).unwrap().key_places(count).collect::<Vec<_>>()
+            let arguments = moim_commands::OwnedArguments::of(&vec![name; count]);
+            named(name.as_bytes()).unwrap().key_places(arguments.borrow()).collect::<Vec<_>>()
         };
         assert_eq!(places("get", 2), [1]);
         assert_eq!(places("MSET", 5), [1, 3]);

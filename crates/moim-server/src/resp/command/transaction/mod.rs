@@ -157,7 +157,7 @@ impl Single {
                 role
             } else {
                 let (_, command) = table::find(arguments).ok()?;
-                let is_simple = command.keys.0 != 0 || matches!(command.name, "ping" | "echo");
+                let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");
                 (is_simple && steps::is_for_programs(arguments))
                     .then(|| data::role_of(command, arguments))?
             };

@@ -65,7 +65,7 @@ impl Item {
         let arguments = self.command.borrow();
         match self.kind {
             Kind::Connection => {
-                self.row.key_places(arguments.len()).map(|at| arguments.get(at)).collect()
+                self.row.key_places(arguments).map(|at| arguments.get(at)).collect()
             }
             _ => keys_of(arguments).collect(),
         }
