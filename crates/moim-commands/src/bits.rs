@@ -235,7 +235,10 @@ pub(crate) mod tests {
             keys.load(vec![key].into(), Held::Value(value));
         }
         let reply = run(&mut keys, &command(line)).unwrap();
-        (reply, keys.into_edits().find_map(|edit| edit.value).map(|value| value.bytes))
+        (
+            reply,
+            keys.into_edits().find_map(|edit| edit.value.into_string()).map(|value| value.bytes),
+        )
     }
 
     /// The naive model of a string.

@@ -17,6 +17,11 @@ pub fn not_a_float() -> Reply {
     Reply::error("ERR value is not a valid float")
 }
 
+/// A key holds a type that the command does not work on.
+pub fn wrong_type() -> Reply {
+    Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value")
+}
+
 /// A command has too few or too many arguments.
 pub fn wrong_arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))

@@ -47,11 +47,15 @@ pub mod tip;
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
 pub use errors::{
-    before_nul, error_ending, not_a_float, not_an_integer, syntax_error, wrong_arity,
+    before_nul, error_ending, not_a_float, not_an_integer, syntax_error, wrong_arity, wrong_type,
 };
 pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;
 pub use key_places::{KeyPlaces, MoreKeys};
-pub use keys::{Edit, Held, KEYS_MAX, Keys, Refusal, Rules, Value, WRITTEN_BYTES_MAX};
+pub use keys::{
+    Collections, Edit, Hash, Held, KEYS_MAX, KeyType, Keys, List, NewValue, Refusal, Rules, Set,
+    SortedSet, Value, View, WRITTEN_BYTES_MAX,
+};
 pub use keyspace::{Listings, check_flush};
+pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply, split_array};

@@ -46,11 +46,11 @@ fn show(reply: &Reply) -> String {
             String::from_utf8_lossy(text).into_owned()
         }
         Reply::Integer(number) => number.to_string(),
-        Reply::Null => "nil".to_owned(),
-        Reply::Array(items) => {
+        Reply::Null | Reply::NullArray => "nil".to_owned(),
+        Reply::Array(items) | Reply::Set(items) => {
             format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(", "))
         }
-        Reply::Pairs(pairs) => {
+        Reply::Pairs(pairs) | Reply::Map(pairs) => {
             let pair =
                 |(first, second): &(Reply, Reply)| format!("{}={}", show(first), show(second));
             format!("[{}]", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use moim_commands::{Rules, TtlPolicy};
+use moim_commands::{Collections, Rules, TtlPolicy};
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
@@ -182,6 +182,7 @@ impl Namespace {
             pair_bytes_max: self.pair_bytes_max(),
             slot: (self.slots == Slots::ByKey).then_some(slot),
             reads_before_writes: self.conflict == Conflict::Siblings,
+            collections: Collections::NeedsUpgrade,
         }
     }
 

@@ -193,7 +193,7 @@ mod tests {
             other => format!("{other:?}"),
         };
         keys.end().unwrap();
-        let written = keys.into_edits().next().map(|edit| match edit.value {
+        let written = keys.into_edits().next().map(|edit| match edit.value.into_string() {
             Some(value) => format!("{:?} until {}", value.bytes, value.expires_ms),
             None => "deleted".to_owned(),
         });

@@ -17,6 +17,7 @@
 //! This module does not decide when a header or tombstone can be removed for good, because that depends on what the
 //! other replicas hold.
 
+mod collection;
 mod context;
 mod draft;
 mod encoding;
@@ -28,6 +29,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
+pub use collection::{Amount, Contents, Element, Kind};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};

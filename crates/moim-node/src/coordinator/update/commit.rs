@@ -7,7 +7,7 @@
 //! writes twice. Its superseded write gets a later timestamp.
 
 use bytes::Bytes;
-use moim_commands::Edit;
+use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
@@ -118,7 +118,7 @@ impl Coordinator {
         let edits: Vec<Edit> =
             std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
         step.is_writing = true;
-        let has_values = edits.iter().any(|edit| edit.value.is_some());
+        let has_values = edits.iter().any(|edit| edit.value != NewValue::Deleted);
         step.failed = step
             .ahead_of_clock(&edits, turn)
             .or_else(|| has_values.then(|| Self::lack_of_room(&step.admitted, turn)).flatten());
@@ -141,7 +141,7 @@ impl Coordinator {
             if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
                 turn.clock.observe(held.written());
             }
-            let mut new = match edit.value {
+            let mut new = match edit.value.into_string() {
                 Some(value) => NewVersion::value(value.bytes, value.expires_ms),
                 None => NewVersion::deletion(),
             };

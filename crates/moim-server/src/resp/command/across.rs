@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{Unfinished, cross_slot};
-use moim_commands::{Edit, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
+use moim_commands::{Edit, Flag, Held, Keys, NewValue, OwnedArguments, Refusal, Reply};
 use moim_node::api::{Action, Expiry};
 use moim_node::program::{KEPT_BYTES_MAX, Program, Watched, held_of, outcome_of};
 use moim_node::{Outcome, Request};
@@ -74,7 +74,7 @@ pub(super) async fn run(
         let (home, others): (Vec<Edit>, Vec<Edit>) =
             edits.into_iter().partition(|edit| is_home(&edit.key));
         if let (Writes::Deletions, Some(edit)) =
-            (writes, others.iter().find(|edit| edit.value.is_some()))
+            (writes, others.iter().find(|edit| edit.value != NewValue::Deleted))
         {
             return outcome_of(Refusal::Other(cross_slot(&edit.key)));
         }
@@ -153,7 +153,7 @@ async fn write_step(
 ) -> Outcome {
     let mut commands = Vec::new();
     for Edit { key, value, .. } in edits {
-        let Some(value) = value else {
+        let NewValue::String(value) = value else {
             commands.push(OwnedArguments::of(&[b"del", &**key]));
             continue;
         };
@@ -175,7 +175,7 @@ async fn write_step(
 }
 
 fn plain_write(template: &Request, Edit { key, value, .. }: Edit) -> Request {
-    let action = value.map_or(Action::Delete { context: None }, |value| {
+    let action = value.into_string().map_or(Action::Delete { context: None }, |value| {
         let expiry = Expiry::of_deadline(value.expires_ms);
         Action::Put { value: value.bytes.into(), expiry, context: None }
     });

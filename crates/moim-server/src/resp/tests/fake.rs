@@ -405,7 +405,7 @@ impl Work<'_> {
             }
         };
         for edit in keys.into_edits().filter(|edit| edit.changed) {
-            let written = self.on(&edit.key, |work| match edit.value {
+            let written = self.on(&edit.key, |work| match edit.value.into_string() {
                 Some(value) => work.write(
                     Content::Value(value.bytes),
                     value.expires_ms,

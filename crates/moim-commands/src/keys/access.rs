@@ -1,0 +1,101 @@
+//! The checks and bookkeeping behind every read and write of a key: limits, unread keys and the undo log.
+
+use bytes::Bytes;
+
+use super::{Entry, Held, KEYS_MAX, Keys, Refusal, WRITTEN_BYTES_MAX};
+use crate::Reply;
+
+impl Keys {
+    /// Returns the key's current state. A later write of the key in this run depends on that state.
+    pub(super) fn look(&mut self, key: &[u8]) -> Result<Held, Reply> {
+        let (number, now_ms) = (self.run.number, self.now_ms());
+        let Some(entry) = self.fetch(key)? else { return Ok(Held::Missing) };
+        entry.seen_in = number;
+        Ok(if entry.held.is_live(now_ms) { entry.held.clone() } else { Held::Missing })
+    }
+
+    /// The key's entry. If there is none, the key is noted as unread.
+    pub(super) fn fetch(&mut self, key: &[u8]) -> Result<Option<&mut Entry>, Reply> {
+        if !self.admit(key)? {
+            self.note_unread(key);
+        }
+        Ok(self.entries.get_mut(key))
+    }
+
+    pub(super) fn note_unread(&mut self, key: &[u8]) {
+        let earlier = self.run.unread.len();
+        self.run.unread.entry(Bytes::copy_from_slice(key)).or_insert(earlier);
+    }
+
+    /// Checks that the run may use this key, and returns whether the key has an entry.
+    fn admit(&mut self, key: &[u8]) -> Result<bool, Reply> {
+        let number = self.run.number;
+        let (is_known, is_new) = match self.entries.get_mut(key) {
+            Some(entry) => (true, std::mem::replace(&mut entry.used_in, number) != number),
+            None => (false, !self.run.unread.contains_key(key)),
+        };
+        if !is_known && !self.allows(key) {
+            return Err(self.refuse(Refusal::Other(crate::program::cross_slot(key))));
+        }
+        if !is_known {
+            self.check_pair(key.len() as u64)?;
+        }
+        self.run.keys += usize::from(is_new);
+        if self.run.keys > KEYS_MAX {
+            return Err(self.refuse_with(format!(
+                "ERR a script or transaction may use {KEYS_MAX} keys, and this one uses more; nothing was changed. \
+                 Split it into smaller ones"
+            )));
+        }
+        Ok(is_known)
+    }
+
+    fn check_pair(&mut self, pair_bytes: u64) -> Result<(), Reply> {
+        let limit_bytes = self.rules.pair_bytes_max;
+        if pair_bytes <= limit_bytes {
+            return Ok(());
+        }
+        Err(self.refuse(Refusal::TooLarge { pair_bytes, limit_bytes }))
+    }
+
+    /// Checks the limits for a value of `length` bytes, saves the key's entry for an undo, and marks it as edited.
+    pub(super) fn prepare_write(&mut self, key: &[u8], length: u64) -> Result<&mut Entry, Reply> {
+        self.admit(key)?;
+        let number = self.run.number;
+        let before = self.entries.get(key).cloned();
+        if let Some(Entry { held: Held::Siblings(siblings), .. }) = before {
+            return Err(self.refuse(Refusal::Conflict { siblings }));
+        }
+        // A value that does not grow may exceed the limit: it was accepted under a higher one.
+        let held_length = before.as_ref().map_or(0, |entry| entry.held.bytes());
+        if length > held_length {
+            self.check_pair(key.len() as u64 + length)?;
+        }
+        if before.as_ref().is_some_and(|entry| entry.written_in == number) {
+            self.run.written_bytes = self.run.written_bytes + length - held_length;
+            drop(before);
+        } else {
+            self.run.written_bytes += key.len() as u64 + length;
+            if let Some(Entry { held: Held::Collection(_), edited: true, .. }) = before {
+                self.run.rewritten_bytes += key.len() as u64 + held_length;
+            }
+            let key = match self.entries.get_key_value(key) {
+                Some((key, _)) => key.clone(),
+                None => Bytes::copy_from_slice(key),
+            };
+            self.entries.entry(key.clone()).or_default();
+            self.run.undo.push((key, before));
+        }
+        if self.run.written_bytes > WRITTEN_BYTES_MAX {
+            return Err(self.refuse_with(format!(
+                "TOOLARGE a script or transaction may write {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
+                 nothing was changed. Split it into smaller ones"
+            )));
+        }
+        let entry = self.entries.get_mut(key).expect("the entry exists or was just made");
+        entry.independent |= entry.seen_in != number;
+        (entry.used_in, entry.seen_in, entry.written_in) = (number, number, number);
+        entry.edited = true;
+        Ok(entry)
+    }
+}

@@ -1,0 +1,83 @@
+//! The methods of [`Keys`] that work on a value of any type.
+
+use super::{Held, KeyType, Keys, Refusal, Value};
+use crate::{Expiry, Reply};
+
+impl Keys {
+    /// Whether the key has a value.
+    pub fn exists(&mut self, key: &[u8]) -> Result<bool, Reply> {
+        Ok(self.look(key)? != Held::Missing)
+    }
+
+    /// The key's deadline in Unix milliseconds (0 for never), or `None` if it has no value.
+    pub fn expires_ms(&mut self, key: &[u8]) -> Result<Option<u64>, Reply> {
+        match self.look(key)? {
+            Held::Missing => Ok(None),
+            Held::Siblings(siblings) => Err(self.refuse(Refusal::Conflict { siblings })),
+            held => Ok(Some(held.expires_ms())),
+        }
+    }
+
+    /// The type of the key's value.
+    pub fn kind(&mut self, key: &[u8]) -> Result<Option<KeyType>, Reply> {
+        Ok(match self.look(key)? {
+            Held::Missing => None,
+            Held::Value(_) | Held::Omitted { .. } | Held::Siblings(_) => Some(KeyType::String),
+            Held::Collection(contents) => Some(KeyType::Collection(contents.kind())),
+            Held::OmittedCollection { kind, .. } => Some(KeyType::Collection(kind)),
+        })
+    }
+
+    /// Changes the key's expiry and returns whether it has a value. An expiry in the past deletes the key.
+    pub fn set_expiry(&mut self, key: &[u8], expiry: Expiry) -> Result<bool, Reply> {
+        let expires_ms = self.deadline(expiry);
+        match self.look(key)? {
+            Held::Missing => return Ok(false),
+            Held::Value(value) => self.put(key, Value { expires_ms, ..value })?,
+            Held::Collection(mut contents) => {
+                contents.set_expires_ms(expires_ms);
+                self.put_collection(key, contents)?;
+            }
+            Held::Omitted { .. } | Held::OmittedCollection { .. } => {
+                return Err(self.refuse(Refusal::Omitted));
+            }
+            Held::Siblings(siblings) => return Err(self.refuse(Refusal::Conflict { siblings })),
+        }
+        Ok(true)
+    }
+
+    /// Replaces `target` with the value and deadline of `source`. Returns whether `source` has a value.
+    pub fn copy(&mut self, source: &[u8], target: &[u8]) -> Result<bool, Reply> {
+        match self.look(source)? {
+            Held::Missing => return Ok(false),
+            Held::Value(value) => {
+                self.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?
+            }
+            Held::Collection(contents) => {
+                let expiry = Expiry::of_deadline(contents.expires_ms());
+                self.store(target, contents, expiry)?;
+            }
+            Held::Omitted { .. } | Held::OmittedCollection { .. } => {
+                return Err(self.refuse(Refusal::Omitted));
+            }
+            Held::Siblings(siblings) => return Err(self.refuse(Refusal::Conflict { siblings })),
+        }
+        Ok(true)
+    }
+
+    /// Deletes the key and returns whether it had a value. The deletion is stored even if it had none, because a
+    /// replica that was not read may hold one.
+    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Reply> {
+        Ok(self.remove(key)? != Held::Missing)
+    }
+
+    /// As [`Self::delete`], but returns what the key held.
+    pub fn remove(&mut self, key: &[u8]) -> Result<Held, Reply> {
+        let now_ms = self.now_ms();
+        self.fetch(key)?;
+        let entry = self.prepare_write(key, 0)?;
+        let held = Some(std::mem::take(&mut entry.held)).filter(|held| held.is_live(now_ms));
+        entry.changed |= held.is_some();
+        Ok(held.unwrap_or_default())
+    }
+}

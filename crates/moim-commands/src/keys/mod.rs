@@ -1,0 +1,301 @@
+//! [`Keys`]: the values that commands read and write.
+//!
+//! The caller loads what it has read from the replicas, runs programs one after the other, and then takes the
+//! [`Edit`]s. Nothing is stored before that, so a program can be undone at any point.
+//!
+//! A command may name a key that was not loaded. The key then looks empty and is noted as unread. The caller undoes the
+//! program, loads the unread keys and runs the program again.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `types` | stored states, rules, edits and refusals |
+//! | `access` | limits, unread keys and the undo log |
+//! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
+//! | `hash`, `set`, `sorted_set`, `list` | the view of each type of collection |
+
+mod access;
+mod collections;
+mod generic;
+mod hash;
+mod list;
+mod set;
+mod sorted_set;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub use collections::View;
+pub use hash::Hash;
+pub use list::List;
+pub use set::Set;
+pub use sorted_set::SortedSet;
+pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Value};
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::ring::Slot;
+
+use crate::keyspace::Listings;
+use crate::{Expiry, Reply};
+
+/// The most keys that one program may use.
+pub const KEYS_MAX: usize = 65_536;
+
+/// The most bytes of keys and values that one program may write. They travel to each replica in one message.
+pub const WRITTEN_BYTES_MAX: u64 = 48 << 20;
+
+/// The most work that the commands of one program may do, in nanoseconds of a typical processor.
+const WORK_NS_MAX: u64 = 1_000_000_000;
+
+#[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
+struct Entry {
+    held: Held,
+    /// False if a program overwrote the key and the caller has not read it.
+    loaded: bool,
+    edited: bool,
+    independent: bool,
+    changed: bool,
+    /// The last run that used the key. Runs are counted from 1.
+    used_in: u32,
+    /// The last run that looked at the key or wrote it.
+    seen_in: u32,
+    /// The last run that wrote the key.
+    written_in: u32,
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub struct Keys {
+    rules: Rules,
+    entries: BTreeMap<Bytes, Entry>,
+    /// Bytes of the keys and values that finished runs have written.
+    written_bytes: u64,
+    has_edits: bool,
+    run: Run,
+}
+
+/// The state of one run of one program.
+#[derive(Debug, Default)]
+struct Run {
+    number: u32,
+    now_us: u64,
+    /// The entries that the run has written, as they were before; `None` if there was no entry.
+    undo: Vec<(Bytes, Option<Entry>)>,
+    /// Keys that were not loaded, each with the number of those that the run met before it.
+    unread: BTreeMap<Bytes, usize>,
+    refusal: Option<Refusal>,
+    listings: Option<Listings>,
+    /// The state of [`Keys::draw`].
+    random: u64,
+    keys: usize,
+    written_bytes: u64,
+    /// The part of `written_bytes` that replaces collections which earlier runs wrote.
+    rewritten_bytes: u64,
+    work_ns: u64,
+    script_ns: u64,
+}
+
+/// Methods for the caller that loads the keys and stores the edits.
+impl Keys {
+    /// No key is loaded yet.
+    pub fn new(rules: Rules) -> Self {
+        Self { rules, ..Self::default() }
+    }
+
+    /// Changes the limit of a pair for the programs that follow.
+    pub fn limit_pairs(&mut self, pair_bytes_max: u64) {
+        self.rules.pair_bytes_max = pair_bytes_max;
+    }
+
+    /// Supplies what a key holds. A key that is loaded or written already keeps its value.
+    pub fn load(&mut self, key: Bytes, held: Held) {
+        self.entries.entry(key).or_insert_with(|| Entry { held, ..Entry::default() }).loaded = true;
+    }
+
+    /// Whether a finished run has changed this key.
+    pub fn is_changed(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.changed)
+    }
+
+    /// Whether programs may use this key.
+    pub fn allows(&self, key: &[u8]) -> bool {
+        self.rules.slot.is_none_or(|slot| slot == Slot::of_key(key))
+    }
+
+    /// Whether a finished run has written any key.
+    pub fn has_edits(&self) -> bool {
+        self.has_edits
+    }
+
+    /// How many keys are loaded or written.
+    pub fn key_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Bytes of the keys and values that finished runs have written. A string counts once for each run that wrote it, and
+    /// a collection counts once.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// An estimate of the processor time that the last run took, in nanoseconds.
+    pub fn spent_ns(&self) -> u64 {
+        self.run.work_ns.saturating_add(self.run.script_ns)
+    }
+
+    /// The changes of all finished runs, in the order of their keys.
+    pub fn into_edits(self) -> impl Iterator<Item = Edit> {
+        let edited = self.entries.into_iter().filter(|(_, entry)| entry.edited);
+        edited.map(|(key, Entry { held, independent, changed, .. })| {
+            let value = match held {
+                Held::Value(value) => NewValue::String(value),
+                Held::Collection(contents) => NewValue::Collection(contents),
+                _ => NewValue::Deleted,
+            };
+            Edit { key, value, independent, changed }
+        })
+    }
+
+    /// Starts a run at this time, in Unix milliseconds.
+    pub fn begin(&mut self, now_ms: u64) {
+        let (number, mut undo) = (self.run.number + 1, std::mem::take(&mut self.run.undo));
+        undo.clear();
+        self.run = Run { number, now_us: now_ms.saturating_mul(1_000), undo, ..Run::default() };
+    }
+
+    /// Ends a run. It is undone if it met unread keys or was refused.
+    pub fn end(&mut self) -> Result<(), crate::program::Unfinished> {
+        use crate::program::Unfinished;
+        let unread = std::mem::take(&mut self.run.unread);
+        // A run that took unread keys for empty may have gone wrong for that reason alone.
+        let unfinished = match self.run.refusal.take() {
+            _ if !unread.is_empty() && self.run.keys <= KEYS_MAX => {
+                let mut unread: Vec<_> = unread.into_iter().collect();
+                unread.sort_unstable_by_key(|(_, earlier)| *earlier);
+                Unfinished::Unread(unread.into_iter().map(|(key, _)| key).collect())
+            }
+            Some(refusal) => Unfinished::Refused(refusal),
+            None => {
+                self.written_bytes =
+                    self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
+                self.has_edits |= !self.run.undo.is_empty();
+                return Ok(());
+            }
+        };
+        for (key, before) in self.run.undo.drain(..) {
+            match before {
+                Some(entry) => self.entries.insert(key, entry),
+                None => self.entries.remove(&key),
+            };
+        }
+        Err(unfinished)
+    }
+
+    /// Gives the run the listings and the random seed of its program.
+    pub(crate) fn supply(&mut self, listings: Option<Listings>, seed: u64) {
+        (self.run.listings, self.run.random) = (listings, seed);
+    }
+}
+
+/// Methods for commands and script engines.
+impl Keys {
+    /// The time of the run, in Unix milliseconds. It stands still while the run lasts.
+    pub fn now_ms(&self) -> u64 {
+        self.run.now_us / 1_000
+    }
+
+    /// The time of the run, in Unix microseconds.
+    pub fn now_us(&self) -> u64 {
+        self.run.now_us
+    }
+
+    /// Sets the microseconds within the run's millisecond, for `TIME`.
+    pub fn set_micros(&mut self, micros: u64) {
+        self.run.now_us = self.now_ms() * 1_000 + micros.min(999);
+    }
+
+    /// The deadline that the namespace gives to a value with this expiry; 0 for never.
+    pub fn deadline(&self, expiry: Expiry) -> u64 {
+        self.rules.ttl.deadline(expiry, self.now_ms())
+    }
+
+    /// Refuses the program. Returns a placeholder for the command to fail with; the client never sees it.
+    pub fn refuse(&mut self, refusal: Refusal) -> Reply {
+        self.run.refusal.get_or_insert(refusal);
+        Reply::error("ERR the command was refused")
+    }
+
+    /// Refuses the program with this error text.
+    pub fn refuse_with(&mut self, text: impl Into<Bytes>) -> Reply {
+        self.refuse(Refusal::Other(Reply::error(text)))
+    }
+
+    /// Bytes of the keys and values that this run has written and not replaced.
+    pub fn bytes_of_run(&self) -> usize {
+        usize::try_from(self.run.written_bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the client's node understands every [`Need`]. A node of release 2 does not.
+    pub fn may_ask(&self) -> bool {
+        self.run.listings.is_some()
+    }
+
+    /// Whether the program was refused, so that there is no point in going on.
+    pub fn is_refused(&self) -> bool {
+        self.run.refusal.is_some()
+    }
+
+    /// Counts the work that a command is about to do, in nanoseconds of a typical processor. A command calls this if its
+    /// time grows with the size of a value.
+    pub fn spend(&mut self, work_ns: u64) -> Result<(), Reply> {
+        self.run.work_ns = self.run.work_ns.saturating_add(work_ns);
+        if self.run.work_ns <= WORK_NS_MAX {
+            return Ok(());
+        }
+        Err(self.refuse_with(
+            "ERR the commands would keep the node busy for more than about a second; nothing was changed. Work on \
+             smaller values, or send fewer commands in one transaction or script",
+        ))
+    }
+
+    /// Counts the time that a script has taken. Scripts have limits of their own.
+    pub fn note_script_time(&mut self, ns: u64) {
+        self.run.script_ns = self.run.script_ns.saturating_add(ns);
+    }
+
+    /// Makes later writes of this key in the run revisions, because the client has watched it.
+    pub fn depend_on(&mut self, key: &[u8]) {
+        drop(self.look(key));
+    }
+}
+
+/// Methods for commands about all keys of a namespace.
+impl Keys {
+    /// The listings that the client's node has supplied; `None` if that node cannot supply any.
+    pub(crate) fn listings(&self) -> Option<Listings> {
+        self.run.listings.clone()
+    }
+
+    /// A random number. A program that runs again draws the same numbers.
+    pub(crate) fn draw(&mut self) -> u64 {
+        self.run.random = moim_core::fingerprint(&self.run.random.to_le_bytes());
+        self.run.random
+    }
+
+    /// Each key that is loaded or written, and whether it has a value now.
+    pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, bool)> {
+        self.entries.iter().map(|(key, entry)| (key, entry.held.is_live(self.now_ms())))
+    }
+
+    /// By how much this run has changed the number of keys.
+    pub(crate) fn growth(&self) -> i64 {
+        let count = |entry: Option<&Entry>| {
+            i64::from(entry.is_some_and(|entry| entry.held.is_live(self.now_ms())))
+        };
+        let written = self.run.undo.iter();
+        written.map(|(key, before)| count(self.entries.get(key)) - count(before.as_ref())).sum()
+    }
+}

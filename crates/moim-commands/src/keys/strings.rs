@@ -1,0 +1,80 @@
+//! The methods of [`Keys`] that read and write strings.
+
+use bytes::{Bytes, BytesMut};
+
+use super::{Held, Keys, Refusal, Value};
+use crate::{Expiry, Reply, wrong_type};
+
+impl Keys {
+    /// The key's string and deadline. Fails with `WRONGTYPE` if the key holds a collection.
+    pub fn value(&mut self, key: &[u8]) -> Result<Option<Value>, Reply> {
+        match self.look(key)? {
+            Held::Missing => Ok(None),
+            Held::Value(value) => Ok(Some(value)),
+            Held::Collection(_) | Held::OmittedCollection { .. } => Err(wrong_type()),
+            Held::Omitted { .. } => Err(self.refuse(Refusal::Omitted)),
+            Held::Siblings(siblings) => Err(self.refuse(Refusal::Conflict { siblings })),
+        }
+    }
+
+    /// The key's string.
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<Bytes>, Reply> {
+        Ok(self.value(key)?.map(|value| value.bytes))
+    }
+
+    /// Sets the key's string and expiry. An expiry in the past deletes the key.
+    pub fn set(&mut self, key: &[u8], bytes: Bytes, expiry: Expiry) -> Result<(), Reply> {
+        let expires_ms = self.deadline(expiry);
+        self.put(key, Value { bytes, expires_ms })
+    }
+
+    /// Sets the key's string and keeps its deadline. A new key gets the namespace's default expiry.
+    pub fn replace(&mut self, key: &[u8], bytes: Bytes) -> Result<(), Reply> {
+        let expires_ms = self.expires_ms(key)?.unwrap_or_else(|| self.deadline(Expiry::Default));
+        self.put(key, Value { bytes, expires_ms })
+    }
+
+    /// Changes the key's string in place and keeps its deadline. A missing key starts empty, and the string is first
+    /// padded with zeros to `length` bytes. Only the first edit of a key in a run copies its string.
+    pub fn edit<T>(
+        &mut self,
+        key: &[u8],
+        length: u64,
+        change: impl FnOnce(&mut [u8]) -> T,
+    ) -> Result<T, Reply> {
+        let (held_length, expires_ms) = match self.value(key)? {
+            Some(value) => (value.bytes.len() as u64, value.expires_ms),
+            None => (0, self.deadline(Expiry::Default)),
+        };
+        let length = length.max(held_length);
+        let now_ms = self.now_ms();
+        let entry = self.prepare_write(key, length)?;
+        let old = match std::mem::take(&mut entry.held) {
+            held if !held.is_live(now_ms) => Bytes::new(),
+            Held::Value(value) => value.bytes,
+            _ => Bytes::new(),
+        };
+        let (mut bytes, copied) = match old.try_into_mut() {
+            Ok(bytes) => (bytes, length - held_length),
+            Err(shared) => (BytesMut::from(&*shared), length),
+        };
+        bytes.resize(usize::try_from(length).expect("the pair limit fits into memory"), 0);
+        let result = change(&mut bytes);
+        (entry.held, entry.changed) =
+            (Held::Value(Value { bytes: bytes.freeze(), expires_ms }), true);
+        self.spend(copied / 4)?;
+        Ok(result)
+    }
+
+    pub(super) fn put(&mut self, key: &[u8], value: Value) -> Result<(), Reply> {
+        let has_listings = self.run.listings.as_ref().is_some_and(|it| !it.is_empty());
+        if self.rules.reads_before_writes || has_listings {
+            self.fetch(key)?;
+        }
+        let length = value.bytes.len() as u64;
+        let held = Some(Held::Value(value)).filter(|held| held.is_live(self.now_ms()));
+        let entry = self.prepare_write(key, if held.is_some() { length } else { 0 })?;
+        (entry.held, entry.changed) = (held.unwrap_or_default(), true);
+        Ok(())
+    }
+}

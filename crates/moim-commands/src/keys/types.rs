@@ -1,0 +1,210 @@
+//! The data that [`super::Keys`] exchanges with its caller: stored states and rules in, edits and refusals out.
+
+use bytes::Bytes;
+use moim_core::object::{Contents, Kind};
+use moim_core::ring::Slot;
+
+use crate::program::Need;
+use crate::{Reply, TtlPolicy};
+
+/// A string and its deadline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    /// The string.
+    pub bytes: Bytes,
+    /// When it expires, in Unix milliseconds; 0 for never.
+    pub expires_ms: u64,
+}
+
+/// The stored state of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Held {
+    /// Nothing.
+    #[default]
+    Missing,
+    /// A string.
+    Value(Value),
+    /// A string that the caller did not keep, because it had already loaded too many bytes. `DEL` and `EXISTS` work.
+    Omitted {
+        /// When it expires, in Unix milliseconds; 0 for never.
+        expires_ms: u64,
+    },
+    /// A hash, set, sorted set or list. It counts as missing if it is empty.
+    Collection(Contents),
+    /// A collection that the caller did not keep, like [`Held::Omitted`].
+    OmittedCollection {
+        /// Its type.
+        kind: Kind,
+        /// When it expires, in Unix milliseconds; 0 for never.
+        expires_ms: u64,
+    },
+    /// This many concurrent versions, in a `siblings` namespace.
+    Siblings(u32),
+}
+
+impl Held {
+    /// The deadline in Unix milliseconds; 0 if there is none.
+    pub(super) fn expires_ms(&self) -> u64 {
+        match self {
+            Self::Value(Value { expires_ms, .. })
+            | Self::Omitted { expires_ms }
+            | Self::OmittedCollection { expires_ms, .. } => *expires_ms,
+            Self::Collection(contents) => contents.expires_ms(),
+            Self::Missing | Self::Siblings(_) => 0,
+        }
+    }
+
+    pub(super) fn is_live(&self, now_ms: u64) -> bool {
+        match self {
+            Self::Missing => false,
+            Self::Collection(contents) if contents.is_empty() => false,
+            _ => !(1..=now_ms).contains(&self.expires_ms()),
+        }
+    }
+
+    /// The bytes that count against the pair limit.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Self::Value(value) => value.bytes.len() as u64,
+            Self::Collection(contents) => contents.bytes(),
+            Self::Missing
+            | Self::Omitted { .. }
+            | Self::OmittedCollection { .. }
+            | Self::Siblings(_) => 0,
+        }
+    }
+
+    /// The same state without its string or elements.
+    #[must_use]
+    pub fn omitted(self) -> Self {
+        let expires_ms = self.expires_ms();
+        match self {
+            Self::Value(_) => Self::Omitted { expires_ms },
+            Self::Collection(contents) if contents.is_empty() => Self::Missing,
+            Self::Collection(contents) => {
+                Self::OmittedCollection { kind: contents.kind(), expires_ms }
+            }
+            Self::Missing
+            | Self::Omitted { .. }
+            | Self::OmittedCollection { .. }
+            | Self::Siblings(_) => self,
+        }
+    }
+}
+
+/// The type of a key's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyType {
+    /// A string.
+    String,
+    /// A hash, set, sorted set or list.
+    Collection(Kind),
+}
+
+impl KeyType {
+    /// The name that `TYPE` returns.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Collection(Kind::Hash) => "hash",
+            Self::Collection(Kind::Set) => "set",
+            Self::Collection(Kind::SortedSet) => "zset",
+            Self::Collection(Kind::List) => "list",
+        }
+    }
+}
+
+/// Whether a namespace can store collections, or the reason that it cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Collections {
+    /// It can.
+    Allowed,
+    /// The cluster's feature level is too low.
+    NeedsUpgrade,
+    /// The namespace keeps siblings, which are always strings.
+    Siblings,
+}
+
+/// The settings of a namespace that commands must follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// How long values live.
+    pub ttl: TtlPolicy,
+    /// The most bytes of a key and its value together.
+    pub pair_bytes_max: u64,
+    /// The slot that all keys must hash to; `None` allows any key.
+    pub slot: Option<Slot>,
+    /// Whether a key must be read even if it is only overwritten, as in a `siblings` namespace.
+    pub reads_before_writes: bool,
+    /// Whether commands may write collections.
+    pub collections: Collections,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        let ttl = TtlPolicy::default();
+        Self {
+            ttl,
+            pair_bytes_max: 1 << 20,
+            slot: None,
+            reads_before_writes: false,
+            collections: Collections::Allowed,
+        }
+    }
+}
+
+/// Why Moim does not run a program that Redis would run. The whole program is undone, even if a script catches the error.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Refusal {
+    /// A key and its value would exceed the namespace's limit.
+    TooLarge {
+        /// Bytes of the key and the value.
+        pair_bytes: u64,
+        /// The limit.
+        limit_bytes: u64,
+    },
+    /// A key has several siblings, and the command needs one value.
+    Conflict {
+        /// How many.
+        siblings: u32,
+    },
+    /// The program needs a value that is [`Held::Omitted`] or [`Held::OmittedCollection`].
+    Omitted,
+    /// The program can run once the client's node supplies this.
+    Needs(Need),
+    /// Any other reason, as the error reply for the client.
+    Other(Reply),
+}
+
+/// A change to one key that the caller has to store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edit {
+    /// The key.
+    pub key: Bytes,
+    /// Its new value.
+    pub value: NewValue,
+    /// Whether a program overwrote or deleted the key without looking at it. Otherwise the edit is a revision of what
+    /// was loaded. The key of a collection has always been loaded, even if its edit is independent.
+    pub independent: bool,
+    /// False for the deletion of a key that held nothing. `WATCH` does not count that as a change.
+    pub changed: bool,
+}
+
+/// The value that an [`Edit`] gives to its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NewValue {
+    /// The key is deleted.
+    Deleted,
+    /// A string.
+    String(Value),
+    /// A collection, with the record of the elements that were added and removed. An empty collection is not a deletion:
+    /// it removes only the elements that were read.
+    Collection(Contents),
+}
+
+impl NewValue {
+    /// The string, if the value is one.
+    pub fn into_string(self) -> Option<Value> {
+        if let Self::String(value) = self { Some(value) } else { None }
+    }
+}

@@ -1,0 +1,267 @@
+//! [`Contents`]: a collection as commands see it, with a record of their changes.
+
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use super::element::{Body, Element, Float, Key, Kind};
+use super::place::Place;
+use super::sum::{Amount, Sum};
+use super::tree::Tree;
+
+pub(super) type Elements = Tree<Arc<Element>>;
+
+/// The visible elements of a collection: they are of one kind, and each name or place occurs once.
+///
+/// A clone takes constant time and is independent of the original, so an old clone serves as an undo log. A lookup or
+/// change of one element takes O(log n). Ranks count in the order of names, or in list order.
+#[derive(Clone, Debug)]
+pub struct Contents {
+    kind: Kind,
+    pub(super) elements: Elements,
+    /// The members of a sorted set by score. The index is built at its first use, and clones share it.
+    by_score: Arc<OnceLock<Elements>>,
+    bytes: u64,
+    expires_ms: u64,
+    /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
+    pub(super) delta: Option<Delta>,
+    changes: u64,
+}
+
+/// The difference between contents and the stored collection that they were read from.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Delta {
+    /// One element for each key that was added, replaced or removed. Only its key matters.
+    pub(super) touched: Elements,
+    pub(super) sets_deadline: bool,
+}
+
+impl Contents {
+    /// Returns empty contents without a deadline.
+    pub fn new(kind: Kind) -> Self {
+        Self { delta: None, ..Self::stored(kind, Elements::default(), 0) }
+    }
+
+    pub(super) fn stored(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
+        let bytes = elements.iter().map(|element| element.bytes()).sum();
+        let (by_score, delta) = (Arc::default(), Some(Delta::default()));
+        Self { kind, elements, by_score, bytes, expires_ms, delta, changes: 0 }
+    }
+
+    /// Returns the same values as new contents, for another key. This takes O(n), unless the contents are new already.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        if self.is_new() {
+            return self.clone();
+        }
+        let copy = |element: &Element| Arc::new(Element::pending(element.body.clone()));
+        let elements: Vec<_> = self.range(0..self.len()).map(copy).collect();
+        Self { delta: None, ..Self::stored(self.kind, elements.into(), self.expires_ms) }
+    }
+
+    /// Returns the type.
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Returns the number of elements.
+    pub fn len(&self) -> usize {
+        self.elements.len()
+    }
+
+    /// Whether there is no element.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether the contents started empty, instead of being read from a stored collection.
+    pub fn is_new(&self) -> bool {
+        self.delta.is_none()
+    }
+
+    /// Returns the bytes that the elements count against the pair limit.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns a number that grows with every change.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Returns the deadline in Unix milliseconds, or 0 for none.
+    pub fn expires_ms(&self) -> u64 {
+        self.expires_ms
+    }
+
+    /// Returns the element with this rank.
+    pub fn at(&self, rank: usize) -> Option<&Element> {
+        self.elements.get(rank).map(Arc::as_ref)
+    }
+
+    /// Iterates over the elements with these ranks. Ranks beyond the end are ignored.
+    pub fn range(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = &Element> + ExactSizeIterator + Clone {
+        self.elements.range(ranks).map(Arc::as_ref)
+    }
+
+    /// Returns the field or member with this name.
+    pub fn get(&self, name: &[u8]) -> Option<&Element> {
+        self.at(self.rank_from(name)).filter(|element| element.name() == name)
+    }
+
+    /// Returns the rank of the first field or member whose name is not less than `name`.
+    pub fn rank_from(&self, name: &[u8]) -> usize {
+        self.elements.partition_point(|element| &element.name()[..] < name)
+    }
+
+    /// Iterates over the members of a sorted set that have these ranks in the order of scores.
+    pub fn range_by_score(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = &Element> + ExactSizeIterator + Clone {
+        self.score_index().range(ranks).map(Arc::as_ref)
+    }
+
+    /// Returns the number of leading members, in the order of scores, for which `is_before` holds.
+    pub fn partition_by_score(&self, mut is_before: impl FnMut(&Element) -> bool) -> usize {
+        self.score_index().partition_point(|element| is_before(element))
+    }
+
+    /// Returns the rank of a member in the order of scores.
+    pub fn rank_by_score(&self, name: &[u8]) -> Option<usize> {
+        self.get(name).map(|member| score_rank(self.score_index(), member))
+    }
+
+    fn score_index(&self) -> &Elements {
+        self.by_score.get_or_init(|| {
+            let mut members: Vec<_> = self.elements.iter().cloned().collect();
+            members.sort_unstable_by(|a, b| a.score_order(b));
+            members.into()
+        })
+    }
+}
+
+/// Changes. Each method that adds an element panics if the contents are of another kind.
+impl Contents {
+    /// Sets the deadline in Unix milliseconds, or removes it with 0.
+    pub fn set_expires_ms(&mut self, expires_ms: u64) {
+        self.expires_ms = expires_ms;
+        self.changes += 1;
+        if let Some(delta) = &mut self.delta {
+            delta.sets_deadline = true;
+        }
+    }
+
+    /// Sets a field, and returns whether it is new. If the value results from an increment, `added` is its amount.
+    pub fn put_field(&mut self, name: Bytes, value: Bytes, added: Option<Amount>) -> bool {
+        self.put(Body::Field { name, value }, added).is_none()
+    }
+
+    /// Adds a member to a set, and returns whether it is new.
+    pub fn put_member(&mut self, name: Bytes) -> bool {
+        self.put(Body::Member { name }, None).is_none()
+    }
+
+    /// Sets a member's score, and returns its old score. If the score results from an increment, `added` is its amount.
+    pub fn put_score(&mut self, name: Bytes, score: f64, added: Option<f64>) -> Option<f64> {
+        assert!(!score.is_nan(), "commands reject a score that is not a number");
+        let old = self.put(Body::Scored { name, score: Float(score) }, added.map(Amount::Float));
+        old.map(|old| old.score())
+    }
+
+    /// Inserts an item into a list, so that it has this rank. The rank must not exceed the length.
+    pub fn insert_item(&mut self, rank: usize, value: Bytes) {
+        assert!(rank <= self.len(), "the rank is beyond the end of the list");
+        let place_at = |rank| self.at(rank).and_then(Element::place);
+        let place = Place::between(rank.checked_sub(1).and_then(place_at), place_at(rank));
+        self.put(Body::Item { place, value }, None);
+    }
+
+    /// Replaces the value of the item with this rank. Returns whether there is such an item.
+    pub fn replace_item(&mut self, rank: usize, value: Bytes) -> bool {
+        let place = self.at(rank).and_then(Element::place).cloned();
+        place.is_some_and(|place| self.put(Body::Item { place, value }, None).is_some())
+    }
+
+    /// Removes the field or member with this name, and returns it.
+    pub fn remove(&mut self, name: &[u8]) -> Option<Arc<Element>> {
+        let rank = self.rank_from(name);
+        self.at(rank).filter(|element| element.name() == name)?;
+        self.remove_at(rank)
+    }
+
+    /// Removes the element with this rank, and returns it.
+    pub fn remove_at(&mut self, rank: usize) -> Option<Arc<Element>> {
+        let old = (rank < self.len()).then(|| self.elements.remove(rank))?;
+        self.record(Some(&old), None);
+        Some(old)
+    }
+
+    fn put(&mut self, body: Body, added: Option<Amount>) -> Option<Arc<Element>> {
+        let mut new = Element::pending(body);
+        assert_eq!(new.kind(), Some(self.kind), "the element is of another kind");
+        let (rank, old) = find(&self.elements, new.key());
+        new.sum = added.and_then(|amount| Sum::after(old.map(Arc::as_ref), amount));
+        let new = Arc::new(new);
+        let old = if old.is_some() {
+            Some(self.elements.replace(rank, Arc::clone(&new)))
+        } else {
+            self.elements.insert(rank, Arc::clone(&new));
+            None
+        };
+        self.record(old.as_ref(), Some(&new));
+        old
+    }
+
+    /// Updates the size, the delta and the index after one element has changed.
+    fn record(&mut self, old: Option<&Arc<Element>>, new: Option<&Arc<Element>>) {
+        let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());
+        self.bytes = self.bytes + bytes(new) - bytes(old);
+        self.changes += 1;
+        if let (Some(Delta { touched, .. }), Some(element)) = (&mut self.delta, old.or(new))
+            && let (rank, None) = find(touched, element.key())
+        {
+            touched.insert(rank, Arc::clone(element));
+        }
+        if self.kind == Kind::SortedSet
+            && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()
+        {
+            if let Some(old) = old {
+                index.remove(score_rank(index, old));
+            }
+            if let Some(new) = new {
+                index.insert(score_rank(index, new), Arc::clone(new));
+            }
+        }
+    }
+}
+
+/// Returns the rank at which a key belongs, and the first element with that key.
+pub(super) fn find<'tree>(
+    elements: &'tree Elements,
+    key: Key<'_>,
+) -> (usize, Option<&'tree Arc<Element>>) {
+    let rank = elements.partition_point(|element| element.key() < key);
+    (rank, elements.get(rank).filter(|element| element.key() == key))
+}
+
+fn score_rank(index: &Elements, member: &Element) -> usize {
+    index.partition_point(|other| other.score_order(member).is_lt())
+}
+
+/// Contents are equal if readers cannot tell them apart.
+impl PartialEq for Contents {
+    fn eq(&self, other: &Self) -> bool {
+        fn shown(element: &Arc<Element>) -> (&Bytes, &Bytes, Float) {
+            (element.name(), element.value(), Float(element.score()))
+        }
+        (self.kind, self.expires_ms) == (other.kind, other.expires_ms)
+            && self.elements.iter().map(shown).eq(other.elements.iter().map(shown))
+    }
+}
+
+impl Eq for Contents {}

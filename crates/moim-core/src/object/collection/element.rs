@@ -1,0 +1,183 @@
+//! An element of a collection: a field, a member, an item or the deadline. Elements are immutable. A write that changes
+//! one removes it and adds another.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use super::place::Place;
+use super::sum::Sum;
+use crate::clock::{Actor, Dot, Hlc};
+use crate::object::Stamp;
+
+/// The bytes that an element counts against the pair limit, in addition to its name and value.
+const OVERHEAD_BYTES: u64 = 12;
+
+/// The type of a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// Fields with values.
+    Hash,
+    /// Members.
+    Set,
+    /// Members with scores.
+    SortedSet,
+    /// Items in order.
+    List,
+}
+
+/// Identifies one write to a collection. All elements that the write adds have this id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WriteId {
+    pub(super) time: Hlc,
+    pub(super) actor: Actor,
+}
+
+impl WriteId {
+    /// The id of elements that a command has added and that are not written yet.
+    pub(super) fn pending() -> Self {
+        Self { time: Hlc::from_u64(u64::MAX), actor: Dot::LAST.actor }
+    }
+
+    /// Returns the stamp by which the write is compared with versions.
+    pub(super) fn stamp(self) -> Stamp {
+        Stamp { written: self.time, dot: Dot { actor: self.actor, counter: Dot::COUNTER_MAX } }
+    }
+
+    /// Returns the tiebreak for the list places that the write creates. It is part of the disk format.
+    pub(super) fn tiebreak(self) -> u64 {
+        let Actor { node, epoch } = self.actor;
+        let words = [self.time.as_u64(), node.0, epoch.run, epoch.serial.into()];
+        crate::fingerprint(words.map(u64::to_be_bytes).as_flattened()).clamp(1, u64::MAX - 1)
+    }
+}
+
+/// A float that is never NaN. Two of them are equal if their bits are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Float(pub(super) f64);
+
+impl PartialEq for Float {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.to_bits() == other.0.to_bits()
+    }
+}
+
+impl Eq for Float {}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    Field {
+        name: Bytes,
+        value: Bytes,
+    },
+    Member {
+        name: Bytes,
+    },
+    Scored {
+        name: Bytes,
+        score: Float,
+    },
+    Item {
+        place: Place,
+        value: Bytes,
+    },
+    /// The deadline of the whole key in Unix milliseconds, or 0 for none.
+    Deadline {
+        expires_ms: u64,
+    },
+}
+
+/// The identity of an element for readers. Concurrent writes can leave several elements with the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key<'element> {
+    Field(&'element [u8]),
+    Member(&'element [u8]),
+    Scored(&'element [u8]),
+    Item(&'element Place),
+    Deadline,
+}
+
+/// A field of a hash, a member of a set or sorted set, or an item of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Element {
+    pub(super) id: WriteId,
+    pub(super) body: Body,
+    /// The increments that the value or score includes.
+    pub(super) sum: Option<Box<Sum>>,
+}
+
+static NO_BYTES: Bytes = Bytes::new();
+
+impl Element {
+    pub(super) fn pending(body: Body) -> Self {
+        Self { id: WriteId::pending(), body, sum: None }
+    }
+
+    /// Returns the name of a field or member. An item has an empty name.
+    pub fn name(&self) -> &Bytes {
+        match &self.body {
+            Body::Field { name, .. } | Body::Member { name } | Body::Scored { name, .. } => name,
+            Body::Item { .. } | Body::Deadline { .. } => &NO_BYTES,
+        }
+    }
+
+    /// Returns the value of a field or item. A member has an empty value.
+    pub fn value(&self) -> &Bytes {
+        match &self.body {
+            Body::Field { value, .. } | Body::Item { value, .. } => value,
+            Body::Member { .. } | Body::Scored { .. } | Body::Deadline { .. } => &NO_BYTES,
+        }
+    }
+
+    /// Returns the score of a member of a sorted set, and 0 for other elements.
+    pub fn score(&self) -> f64 {
+        if let Body::Scored { score, .. } = self.body { score.0 } else { 0.0 }
+    }
+
+    pub(super) fn place(&self) -> Option<&Place> {
+        if let Body::Item { place, .. } = &self.body { Some(place) } else { None }
+    }
+
+    pub(super) fn key(&self) -> Key<'_> {
+        match &self.body {
+            Body::Field { name, .. } => Key::Field(name),
+            Body::Member { name } => Key::Member(name),
+            Body::Scored { name, .. } => Key::Scored(name),
+            Body::Item { place, .. } => Key::Item(place),
+            Body::Deadline { .. } => Key::Deadline,
+        }
+    }
+
+    /// Returns the type of collection that has such elements, or `None` for a deadline.
+    pub(super) fn kind(&self) -> Option<Kind> {
+        match self.body {
+            Body::Field { .. } => Some(Kind::Hash),
+            Body::Member { .. } => Some(Kind::Set),
+            Body::Scored { .. } => Some(Kind::SortedSet),
+            Body::Item { .. } => Some(Kind::List),
+            Body::Deadline { .. } => None,
+        }
+    }
+
+    /// The order in which a collection stores its elements.
+    pub(super) fn storage_order(&self, other: &Self) -> Ordering {
+        self.key().cmp(&other.key()).then_with(|| self.id.cmp(&other.id))
+    }
+
+    /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal.
+    pub(super) fn score_order(&self, other: &Self) -> Ordering {
+        let by_score = self.score().partial_cmp(&other.score()).expect("a score is never NaN");
+        by_score.then_with(|| self.name().cmp(other.name()))
+    }
+
+    /// Returns the bytes that the element counts against the pair limit. This is close to its encoded size.
+    pub(super) fn bytes(&self) -> u64 {
+        let extra = match &self.body {
+            Body::Scored { .. } => 8,
+            Body::Item { place, .. } => 12 * place.rest.len(),
+            Body::Field { .. } | Body::Member { .. } | Body::Deadline { .. } => 0,
+        };
+        let sum = if self.sum.is_some() { Sum::TYPICAL_BYTES } else { 0 };
+        OVERHEAD_BYTES + sum + (self.name().len() + self.value().len() + extra) as u64
+    }
+}
