@@ -34,6 +34,8 @@ pub struct Terms {
     pub filled: bool,
     /// Whether the asking node's disk is too full for values, so that it should not be sent any.
     pub no_room: bool,
+    /// Whether the asking node is being filled, and wants to know how far the answering node is complete.
+    pub inherits: bool,
 }
 
 /// A range of partitions, with the sum of the trees in it that both nodes own.
@@ -143,8 +145,9 @@ pub enum ExchangeQuestion {
 pub enum Answer {
     /// The time on the answering node's clock.
     Begun(Hlc),
-    /// The indexes of the spans that differ, and whether the answering node has the data of all its partitions.
-    Spans(Vec<u16>, bool),
+    /// The indexes of the spans that differ, and whether the answering node has the data of all its partitions. If
+    /// [`Terms::inherits`] is set, the list says how far that node is complete in the first partition of each span.
+    Spans(Vec<u16>, bool, Vec<Hlc>),
     /// The slices that differ, with the answering node's sums.
     Slices(Vec<SliceGroups>),
     /// For each group, a bit for each leaf that differs.
@@ -241,7 +244,7 @@ impl Answer {
         let object = |(key, object): &(Bytes, Bytes)| (key.len() + object.len()) as u64;
         MESSAGE_BYTES / 2
             + match self {
-                Self::Spans(differ, _) => 2 * differ.len() as u64,
+                Self::Spans(differ, ..) => 2 * differ.len() as u64,
                 Self::Slices(slices) => 141 * slices.len() as u64,
                 Self::Leaves(groups) => 3 * groups.len() as u64,
                 Self::Entries { present, objects, .. } => {
@@ -271,7 +274,7 @@ mod tests {
     fn an_answer_matches_only_its_own_question() {
         let answers = [
             Answer::Begun(Hlc::ZERO),
-            Answer::Spans(Vec::new(), true),
+            Answer::Spans(Vec::new(), true, Vec::new()),
             Answer::Slices(Vec::new()),
             Answer::Leaves(Vec::new()),
             Answer::Entries { present: Vec::new(), objects: Vec::new(), complete_below: None },

@@ -23,6 +23,7 @@
 //! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
 //! | `placement` | which nodes own which partitions |
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
+//! | `epochs` | the epochs under which this node writes siblings and collections |
 //! | `store`, `cache` | cached objects, and writes that are not durable yet |
 //! | [`membership`] | founding a cluster, the cluster record and the hello |
 //! | [`recovery`] | the interface of a forced recovery, and of the hand-over by a removed node |
@@ -41,6 +42,7 @@ mod cache;
 mod coordinator;
 mod copies;
 mod drain;
+mod epochs;
 pub mod exchange;
 pub mod gossip;
 pub mod heat;

@@ -48,6 +48,9 @@ pub struct WriteGroup {
     pub namespace: NamespaceId,
     /// The owner that the receiver stands in for, if it is a fallback.
     pub fallback_for: Option<NodeId>,
+    /// Whether the writes only remove data, so that a replica stores them even if its disk is low
+    /// on space.
+    pub uses_margin: bool,
     /// The writes. All their keys are in one slot.
     pub writes: Vec<GroupedWrite>,
     /// The time left until the sender's deadline, in milliseconds.
@@ -131,8 +134,8 @@ pub enum Message {
     },
     /// Asks a replica to join all of these objects into its copies, or none of them.
     WriteGroup(Box<WriteGroup>),
-    /// A write that a read waits for. The replica stores it even if its disk is low on space, and answers with a
-    /// [`Message::WriteReply`].
+    /// A write that a read waits for, or that only removes elements of a collection. The replica stores it even if its
+    /// disk is low on space, and answers with a [`Message::WriteReply`].
     WriteBack {
         /// The operation to answer.
         op: OpId,
@@ -166,6 +169,9 @@ pub enum Message {
         result: ReadResult,
         /// Whether the replica had to read its disk.
         from_disk: bool,
+        /// The copy includes every write of the key up to this time, apart from those that were
+        /// deleted and forgotten. It is zero if the replica does not know, and for a live string.
+        complete: Hlc,
     },
     /// Asks the key's first reachable owner to coordinate a client's request.
     Forward {

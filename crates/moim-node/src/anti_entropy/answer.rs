@@ -87,7 +87,9 @@ impl AntiEntropy {
                 }
             }
         }
-        Answer::Spans(differ, turn.copies.has_all())
+        let wanted = if terms.inherits && !turn.copies.is_rejoining() { SPANS_MAX } else { 0 };
+        let complete = spans.iter().take(wanted).map(|span| turn.copies.seen_until(span.first));
+        Answer::Spans(differ, turn.copies.has_all(), complete.collect())
     }
 
     fn differing_slices(

@@ -266,6 +266,16 @@ impl AntiEntropy {
         self.question(peer, ExchangeQuestion::Spans(spans), turn);
     }
 
+    /// Records how far the peer is complete in the partitions that it was asked about.
+    fn inherit(&mut self, peer: NodeId, complete: &[Hlc], turn: &mut Turn) {
+        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
+        for (&(first, _), &until) in exchange.asked.iter().zip(complete) {
+            if let Some(partition) = keyspace::partition(first) {
+                turn.copies.note_source(partition, until);
+            }
+        }
+    }
+
     fn on_spans(&mut self, peer: NodeId, differ: &[u16], filled: bool, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.peer_filled = filled;
@@ -498,7 +508,10 @@ impl AntiEntropy {
             (Ok(Answer::Object(more)), Some(transfer)) => {
                 self.on_object(peer, transfer, more, turn);
             }
-            (Ok(Answer::Spans(differ, filled)), None) => self.on_spans(peer, &differ, filled, turn),
+            (Ok(Answer::Spans(differ, filled, complete)), None) => {
+                self.inherit(peer, &complete, turn);
+                self.on_spans(peer, &differ, filled, turn);
+            }
             (Ok(Answer::Slices(slices)), None) => self.on_slices(peer, &slices, turn),
             (Ok(Answer::Leaves(groups)), None) => self.on_leaves(peer, &groups, turn),
             (Ok(Answer::Entries { present, objects, complete_below }), None) => {

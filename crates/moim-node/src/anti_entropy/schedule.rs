@@ -15,6 +15,7 @@ use crate::api::DiskRoom;
 use crate::copies::Refill;
 use crate::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
 use crate::keyspace;
+use crate::membership::FeatureLevel;
 use crate::options::Mutation;
 use crate::status::{ExchangeReason, ExchangeView, RepairView};
 use crate::turn::Timer;
@@ -234,6 +235,7 @@ impl AntiEntropy {
             namespace,
             filled: turn.copies.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
+            inherits: reason == ExchangeReason::Fill && turn.feature_level() >= FeatureLevel::STEPS,
         };
         assert_ne!(peer, turn.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;

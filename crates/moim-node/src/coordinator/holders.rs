@@ -25,6 +25,8 @@ pub(super) struct Holder {
     /// Whether the node is a fallback rather than an owner.
     pub(super) is_fallback: bool,
     pub(super) reply: HolderReply,
+    /// The time up to which its copy includes every write of the key, or zero.
+    complete: Hlc,
 }
 
 impl Holder {
@@ -182,7 +184,12 @@ impl ReadOp {
         own: Option<NodeId>,
         sampled_wall_ms: Option<u64>,
     ) -> Self {
-        let holder = |node| Holder { node, is_fallback: false, reply: HolderReply::Unasked };
+        let holder = |node| Holder {
+            node,
+            is_fallback: false,
+            reply: HolderReply::Unasked,
+            complete: Hlc::ZERO,
+        };
         let holders = owners.map(holder).collect();
         let alone = !job.admitted.sloppy;
         Self {
@@ -222,7 +229,12 @@ impl ReadOp {
 
     pub(super) fn add_fallback(&mut self, node: NodeId) {
         debug_assert!(!self.has_asked(node), "an answer would count twice");
-        self.holders.push(Holder { node, is_fallback: true, reply: HolderReply::Unasked });
+        self.holders.push(Holder {
+            node,
+            is_fallback: true,
+            reply: HolderReply::Unasked,
+            complete: Hlc::ZERO,
+        });
     }
 
     /// Stops expecting an answer from silent owners, and from fallbacks that were asked up to this
@@ -235,6 +247,20 @@ impl ReadOp {
         if let Some(holder) = self.holders.iter_mut().find(|holder| holder.node == node) {
             holder.reply = reply;
         }
+    }
+
+    /// Records how far a holder is complete.
+    pub(super) fn note_complete(&mut self, node: NodeId, complete: Hlc) {
+        if let Some(holder) = self.holders.iter_mut().find(|holder| holder.node == node) {
+            holder.complete = complete;
+        }
+    }
+
+    /// The time up to which the joined copies include every write of the key.
+    pub(super) fn complete(&self) -> Hlc {
+        let joined =
+            self.holders.iter().filter(|holder| holder.reply.state() != CopyState::Unknown);
+        joined.map(|holder| holder.complete).max().unwrap_or(Hlc::ZERO)
     }
 
     /// Records that a replica is being asked, and returns the request to send.

@@ -336,7 +336,9 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         match origin {
-            Origin::Step(part) => self.updates.note(part, Event::Read(object.cloned())),
+            Origin::Step(part) => {
+                self.updates.note(part, Event::Read(object.cloned(), part.complete))
+            }
             Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
             Origin::Readers(readers) => {
                 self.sharing.answered(readers.len());

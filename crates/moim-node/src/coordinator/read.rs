@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::object::{Object, Version};
 use moim_core::quorum::Level;
 use smallvec::SmallVec;
@@ -165,7 +166,7 @@ impl Coordinator {
         &mut self,
         from: NodeId,
         id: OpId,
-        (result, from_disk): (ReadResult, bool),
+        (result, from_disk, complete): (ReadResult, bool, Hlc),
         turn: &mut Turn,
     ) {
         match self.operations.get_mut(id) {
@@ -174,6 +175,9 @@ impl Coordinator {
                     return;
                 };
                 read.from_disk |= from_disk;
+                if complete > Hlc::ZERO && turn.is_plausible(complete) {
+                    read.note_complete(from, complete);
+                }
                 let took_ms = turn.now.mono_ms.saturating_sub(asked_ms);
                 self.hedging.observe(from, turn.now.mono_ms, took_ms);
                 match reply_of(result) {
@@ -319,6 +323,9 @@ impl Coordinator {
     fn read_done(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Read(mut read)) = self.operations.remove(id) else { return };
         let next = read.next.take();
+        if let Origin::Step(part) = read.job.origin {
+            read.job.origin = Origin::Step(part.with_complete(read.complete()));
+        }
         self.answer_read(read, turn);
         self.read_ended(id, next, turn);
     }

@@ -8,12 +8,14 @@
 //! |---|---|
 //! | `comparisons` | when each peer was last found equal |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
+//! | `inherited` | the completeness of the owners that filled a partition |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
 //! | `rejoin` | the check at startup for an outdated disk |
 
 mod comparisons;
 mod full_disks;
+mod inherited;
 mod progress;
 mod refill;
 mod rejoin;
@@ -26,6 +28,7 @@ use moim_core::clock::Hlc;
 use moim_core::ring::Partition;
 
 pub(crate) use comparisons::Comparisons;
+use inherited::Inherited;
 pub(crate) use progress::{Progress, Track};
 pub(crate) use refill::Refill;
 pub(crate) use rejoin::RejoinCheck;
@@ -38,6 +41,7 @@ use crate::placement::Placement;
 pub(crate) struct Copies {
     pub(crate) comparisons: Comparisons,
     pub(crate) progress: BTreeMap<Partition, Progress>,
+    pub(crate) inherited: Inherited,
     /// The partitions that are missing after a disk was lost, or `None` if there are none.
     pub(crate) refill: Option<Refill>,
     /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
@@ -78,6 +82,7 @@ impl Copies {
     /// Updates the refill state after ownership has changed.
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
         self.moving = Refill::of_move(placement);
+        self.inherited.keep(|partition| placement.is_owner_of_any(partition));
         if let Some(refill) = &mut self.refill {
             let owned: BTreeSet<_> =
                 placement.owned().filter(|&at| placement.has_co_owner(at)).collect();
@@ -92,6 +97,27 @@ impl Copies {
     /// Returns the time up to which this node has all writes of a partition.
     pub(crate) fn complete_until(&self, partition: Partition) -> Hlc {
         self.progress.get(&partition).map_or(Hlc::ZERO, |progress| progress.complete)
+    }
+
+    /// Whether this node still has to receive the data of a partition, after a lost disk or in a ring change.
+    fn awaits(&self, partition: Partition) -> bool {
+        self.lacks(partition) || self.moving.as_ref().is_some_and(|it| it.receives(partition))
+    }
+
+    /// Records how far an owner that is filling a partition of this node is complete.
+    pub(crate) fn note_source(&mut self, partition: Partition, complete: Hlc) {
+        if self.awaits(partition) {
+            self.inherited.note(partition, complete);
+        }
+    }
+
+    /// Like [`Self::complete_until`], but includes the completeness of the owners that filled the partition. New writes
+    /// may rely on it. Incoming versions are not rejected because of it, since it is not persisted.
+    pub(crate) fn seen_until(&self, partition: Partition) -> Hlc {
+        if self.awaits(partition) {
+            return Hlc::ZERO;
+        }
+        self.complete_until(partition).max(self.inherited.of(partition))
     }
 
     /// Returns the time up to which replaced versions in a partition cannot come back (see `stability`).
@@ -125,6 +151,7 @@ impl Copies {
     /// copy.
     pub(crate) fn begin_anew(&mut self, placement: &Placement) -> bool {
         (self.comparisons, self.progress) = (Comparisons::default(), BTreeMap::new());
+        self.inherited = Inherited::default();
         self.begin_refill(placement)
     }
 }

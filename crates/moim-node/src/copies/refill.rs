@@ -86,7 +86,12 @@ impl Refill {
 
     /// Whether a partition is moving to this node in a change that will free space here.
     pub(crate) fn is_rescue(&self, partition: Partition) -> bool {
-        self.is_shedding && self.lacks(partition) && !self.is_held(partition)
+        self.is_shedding && self.receives(partition)
+    }
+
+    /// Whether a partition is new to this node and has not arrived yet.
+    pub(super) fn receives(&self, partition: Partition) -> bool {
+        self.lacks(partition) && !self.is_held(partition)
     }
 
     /// Marks moving partitions as finished if this node already owns them and `may_skip` returns true.

@@ -153,8 +153,8 @@ impl Node {
                 let asker = turn.asker(from, op, budget_ms);
                 self.on_read(asker, (namespace, &key), (want, is_use));
             }
-            Message::ReadReply { op, result, from_disk } => {
-                self.coordinator.on_read_reply(from, op, (result, from_disk), turn);
+            Message::ReadReply { op, result, from_disk, complete } => {
+                self.coordinator.on_read_reply(from, op, (result, from_disk, complete), turn);
             }
             Message::Forward { op, request, pair_bytes_max, .. } => {
                 self.coordinator.on_forward((from, op), *request, pair_bytes_max, turn);

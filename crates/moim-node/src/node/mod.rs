@@ -83,7 +83,7 @@ impl Node {
         let former = boot.former_record()?;
         let mut node = Self {
             coordinator: Coordinator::new(seed),
-            replica: Replica::new(seed, boot.run, none_left),
+            replica: Replica::new(seed, none_left),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             ring_change: RingChange::new(votes),

@@ -435,6 +435,11 @@ impl Placement {
         self.tables.iter().any(gains)
     }
 
+    /// Whether this node owns the partition in any namespace.
+    pub(crate) fn is_owner_of_any(&self, partition: Partition) -> bool {
+        self.is_owner_in_any(self.own, partition)
+    }
+
     /// The partitions that this node owns in any namespace.
     pub(crate) fn owned(&self) -> impl Iterator<Item = Partition> {
         let all = self.ring().into_iter().flat_map(|ring| ring.partitions().all());

@@ -121,7 +121,7 @@ impl Replica {
                 assert!(is_dead, "a live value was about to be forgotten");
                 turn.stats.forgotten += 1;
                 if matches!(stored.header, Header::Siblings(_)) {
-                    self.epochs.forget(&target.data_key);
+                    turn.epochs.forget(&target.data_key);
                 }
                 turn.store.remove(&target.data_key);
             }
@@ -155,7 +155,7 @@ impl Replica {
             turn.stats.clocks_above_max += 1;
         }
         if gone > 0 {
-            self.epochs.forget(&target.data_key);
+            turn.epochs.forget(&target.data_key);
             *stored = StoredObject::new(Object::Siblings(small));
         }
     }

@@ -113,6 +113,7 @@ impl Replica {
         let namespace = group.namespace;
         // A copy, so that a small value in the cache does not keep the whole message in memory.
         let object = if asker.node == turn.own() { object } else { object.to_vec().into() };
+        let purpose = if group.uses_margin { Purpose::WriteBack } else { Purpose::Ordinary };
         let (target, incoming) = match group.fallback_for {
             Some(owner) => {
                 let request = HintRequest { namespace, key, owner, object };
@@ -124,11 +125,11 @@ impl Replica {
                 Asker { until_mono_ms: u64::MAX, ..asker },
                 (namespace, &key),
                 object,
-                Purpose::Ordinary,
+                purpose,
                 turn,
             )
             .map_err(WriteResult::Refused)?,
-            None => Self::admit(asker, (namespace, &key), object, Purpose::Ordinary, turn)
+            None => Self::admit(asker, (namespace, &key), object, purpose, turn)
                 .map_err(WriteResult::Refused)?,
         };
         Ok((op, target, incoming))

@@ -64,13 +64,13 @@ impl Replica {
     /// Returns the copy unless it is left over. A leftover copy counts as missing, and the next
     /// write replaces it.
     pub(super) fn unless_left_over<T>(
-        &mut self,
+        &self,
         copy: Option<T>,
         key: &Bytes,
-        turn: &Turn,
+        turn: &mut Turn,
     ) -> Option<T> {
         if copy.is_some() && self.is_left_over(key, turn) {
-            self.epochs.forget(key);
+            turn.epochs.forget(key);
             return None;
         }
         copy
@@ -130,7 +130,7 @@ impl Replica {
             keyspace::place_of(key).is_some_and(|(place, ..)| places.contains(&place))
         });
         for place in &places {
-            self.epochs.forget_partition(place.partition);
+            turn.epochs.forget_partition(place.partition);
         }
         turn.store.drop_places(places);
     }

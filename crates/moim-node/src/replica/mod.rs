@@ -11,7 +11,6 @@
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
 //! | `sibling` | creating a new version of a `siblings` object |
-//! | `epochs` | the epochs under which dots are issued |
 //! | `recent` | recently accepted versions, and the ones that they replaced |
 //! | `loads` | work that is waiting for a disk read |
 //! | `listing` | listing keys and counting values |
@@ -19,7 +18,6 @@
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 
-mod epochs;
 mod forget;
 mod group;
 mod handoff;
@@ -51,7 +49,6 @@ use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
 use crate::turn::{NOTHING, NewSibling, Purpose};
-use epochs::Epochs;
 use group::Groups;
 use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
 use leftovers::Leftovers;
@@ -66,7 +63,6 @@ pub(crate) struct Replica {
     loads: Loads,
     groups: Groups,
     recent: RecentVersions,
-    epochs: Epochs,
     hints: Ledger,
     write_retries: WriteRetries,
     leftovers: Leftovers,
@@ -161,14 +157,12 @@ impl Work {
 }
 
 impl Replica {
-    /// Creates a replica that issues dots in the epochs of `run`. `none_left` is the last record
-    /// version for which no leftover data remained.
-    pub(crate) fn new(seed: u64, run: u64, none_left: u64) -> Self {
+    /// Creates a replica. `none_left` is the last record version for which no leftover data remained.
+    pub(crate) fn new(seed: u64, none_left: u64) -> Self {
         Self {
             loads: Loads::new(seed),
             groups: Groups::default(),
             recent: RecentVersions::default(),
-            epochs: Epochs::new(run),
             hints: Ledger::new(),
             write_retries: WriteRetries::default(),
             leftovers: Leftovers::stored(none_left),
@@ -347,7 +341,7 @@ impl Replica {
             }
             Ok(target) if want == ReadPart::Idle => {
                 let seconds = turn.store.unread_s(&target.data_key, turn.uptime_ms());
-                Self::reply_read(asker, ReadResult::Idle { seconds }, (false, NOTHING), turn);
+                Self::reply_read(asker, ReadResult::Idle { seconds }, turn);
             }
             Ok(target) => {
                 self.work(Work::Read { asker, target, want, is_use, from_disk: false }, turn);
@@ -479,11 +473,14 @@ impl Replica {
                 if is_use {
                     turn.store.note_read(&target.data_key, turn.uptime_ms());
                 }
-                Self::reply_read(
-                    asker,
+                let (result, complete) = (
                     ReadResult::Digest(held.map(Header::digest)),
-                    (from_disk, batch),
-                    turn,
+                    Self::seen_until(&target, held, turn),
+                );
+                turn.send(
+                    asker.node,
+                    batch,
+                    Message::ReadReply { op: asker.op, result, from_disk, complete },
                 );
             }
             Work::Confirm { asker, digest, .. } if held.map(Header::digest) == Some(digest) => {
@@ -555,8 +552,13 @@ impl Replica {
                 if is_use {
                     turn.store.note_read(&target.data_key, turn.uptime_ms());
                 }
+                let complete = Self::seen_until(&target, held, turn);
                 let result = ReadResult::Object(stored.map(|stored| stored.encoded));
-                Self::reply_read(asker, result, (from_disk, batch), turn);
+                turn.send(
+                    asker.node,
+                    batch,
+                    Message::ReadReply { op: asker.op, result, from_disk, complete },
+                );
             }
             Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, turn),
@@ -565,13 +567,11 @@ impl Replica {
         }
     }
 
-    fn reply_read(
-        asker: Asker,
-        result: ReadResult,
-        (from_disk, reveals): (bool, BatchId),
-        turn: &mut Turn,
-    ) {
-        turn.send(asker.node, reveals, Message::ReadReply { op: asker.op, result, from_disk });
+    /// Sends a reply that says nothing about the copy.
+    fn reply_read(asker: Asker, result: ReadResult, turn: &mut Turn) {
+        let reply =
+            Message::ReadReply { op: asker.op, result, from_disk: false, complete: Hlc::ZERO };
+        turn.send(asker.node, NOTHING, reply);
     }
 
     /// Decodes an incoming object and checks that it may be joined.
@@ -685,6 +685,6 @@ impl Replica {
     }
 
     fn refuse_read(asker: Asker, why: ReplicaError, turn: &mut Turn) {
-        Self::reply_read(asker, ReadResult::Refused(why), (false, NOTHING), turn);
+        Self::reply_read(asker, ReadResult::Refused(why), turn);
     }
 }

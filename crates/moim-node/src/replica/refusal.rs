@@ -9,6 +9,7 @@ use moim_core::object::{Header, Object};
 
 use super::Replica;
 use crate::api::ReplicaError;
+use crate::membership::FeatureLevel;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -75,6 +76,22 @@ impl Replica {
                 }
             }
             _ => Admission::Join,
+        }
+    }
+
+    /// The time up to which a copy includes every write of its key. A step that finds no live value
+    /// must rank its write above all deletions that were forgotten, and learns their limit from
+    /// this. The reply for a live string leaves it out, because the string's own rank suffices.
+    pub(super) fn seen_until(target: &Target, held: Option<&Header>, turn: &Turn) -> Hlc {
+        let is_needed = match held {
+            Some(Header::Lww(version)) => !version.is_live(turn.now.wall_ms),
+            Some(Header::Siblings(_)) => false,
+            None => true,
+        };
+        if is_needed && turn.feature_level() >= FeatureLevel::STEPS && turn.placement.owns(target) {
+            turn.copies.seen_until(target.partition)
+        } else {
+            Hlc::ZERO
         }
     }
 

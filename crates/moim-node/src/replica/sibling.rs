@@ -126,9 +126,9 @@ impl Replica {
     ) -> (Siblings, VersionVector) {
         turn.clock.observe(siblings.written());
         let written = turn.stamp();
-        let forgotten = self.epochs.last_forgotten(&admitted.target.data_key);
+        let forgotten = turn.epochs.last_forgotten(&admitted.target.data_key);
         let node = turn.own();
-        let dot = siblings.next_dot(node, forgotten, &seen, || self.epochs.begin());
+        let dot = siblings.next_dot(node, forgotten, &seen, || turn.epochs.begin());
         debug_assert_eq!(dot.actor.epoch.run, turn.run, "the dot continues an earlier run");
         match new.content {
             Content::Value(_) => {

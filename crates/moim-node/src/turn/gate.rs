@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use crate::api::{BatchId, Effect, ReplicaError};
 use crate::message::{Message, ReadResult, WriteResult};
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 
 use super::{Task, Turn};
 use crate::membership::Record;
@@ -229,7 +230,7 @@ fn refusal(message: &Message) -> Option<Message> {
         }
         Message::ReadReply { op, .. } => {
             let result = ReadResult::Refused(ReplicaError::Overloaded);
-            Some(Message::ReadReply { op, result, from_disk: false })
+            Some(Message::ReadReply { op, result, from_disk: false, complete: Hlc::ZERO })
         }
         _ => None,
     }

@@ -43,6 +43,7 @@ use crate::api::{BatchId, DiskRoom, Effect, Failure, NotReady, Now, ReadId, Repl
 use crate::boot::{Boot, BootError};
 use crate::copies::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
+use crate::epochs::Epochs;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
 use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
@@ -87,6 +88,7 @@ pub(crate) struct Turn {
 
     pub(crate) store: Store,
     pub(crate) copies: Copies,
+    pub(crate) epochs: Epochs,
     pub(crate) disk_room: DiskRoom,
     full_disks: FullDisks,
     /// Why the node has halted, if it has.
@@ -153,6 +155,7 @@ impl Turn {
             store: Store::new(boot.seed, &boot.options, stored_batch)
                 .with_trees(boot.stored_trees.into_trees()),
             gate: Gate::new(speaks_early(&boot.options), stored_batch),
+            epochs: Epochs::new(boot.run),
             timers: Timers::default(),
             rate_limiter: RateLimiter::new(now.mono_ms, &boot.options),
             heat: Heat::default(),

@@ -20,7 +20,7 @@ pub(super) fn put_terms(out: &mut Vec<u8>, terms: &Terms) {
     out.put_u64(terms.since.as_u64());
     out.put_u64(terms.theirs.as_u64());
     out.put_u64(terms.horizon_ms);
-    let flags = [terms.filled, terms.namespace.is_some(), terms.no_room];
+    let flags = [terms.filled, terms.namespace.is_some(), terms.no_room, terms.inherits];
     out.put_u8((0..).zip(flags).map(|(bit, flag)| u8::from(flag) << bit).sum());
     out.put_u32(terms.namespace.map_or(0, |namespace| namespace.0));
 }
@@ -33,8 +33,8 @@ pub(super) fn terms(reader: &mut Reader) -> Result<Terms, DecodeError> {
     let flags = reader.u8("terms")?;
     let namespace = NamespaceId(reader.u32("namespace")?);
     let namespace = (flags & 2 != 0).then_some(namespace);
-    let (filled, no_room) = (flags & 1 != 0, flags & 4 != 0);
-    Ok(Terms { ring, since, theirs, horizon_ms, namespace, filled, no_room })
+    let (filled, no_room, inherits) = (flags & 1 != 0, flags & 4 != 0, flags & 8 != 0);
+    Ok(Terms { ring, since, theirs, horizon_ms, namespace, filled, no_room, inherits })
 }
 
 pub(super) fn put_ask(out: &mut Vec<u8>, ask: &ExchangeQuestion) {
@@ -138,9 +138,10 @@ pub(super) fn ask(mut reader: Reader) -> Result<ExchangeQuestion, DecodeError> {
 
 pub(super) fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
     match answer {
-        Answer::Spans(differ, filled) => {
+        Answer::Spans(differ, filled, complete) => {
             put_list(out, 1, differ, |out, &at| out.put_u16(at));
             out.put_u8(u8::from(*filled));
+            complete.iter().for_each(|until| out.put_u64(until.as_u64()));
         }
         Answer::Slices(slices) => put_list(out, 2, slices, |out, own| {
             put_slice(out, own.namespace, own.slice);
@@ -186,7 +187,10 @@ pub(super) fn answer(reader: &mut Reader) -> Result<Answer, DecodeError> {
     Ok(match reader.u8("answer")? {
         1 => {
             let differ = list(reader, |reader| reader.u16("span"))?;
-            Answer::Spans(differ, reader.u8("filled")? != 0)
+            let filled = reader.u8("filled")? != 0;
+            let times = 0..(reader.remaining() / size_of::<u64>()).min(LIST_MAX);
+            let complete = times.map(|_| reader.u64("complete time").map(Hlc::from_u64));
+            Answer::Spans(differ, filled, complete.collect::<Result<_, _>>()?)
         }
         2 => Answer::Slices(list(reader, |reader| {
             let (namespace, slice) = slice_of(reader)?;

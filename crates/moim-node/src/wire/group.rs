@@ -10,7 +10,7 @@ use crate::message::{GroupedWrite, OpId, WriteGroup, WriteResult};
 pub(super) fn put(out: &mut Vec<u8>, group: &WriteGroup) {
     out.put_u32(group.namespace.0);
     out.put_u32(group.budget_ms);
-    out.put_u8(u8::from(group.fallback_for.is_some()));
+    out.put_u8(u8::from(group.fallback_for.is_some()) | u8::from(group.uses_margin) << 1);
     out.put_u64(group.fallback_for.map_or(0, |owner| owner.0));
     out.put_varint(group.writes.len() as u64);
     for write in &group.writes {
@@ -22,14 +22,15 @@ pub(super) fn put(out: &mut Vec<u8>, group: &WriteGroup) {
 
 pub(super) fn take(reader: &mut Reader) -> Result<WriteGroup, DecodeError> {
     let (namespace, budget_ms) = (NamespaceId(reader.u32("namespace")?), reader.u32("budget")?);
-    let is_fallback = reader.u8("fallback")? != 0;
+    let flags = reader.u8("flags")?;
+    let (is_fallback, uses_margin) = (flags & 1 != 0, flags & 2 != 0);
     let fallback_for = is_fallback.then_some(NodeId(reader.u64("owner")?));
     let mut writes = Vec::new();
     for _ in 0..reader.count("number of writes", reader.remaining())? {
         let (op, key) = (OpId(reader.u64("operation")?), reader.slice("key")?);
         writes.push(GroupedWrite { op, key, object: reader.slice("object")? });
     }
-    Ok(WriteGroup { namespace, fallback_for, writes, budget_ms })
+    Ok(WriteGroup { namespace, fallback_for, uses_margin, writes, budget_ms })
 }
 
 pub(super) fn put_results(out: &mut Vec<u8>, results: &[(OpId, WriteResult)]) {

@@ -44,9 +44,9 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             put_target(out, *namespace, key, *budget_ms);
             put_want(out, *want, *is_use);
         }
-        Message::ReadReply { op, result, from_disk } => {
+        Message::ReadReply { op, result, from_disk, complete } => {
             put_head(out, kind::READ_REPLY, *op);
-            put_read_result(out, result, *from_disk);
+            put_read_result(out, result, *from_disk, *complete);
         }
         Message::Forward { .. } | Message::ForwardReply { .. } => put_forward(out, message),
         Message::Keys { .. }
@@ -297,10 +297,7 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
             let is_use = reader.remaining() == 0 || reader.u8("no use")? == 0;
             Ok(Message::Read { op, namespace, key, want, is_use, budget_ms })
         }
-        kind::READ_REPLY => {
-            let (result, from_disk) = read_result(reader)?;
-            Ok(Message::ReadReply { op, result, from_disk })
-        }
+        kind::READ_REPLY => read_reply(op, reader),
         kind::FORWARD => {
             let budget_ms = reader.u32("budget")?;
             let request = Box::new(request::take(&mut reader)?);
@@ -398,34 +395,45 @@ pub(super) fn write_result(reader: &mut Reader) -> Result<WriteResult, DecodeErr
 /// The flag in the first byte of a read result that says that the replica had to read its disk.
 const FROM_DISK: u8 = 0x80;
 
-fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool) {
+/// The flag in the first byte of a read result that says that the replica's completeness follows.
+const HAS_COMPLETE: u8 = 0x40;
+
+fn put_read_result(out: &mut Vec<u8>, result: &ReadResult, from_disk: bool, complete: Hlc) {
     let disk = if from_disk { FROM_DISK } else { 0 };
+    let mut put_first = |tag: u8| {
+        if complete == Hlc::ZERO {
+            out.put_u8(disk | tag);
+        } else {
+            out.put_u8(disk | HAS_COMPLETE | tag);
+            out.put_u64(complete.as_u64());
+        }
+    };
     match result {
-        ReadResult::Object(None) => out.put_u8(disk),
+        ReadResult::Object(None) => put_first(0),
         ReadResult::Object(Some(object)) => {
-            out.put_u8(disk | 1);
+            put_first(1);
             out.put_slice(object);
         }
-        ReadResult::Digest(None) => out.put_u8(disk | 2),
+        ReadResult::Digest(None) => put_first(2),
         ReadResult::Digest(Some(digest)) => {
-            out.put_u8(disk | 3);
+            put_first(3);
             out.put_u128(*digest);
         }
         ReadResult::Idle { seconds } => {
-            out.put_u8(disk | 5);
+            put_first(5);
             out.put_u32(*seconds);
         }
         ReadResult::Refused(why) => {
-            out.put_u8(disk | 4);
+            put_first(4);
             outcome::put_why(out, why);
         }
     }
 }
 
-/// Decodes a read result, and whether the replica had to read its disk.
-fn read_result(mut reader: Reader) -> Result<(ReadResult, bool), DecodeError> {
+fn read_reply(op: OpId, mut reader: Reader) -> Result<Message, DecodeError> {
     let first = reader.u8("read result")?;
-    let result = match first & !FROM_DISK {
+    let complete = if first & HAS_COMPLETE == 0 { 0 } else { reader.u64("complete time")? };
+    let result = match first & !(FROM_DISK | HAS_COMPLETE) {
         0 => ReadResult::Object(None),
         1 => ReadResult::Object(Some(reader.rest())),
         2 => ReadResult::Digest(None),
@@ -434,7 +442,8 @@ fn read_result(mut reader: Reader) -> Result<(ReadResult, bool), DecodeError> {
         5 => ReadResult::Idle { seconds: reader.u32("idle time")? },
         _ => return Err(DecodeError::Invalid("read result")),
     };
-    Ok((result, first & FROM_DISK != 0))
+    let (from_disk, complete) = (first & FROM_DISK != 0, Hlc::from_u64(complete));
+    Ok(Message::ReadReply { op, result, from_disk, complete })
 }
 
 fn put_exchange_result(out: &mut Vec<u8>, result: &Result<Answer, ReplicaError>) {

@@ -70,7 +70,7 @@ pub const SHARED_BYTES_MIN: usize = 1 << 10;
 const PASSING_REPLY_BYTES_MAX: usize = 48;
 
 const _: () =
-    assert!(PASSING_REPLY_BYTES_MAX > 1 + 8 + 1 + 16, "a digest reply must count as small");
+    assert!(PASSING_REPLY_BYTES_MAX > 1 + 8 + 1 + 8 + 16, "a digest reply must count as small");
 
 /// The maximum number of keys in a page from a peer.
 const PAGE_KEYS_MAX: usize = 1 << 17;
@@ -190,7 +190,7 @@ pub fn plain_answer(said: &[u8]) -> Option<Message> {
         (kind::READ_REPLY, [3, digest @ ..]) => {
             let digest = u128::from_be_bytes(digest.try_into().ok()?);
             let result = ReadResult::Digest(Some(digest));
-            Some(Message::ReadReply { op, result, from_disk: false })
+            Some(Message::ReadReply { op, result, from_disk: false, complete: Hlc::ZERO })
         }
         _ => None,
     };

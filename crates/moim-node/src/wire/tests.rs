@@ -170,6 +170,7 @@ fn write_group(op: OpId, fallback_for: Option<NodeId>) -> Message {
     Message::WriteGroup(Box::new(WriteGroup {
         namespace: NamespaceId(3),
         fallback_for,
+        uses_margin: fallback_for.is_none(),
         writes,
         budget_ms: 1,
     }))
@@ -325,20 +326,24 @@ fn reads(op: OpId, namespace: NamespaceId, key: &Bytes, object: Bytes) -> Vec<Me
         is_use,
         budget_ms: 2,
     };
+    let reply = |result, from_disk, complete_ms| Message::ReadReply {
+        op,
+        result,
+        from_disk,
+        complete: Hlc::from_millis(complete_ms),
+    };
     vec![
         read(ReadPart::Object, true),
         read(ReadPart::Digest, true),
         read(ReadPart::Hinted, true),
-        Message::ReadReply { op, result: ReadResult::Idle { seconds: 3 }, from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Object(None), from_disk: false },
-        Message::ReadReply { op, result: ReadResult::Object(Some(object)), from_disk: true },
-        Message::ReadReply { op, result: ReadResult::Digest(None), from_disk: true },
-        Message::ReadReply { op, result: ReadResult::Digest(Some(u128::MAX)), from_disk: false },
-        Message::ReadReply {
-            op,
-            result: ReadResult::Refused(ReplicaError::NotReady),
-            from_disk: true,
-        },
+        reply(ReadResult::Idle { seconds: 3 }, false, 0),
+        reply(ReadResult::Object(None), false, 9),
+        reply(ReadResult::Object(Some(object.clone())), true, 0),
+        reply(ReadResult::Object(Some(object)), false, 9),
+        reply(ReadResult::Digest(None), true, 9),
+        reply(ReadResult::Digest(Some(u128::MAX)), false, 0),
+        reply(ReadResult::Digest(Some(u128::MAX)), false, 9),
+        reply(ReadResult::Refused(ReplicaError::NotReady), true, 0),
     ]
 }
 
@@ -434,6 +439,7 @@ fn exchanges() -> Vec<Message> {
         namespace: Some(namespace),
         filled: true,
         no_room: true,
+        inherits: true,
     };
     let groups = [7; GROUPS];
     let key = Bytes::from_static(b"key");
@@ -461,7 +467,8 @@ fn exchanges() -> Vec<Message> {
         ExchangeQuestion::Begin,
     ];
     let answers = [
-        Ok(Answer::Spans(vec![0, 300], false)),
+        Ok(Answer::Spans(vec![0, 300], false, Vec::new())),
+        Ok(Answer::Spans(vec![1], true, vec![Hlc::from_millis(9), Hlc::ZERO])),
         Ok(Answer::Slices(vec![SliceGroups { namespace, slice, groups }])),
         Ok(Answer::Leaves(vec![(3, 0x8001)])),
         Ok(Answer::Entries {

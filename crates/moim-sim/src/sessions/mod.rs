@@ -109,6 +109,7 @@ pub fn tombstone_bytes() -> u64 {
         namespace: None,
         filled: true,
         no_room: false,
+        inherits: false,
     };
     let ask = ExchangeQuestion::Object { namespace: NamespaceId(0), key: key(100_000), object };
     let mut frame = Vec::new();

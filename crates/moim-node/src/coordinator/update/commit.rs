@@ -81,6 +81,11 @@ impl Step {
         self.part(key)?.held.as_ref()
     }
 
+    /// The time up to which the step has seen every write of a key.
+    fn complete(&self, key: &[u8]) -> Hlc {
+        self.part(key).map_or(Hlc::ZERO, |part| part.complete)
+    }
+
     /// The failure for a revision of a version that is stamped too far ahead. The revision would
     /// need a later stamp, and this node's clock must not follow that far.
     fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
@@ -100,7 +105,7 @@ impl Step {
     }
 
     fn job(&self, key: &[u8], runs_again: bool) -> Job {
-        let origin = Origin::Step(StepPart { queue: self.queue, at: 0, runs_again });
+        let origin = Origin::Step(StepPart::new(self.queue, 0, runs_again));
         Job {
             origin,
             admitted: AdmittedRequest { target: self.target_of(key), ..self.admitted.clone() },
@@ -154,7 +159,13 @@ impl Coordinator {
                 }
                 Conflict::Lww => {
                     let partition = job.admitted.target.partition;
-                    new.base = if edit.independent { None } else { base_of(partition, held, turn) };
+                    let complete = step.complete(&edit.key);
+                    turn.clock.observe(complete);
+                    new.base = if edit.independent {
+                        None
+                    } else {
+                        base_of(partition, held, complete, turn)
+                    };
                     if !edit.changed && turn.feature_level() >= FeatureLevel::STEPS {
                         new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
                     }
@@ -193,7 +204,12 @@ impl Coordinator {
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is
 /// above every forgotten deletion and below every write in progress. Release 1 cannot read
 /// revisions, so none is written until all members are upgraded.
-fn base_of(partition: Partition, held: Option<&Header>, turn: &Turn) -> Option<Stamp> {
+fn base_of(
+    partition: Partition,
+    held: Option<&Header>,
+    complete: Hlc,
+    turn: &Turn,
+) -> Option<Stamp> {
     if !turn.peers.speak_since(REVISIONS_SINCE)
         || turn.options.mutation == Some(Mutation::RevisionsAsWrites)
     {
@@ -205,7 +221,7 @@ fn base_of(partition: Partition, held: Option<&Header>, turn: &Turn) -> Option<S
         None => {
             let written = match turn.options.mutation {
                 Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
-                _ => turn.copies.complete_until(partition),
+                _ => turn.copies.complete_until(partition).max(complete),
             };
             // A removed owner may still hand over older values. A base below them would let them
             // replace this write.
@@ -232,7 +248,10 @@ mod tests {
         let partition = PartitionCount::DEFAULT.partition(5).expect("a partition");
         let (mut turn, complete) = (turn(), Hlc::from_millis(1_000));
         turn.copies.progress.insert(partition, Progress::complete_up_to(complete));
-        let base = base_of(partition, None, &turn);
+        let base = base_of(partition, None, Hlc::ZERO, &turn);
         assert_eq!(base, Some(Stamp { written: complete, dot: Dot::LAST }));
+        let of_another_owner = Hlc::from_millis(2_000);
+        let base = base_of(partition, None, of_another_owner, &turn);
+        assert_eq!(base, Some(Stamp { written: of_another_owner, dot: Dot::LAST }));
     }
 }

@@ -47,7 +47,11 @@ impl Outbox {
             self.messages.entry((group, node, fallback_for)).or_insert_with(|| {
                 let (namespace, writes) = (target.namespace, Vec::new());
                 let budget_ms = turn.budget_ms(op.admitted.deadline_mono_ms);
-                (BatchId::default(), WriteGroup { namespace, fallback_for, writes, budget_ms })
+                let uses_margin = op.uses_margin;
+                (
+                    BatchId::default(),
+                    WriteGroup { namespace, fallback_for, uses_margin, writes, budget_ms },
+                )
             });
         *reveals = op.reveals(turn).max(*reveals);
         message.writes.push(GroupedWrite {

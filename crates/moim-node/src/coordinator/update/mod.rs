@@ -37,6 +37,7 @@ pub(super) use handover::Handover;
 use std::collections::{BTreeMap, VecDeque};
 
 use moim_commands::program::ScriptEngine;
+use moim_core::clock::Hlc;
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 
@@ -74,6 +75,18 @@ pub(crate) struct StepPart {
     /// Whether the step runs again if this write is superseded. Otherwise the write gets a new
     /// timestamp.
     pub(super) runs_again: bool,
+    /// For a finished read, the time up to which its result includes every write of the key.
+    pub(super) complete: Hlc,
+}
+
+impl StepPart {
+    fn new(queue: QueueId, at: usize, runs_again: bool) -> Self {
+        Self { queue, at, runs_again, complete: Hlc::ZERO }
+    }
+
+    pub(super) fn with_complete(self, complete: Hlc) -> Self {
+        Self { complete, ..self }
+    }
 }
 
 /// An event that concerns a slot's queue or its current step.
@@ -81,8 +94,8 @@ pub(crate) struct StepPart {
 pub(super) enum Event {
     /// The queue may be able to continue.
     Wake,
-    /// A key has been read.
-    Read(Option<StoredObject>),
+    /// A key has been read. The object includes every write of the key up to the given time.
+    Read(Option<StoredObject>, Hlc),
     /// A write has ended, or a read has failed.
     Ended(Outcome),
     /// Another node's revision came first. Says whether a reader may have seen this step's write before that.

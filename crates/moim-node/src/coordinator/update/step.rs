@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
 use moim_commands::{Held, Keys, Refusal, Reply, Rules};
+use moim_core::clock::Hlc;
 use moim_core::object::Header;
 
 use super::commit::SingleWrite;
@@ -106,6 +107,8 @@ impl Waiter {
 pub(super) struct Part {
     target: Target,
     pub(super) held: Option<Header>,
+    /// The time up to which `held` includes every write of the key.
+    pub(super) complete: Hlc,
 }
 
 /// Why [`Coordinator::advance_step`] returned.
@@ -226,7 +229,7 @@ impl Step {
     fn want(&mut self, key: &Bytes) {
         if !self.positions.contains_key(key) && self.keys.allows(key) {
             self.positions.insert(key.clone(), self.parts.len());
-            self.parts.push(Part { target: self.target_of(key), held: None });
+            self.parts.push(Part { target: self.target_of(key), held: None, complete: Hlc::ZERO });
         }
     }
 
@@ -262,7 +265,10 @@ impl Step {
     pub(super) fn take_event(&mut self, at: usize, event: Event, turn: &Turn) {
         match event {
             Event::Wake => return,
-            Event::Read(stored) => self.load(at, stored, turn),
+            Event::Read(stored, complete) => {
+                self.parts[at].complete = complete;
+                self.load(at, stored, turn);
+            }
             Event::Ended(Outcome::Written { .. }) => {}
             Event::Ended(failed) => drop(self.failed.get_or_insert(failed)),
             Event::Outranked { may_be_read } => {
@@ -433,7 +439,7 @@ impl Coordinator {
         let end = step.parts.len().min(step.asked + STEP_KEYS);
         let first = std::mem::replace(&mut step.asked, end);
         for at in first..end {
-            let origin = Origin::Step(StepPart { queue: step.queue, at, runs_again: false });
+            let origin = Origin::Step(StepPart::new(step.queue, at, false));
             let target = step.parts[at].target.clone();
             step.awaited += 1;
             let admitted =

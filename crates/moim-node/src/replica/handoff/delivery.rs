@@ -159,7 +159,7 @@ impl Replica {
         self.forget_hint(key, turn);
         turn.stats.hints_delivered += 1;
         if !owners.contains(&turn.own()) {
-            self.epochs.forget(key);
+            turn.epochs.forget(key);
             turn.store.remove(key);
         }
     }

@@ -151,7 +151,8 @@ async fn visit(end: &End) -> TcpStream {
 /// A message of about this size.
 fn object(op: u64, bytes: usize) -> Message {
     let result = moim_node::message::ReadResult::Object(Some(vec![7; bytes].into()));
-    Message::ReadReply { op: moim_node::message::OpId(op), result, from_disk: true }
+    let complete = moim_core::clock::Hlc::ZERO;
+    Message::ReadReply { op: moim_node::message::OpId(op), result, from_disk: true, complete }
 }
 
 fn frame(message: &Message) -> Vec<u8> {
@@ -384,6 +385,7 @@ fn messages_arrive_in_order_and_whole_whatever_their_size() {
                     op,
                     result: moim_node::message::ReadResult::Object(Some(value)),
                     from_disk: true,
+                    ..
                 },
             ) => Some((op.0, value.len())),
             _ => None,
