@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 
+use crate::work::Work;
+use crate::{Contents, Expiry, KeyType, Keys, Kind, Reply};
+
 /// A value of any type. A collection has at least one element.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
@@ -18,6 +21,22 @@ pub enum Content {
 }
 
 impl Content {
+    /// The elements of a collection. Those of a sorted set are in the order of their scores.
+    pub fn of(contents: &Contents) -> Self {
+        let elements = contents.range(0..contents.len());
+        match contents.kind() {
+            Kind::List => Self::List(elements.map(|item| item.value().clone()).collect()),
+            Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
+            Kind::Hash => {
+                Self::Hash(elements.map(|it| (it.name().clone(), it.value().clone())).collect())
+            }
+            Kind::SortedSet => {
+                let members = contents.range_by_score(0..contents.len());
+                Self::SortedSet(members.map(|it| (it.name().clone(), it.score())).collect())
+            }
+        }
+    }
+
     /// The number of elements. A string counts as one.
     pub fn elements(&self) -> usize {
         match self {
@@ -41,4 +60,53 @@ impl Content {
             }
         }
     }
+}
+
+impl Keys {
+    /// The key's value, of any type.
+    pub fn content(&mut self, key: &[u8]) -> Result<Option<Content>, Reply> {
+        if self.kind(key)? == Some(KeyType::String) {
+            return Ok(self.string(key)?.map(Content::String));
+        }
+        let Some(contents) = self.collection(key)? else { return Ok(None) };
+        Work::Lookup.charge(self, contents.len())?;
+        Ok(Some(Content::of(&contents)))
+    }
+
+    /// Replaces the key's value, of whatever type. An expiry in the past deletes the key.
+    pub fn set_content(
+        &mut self,
+        key: &[u8],
+        content: Content,
+        expiry: Expiry,
+    ) -> Result<(), Reply> {
+        if !matches!(content, Content::String(_)) {
+            Work::Change.charge(self, content.elements())?;
+        }
+        let contents = match content {
+            Content::String(string) => return self.set(key, string, expiry),
+            Content::List(items) => {
+                filled(Kind::List, items, |list, item| list.insert_item(list.len(), item))
+            }
+            Content::Set(members) => filled(Kind::Set, members, Contents::put_member),
+            Content::Hash(fields) => {
+                filled(Kind::Hash, fields, |hash, (name, value)| hash.put_field(name, value, None))
+            }
+            // Adding zero turns a score of -0 into 0, as the commands of sorted sets do.
+            Content::SortedSet(members) => {
+                filled(Kind::SortedSet, members, |set, (name, score)| {
+                    set.put_score(name, score + 0.0, None)
+                })
+            }
+        };
+        self.store(key, contents, expiry)
+    }
+}
+
+fn filled<T, R>(kind: Kind, elements: Vec<T>, put: impl Fn(&mut Contents, T) -> R) -> Contents {
+    let mut contents = Contents::new(kind);
+    for element in elements {
+        put(&mut contents, element);
+    }
+    contents
 }

@@ -140,9 +140,9 @@ pub fn expire_if(
     expiry: Expiry,
     conditions: &[ExpiryCondition],
 ) -> Result<bool, Reply> {
-    let Some(value) = keys.value(key)? else { return Ok(false) };
+    let Some(held) = keys.expires_ms(key)? else { return Ok(false) };
     let or_infinite = |ms: u64| if ms == 0 { u64::MAX } else { ms };
-    let (held, new) = (value.expires_ms, keys.deadline(expiry));
+    let new = keys.deadline(expiry);
     let holds = |condition: &ExpiryCondition| match condition {
         ExpiryCondition::Always => true,
         ExpiryCondition::IfNone => held == 0,
@@ -153,8 +153,7 @@ pub fn expire_if(
     if (expiry == Expiry::Never && held == 0) || !conditions.iter().all(holds) {
         return Ok(false);
     }
-    keys.set(key, value.bytes, expiry)?;
-    Ok(true)
+    keys.set_expiry(key, expiry)
 }
 
 /// Parses `EXPIRE`, `PEXPIRE`, `EXPIREAT` or `PEXPIREAT`.

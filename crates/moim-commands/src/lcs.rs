@@ -5,7 +5,7 @@
 //! largest table that Redis accepts then takes 16 MiB, plus at most one byte for each row.
 
 use crate::table::{Command, Function};
-use crate::{Arguments, Keys, Reply, syntax_error};
+use crate::{Arguments, KeyType, Keys, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -137,6 +137,11 @@ fn find_matches(first: &[u8], second: &[u8]) -> Vec<Match> {
 }
 
 fn lcs(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
+    for at in [1, 2] {
+        if let Some(KeyType::Collection(_)) = keys.kind(arguments.get(at))? {
+            return Err(Reply::error("ERR The specified keys must contain string values"));
+        }
+    }
     let options = Options::parse(arguments)?;
     let first = keys.string(arguments.get(1))?.unwrap_or_default();
     let second = keys.string(arguments.get(2))?.unwrap_or_default();

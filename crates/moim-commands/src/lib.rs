@@ -9,8 +9,9 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
-//! | `range`, `random`, `scan`, `multi_pop` | the arguments and algorithms that commands on several kinds of collection share |
+//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists` | the commands, one file for each group |
+//! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
+//! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
@@ -19,16 +20,19 @@ mod bits;
 mod content;
 pub mod decimal;
 mod double;
+pub mod encoding;
 mod errors;
 pub mod expiry;
 mod flag;
 mod generic;
 pub mod glob;
+mod hashes;
 mod hyperloglog;
 mod key_places;
 mod keys;
 mod keyspace;
 mod lcs;
+mod lists;
 mod multi_pop;
 pub mod number;
 pub mod payload;
@@ -37,12 +41,14 @@ mod random;
 mod range;
 mod reply;
 mod scan;
+mod sets;
 pub mod strings;
 mod sum;
 pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tip;
+mod work;
 
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use crate::expiry::{self, Unit};
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
-use crate::{Arguments, Expiry, Keys, Reply, not_an_integer, number, syntax_error, wrong_arity};
+use crate::{
+    Arguments, Expiry, KeyType, Keys, Reply, not_an_integer, number, syntax_error, wrong_arity,
+};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -227,7 +229,10 @@ fn getex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn mget(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    let values = arguments.skip(1).map(|key| keys.string(key).map(Reply::value));
+    let values = arguments.skip(1).map(|key| match keys.kind(key)? {
+        Some(KeyType::String) => keys.string(key).map(Reply::value),
+        Some(KeyType::Collection(_)) | None => Ok(Reply::Null),
+    });
     Ok(Reply::Array(values.collect::<Result<_, _>>()?))
 }
 
@@ -271,6 +276,8 @@ pub fn patch(keys: &mut Keys, key: &[u8], offset: usize, patch: &[u8]) -> Result
 fn overwrite(keys: &mut Keys, key: &[u8], offset: usize, bytes: &[u8]) -> Result<usize, Reply> {
     let end = offset.saturating_add(bytes.len());
     if end as u64 > STRING_BYTES_MAX {
+        // Redis checks the type first.
+        keys.string(key)?;
         return Err(Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     keys.edit(key, end as u64, |value| {

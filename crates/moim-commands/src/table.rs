@@ -15,7 +15,7 @@ use crate::{
 pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
 
 /// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
-const GROUPS: [&[Command<Function>]; 8] = [
+const GROUPS: [&[Command<Function>]; 11] = [
     strings::COMMANDS,
     expiry::COMMANDS,
     generic::COMMANDS,
@@ -24,6 +24,9 @@ const GROUPS: [&[Command<Function>]; 8] = [
     bitfield::COMMANDS,
     hyperloglog::COMMANDS,
     lcs::COMMANDS,
+    crate::hashes::COMMANDS,
+    crate::sets::COMMANDS,
+    crate::lists::COMMANDS,
 ];
 
 /// The group of a command in `COMMAND DOCS`.

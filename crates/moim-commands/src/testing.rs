@@ -6,6 +6,10 @@ use crate::{Held, Keys, OwnedArguments, Refusal, Reply, Rules, table};
 /// The time of all tests, in Unix milliseconds.
 pub(crate) const NOW_MS: u64 = 1_000_000;
 
+/// The error for a key of another type.
+pub(crate) const WRONG_TYPE: &str =
+    "WRONGTYPE Operation against a key holding the wrong kind of value";
+
 /// A command from words that are separated by spaces.
 pub(crate) fn command(line: &str) -> OwnedArguments {
     OwnedArguments::gather(line.split(' ').map(str::as_bytes))

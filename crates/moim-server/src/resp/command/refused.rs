@@ -34,20 +34,7 @@ const TRACKING: &str =
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
-    (
-        &[
-            "blpop",
-            "brpop",
-            "brpoplpush",
-            "blmove",
-            "blmpop",
-            "bzpopmin",
-            "bzpopmax",
-            "bzmpop",
-            "waitaof",
-        ],
-        BLOCKING,
-    ),
+    (&["bzpopmin", "bzpopmax", "bzmpop", "waitaof"], BLOCKING),
     (
         &[
             "subscribe",

@@ -1,8 +1,10 @@
 //! Commands that work on a key of any type: deleting, renaming, copying, dumping and describing it.
 
+use crate::encoding::{self, Thresholds};
 use crate::payload::{self, DumpError};
 use crate::table::{Command, Function};
-use crate::{Arguments, Content, Expiry, Keys, Reply, number, syntax_error};
+use crate::work::Work;
+use crate::{Arguments, Expiry, KeyType, Keys, Reply, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -23,10 +25,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
 };
 
 /// Bytes that a replica stores beside key and value: the object's header and the prefix of the stored key.
-const OVERHEAD_BYTES: usize = 64;
-
-/// Redis stores a string up to this length together with its header.
-const EMBEDDED_BYTES_MAX: usize = 44;
+const OVERHEAD_BYTES: u64 = 64;
 
 /// The longest value that `RESTORE` unpacks. It is above every pair limit, so that the error can name that limit.
 const RESTORED_BYTES_MAX: usize = 17 << 20;
@@ -44,7 +43,7 @@ fn exists(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn kind(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(Reply::Simple(if keys.exists(arguments.get(1))? { "string" } else { "none" }.into()))
+    Ok(Reply::Simple(keys.kind(arguments.get(1))?.map_or("none", KeyType::name).into()))
 }
 
 fn rename(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -85,18 +84,16 @@ fn copy(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn copy_key(keys: &mut Keys, source: &[u8], target: &[u8], replace: bool) -> Result<bool, Reply> {
-    let Some(value) = keys.value(source)? else { return Ok(false) };
-    if !replace && keys.exists(target)? {
+    if keys.expires_ms(source)?.is_none() || (!replace && keys.exists(target)?) {
         return Ok(false);
     }
-    keys.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?;
-    Ok(true)
+    keys.copy(source, target)
 }
 
 fn dump(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    let Some(value) = keys.string(arguments.get(1))? else { return Ok(Reply::Null) };
-    keys.spend(3 * value.len() as u64)?;
-    Ok(Reply::Bulk(payload::encode(&Content::String(value))))
+    let Some(content) = keys.content(arguments.get(1))? else { return Ok(Reply::Null) };
+    keys.spend(3 * content.bytes() as u64)?;
+    Ok(Reply::Bulk(payload::encode(&content)))
 }
 
 /// `RESTORE key ttl dump [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two options tell Redis what to
@@ -136,10 +133,7 @@ fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     };
     let decoded = payload::decode(arguments.get(3), RESTORED_BYTES_MAX);
     keys.spend(decoded.work_ns)?;
-    let Content::String(value) = decoded.content.map_err(bad_dump)? else {
-        return Err(bad_dump(DumpError::Type));
-    };
-    keys.set(arguments.get(1), value, expiry)?;
+    keys.set_content(arguments.get(1), decoded.content.map_err(bad_dump)?, expiry)?;
     Ok(Reply::OK)
 }
 
@@ -147,24 +141,29 @@ fn bad_dump(error: DumpError) -> Reply {
     match error {
         DumpError::Checksum => Reply::error("ERR DUMP payload version or checksum are wrong"),
         DumpError::Content => Reply::error("ERR Bad data format"),
-        DumpError::Type => Reply::error("ERR Bad data format: only strings can be restored"),
+        DumpError::Type => Reply::error(
+            "ERR Bad data format: only strings, hashes, lists, sets and sorted sets can be restored",
+        ),
         DumpError::FieldExpiry => Reply::error(
             "ERR Bad data format: a field of the hash has an expiry, which Moim does not support. Remove it with \
              HPERSIST before DUMP",
         ),
         DumpError::TooLong => Reply::error(format!(
-            "ERR Bad data format: the value has more than {RESTORED_BYTES_MAX} bytes, the most that is taken"
+            "ERR Bad data format: the value unpacks to more than {RESTORED_BYTES_MAX} bytes, which exceeds every pair \
+             limit. Split it over several keys"
         )),
     }
 }
 
 fn encoding(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(match keys.string(arguments.get(2))? {
-        None => Reply::Null,
-        Some(value) if number::integer(&value).is_some() => Reply::word("int"),
-        Some(value) if value.len() <= EMBEDDED_BYTES_MAX => Reply::word("embstr"),
-        Some(_) => Reply::word("raw"),
-    })
+    let key = arguments.get(2);
+    if keys.kind(key)? == Some(KeyType::String) {
+        return Ok(Reply::word(encoding::of_string(&keys.string(key)?.unwrap_or_default())));
+    }
+    let Some(contents) = keys.collection(key)? else { return Ok(Reply::Null) };
+    let thresholds = Thresholds::default();
+    Work::Visit.charge(keys, contents.len().min(thresholds.hash_entries))?;
+    Ok(Reply::word(thresholds.encoding(&contents)))
 }
 
 fn refcount(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -191,40 +190,12 @@ fn memory_usage(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         }
     }
     let key = arguments.get(2);
-    let bytes = keys.string(key)?.map(|value| key.len() + value.len() + OVERHEAD_BYTES);
-    Ok(bytes.map_or(Reply::Null, Reply::count))
+    let bytes = match keys.kind(key)? {
+        Some(KeyType::String) => keys.string(key)?.map(|value| value.len() as u64),
+        Some(KeyType::Collection(_)) | None => keys.collection(key)?.map(|it| it.bytes()),
+    };
+    Ok(bytes.map_or(Reply::Null, |bytes| Reply::count(key.len() as u64 + bytes + OVERHEAD_BYTES)))
 }
 
 #[cfg(test)]
-mod tests {
-    use crate::testing::check;
-
-    #[test]
-    fn renames_and_copies_carry_the_expiry() {
-        check(&[
-            ("RENAME a a", "ERR no such key"),
-            ("PSETEX a 5000 1", "OK"),
-            ("RENAMENX a a", "0"),
-            ("COPY a b", "1"),
-            ("COPY a b", "0"),
-            ("RENAMENX a b", "0"),
-            ("RENAME a c", "OK"),
-            ("MGET a b c", "[nil, 1, 1]"),
-            ("PTTL c", "5000"),
-            ("DEL a b b c", "2"),
-        ]);
-    }
-
-    #[test]
-    fn restore_checks_its_options_as_redis_does() {
-        check(&[
-            ("RESTORE k 0 x IDLETIME -1", "ERR Invalid IDLETIME value, must be >= 0"),
-            ("RESTORE k 0 x FREQ 300", "ERR Invalid FREQ value, must be >= 0 and <= 255"),
-            ("RESTORE k 0 x IDLETIME 1 FREQ 1", "ERR syntax error"),
-            ("RESTORE k -1 x", "ERR Invalid TTL value, must be >= 0"),
-            ("RESTORE k 0 x", "ERR DUMP payload version or checksum are wrong"),
-            ("SET k v", "OK"),
-            ("RESTORE k -1 x", "BUSYKEY Target key name already exists."),
-        ]);
-    }
-}
+mod tests;

@@ -1,0 +1,145 @@
+//! Intersections, unions and differences of sets. A missing key counts as an empty set.
+//!
+//! Each operation holds its result and one operand at a time, and it checks the type of every key even if the result
+//! is already empty.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::{Answer, listed};
+use crate::multi_pop::NO_KEYS;
+use crate::work::{Work, charge_bytes};
+use crate::{Arguments, Expiry, Keys, Reply, Set, range, syntax_error};
+
+type Members = BTreeSet<Bytes>;
+
+fn operand(keys: &mut Keys, key: &[u8]) -> Result<Set, Reply> {
+    Work::Lookup.charge(keys, 1)?;
+    keys.members(key)
+}
+
+/// Charges for looking up each of these members in another set.
+fn charge<'a>(
+    keys: &mut Keys,
+    members: impl ExactSizeIterator<Item = &'a Bytes>,
+) -> Result<(), Reply> {
+    Work::Lookup.charge(keys, members.len())?;
+    // A lookup compares a member with several others, which may share a long prefix with it.
+    charge_bytes(keys, members.map(|member| 4 * member.len() as u64).sum())
+}
+
+fn members_of(keys: &mut Keys, set: &Set) -> Result<Members, Reply> {
+    charge(keys, set.iter())?;
+    Ok(set.iter().cloned().collect())
+}
+
+fn intersection<'a>(
+    keys: &mut Keys,
+    names: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<Members, Reply> {
+    let mut smallest: Option<Set> = None;
+    for name in names.clone() {
+        let set = operand(keys, name)?;
+        if smallest.as_ref().is_none_or(|smallest| set.len() < smallest.len()) {
+            smallest = Some(set);
+        }
+    }
+    let mut result = members_of(keys, &smallest.unwrap_or_default())?;
+    for name in names {
+        let set = operand(keys, name)?;
+        charge(keys, result.iter())?;
+        result.retain(|member| set.contains(member));
+    }
+    Ok(result)
+}
+
+fn union<'a>(keys: &mut Keys, names: impl Iterator<Item = &'a [u8]>) -> Result<Members, Reply> {
+    let mut result = Members::new();
+    for name in names {
+        let set = operand(keys, name)?;
+        charge(keys, set.iter())?;
+        result.extend(set.iter().cloned());
+    }
+    Ok(result)
+}
+
+fn difference<'a>(
+    keys: &mut Keys,
+    mut names: impl Iterator<Item = &'a [u8]>,
+) -> Result<Members, Reply> {
+    let first = operand(keys, names.next().unwrap_or_default())?;
+    let mut result = members_of(keys, &first)?;
+    for name in names {
+        let set = operand(keys, name)?;
+        if set.len() < result.len() {
+            charge(keys, set.iter())?;
+            for member in set.iter() {
+                result.remove(member);
+            }
+        } else {
+            charge(keys, result.iter())?;
+            result.retain(|member| !set.contains(member));
+        }
+    }
+    Ok(result)
+}
+
+fn reply(members: Members) -> Reply {
+    Reply::Set(listed(members))
+}
+
+/// Replaces the key, whatever its type. An empty result deletes it.
+fn store(keys: &mut Keys, key: &[u8], members: Members) -> Answer {
+    Work::Change.charge(keys, members.len())?;
+    let (count, mut set) = (members.len(), Set::default());
+    for member in members {
+        set.insert(member);
+    }
+    keys.store(key, set, Expiry::Default)?;
+    Ok(Reply::count(count))
+}
+
+pub(super) fn sinter(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    intersection(keys, arguments.skip(1)).map(reply)
+}
+
+pub(super) fn sunion(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    union(keys, arguments.skip(1)).map(reply)
+}
+
+pub(super) fn sdiff(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    difference(keys, arguments.skip(1)).map(reply)
+}
+
+pub(super) fn sinterstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let members = intersection(keys, arguments.skip(2))?;
+    store(keys, arguments.get(1), members)
+}
+
+pub(super) fn sunionstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let members = union(keys, arguments.skip(2))?;
+    store(keys, arguments.get(1), members)
+}
+
+pub(super) fn sdiffstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let members = difference(keys, arguments.skip(2))?;
+    store(keys, arguments.get(1), members)
+}
+
+/// `SINTERCARD numkeys key… [LIMIT limit]`. A limit of 0 means no limit.
+pub(super) fn sintercard(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let key_count = range::count(arguments, 1, 1, NO_KEYS)?;
+    if key_count > arguments.len() - 2 {
+        return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
+    }
+    let mut limit = 0;
+    for at in (2 + key_count..arguments.len()).step_by(2) {
+        if !arguments.is(at, "LIMIT") || at + 1 == arguments.len() {
+            return Err(syntax_error());
+        }
+        limit = range::count(arguments, at + 1, 0, "ERR LIMIT can't be negative")?;
+    }
+    let count = intersection(keys, arguments.skip(2).take(key_count))?.len();
+    Ok(Reply::count(if limit == 0 { count } else { count.min(limit) }))
+}

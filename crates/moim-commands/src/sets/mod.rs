@@ -1,0 +1,155 @@
+//! Set commands. The commands that combine several sets are in `algebra`.
+
+mod algebra;
+
+use bytes::Bytes;
+
+use crate::scan::{self, Scan};
+use crate::table::{Command, Function};
+use crate::work::Work;
+use crate::{Arguments, Keys, Reply, number, random, range, syntax_error};
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
+    "sadd" -3 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW insert]) Set "1.0.0" sadd, "Adds members to a set, and returns how many are new.";
+    "srem" -3 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Set "1.0.0" srem, "Removes members from a set.";
+    "spop" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) {VARIES} Set "1.0.0" spop, "Removes and returns random members of a set.";
+    "smove" 4 [WRITE FAST SINCE_STEPS] (1 2 1 [RW access delete] [RW insert]) Set "1.0.0" smove, "Moves a member to another set; atomic if both keys share a slot.";
+    "scard" 2 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" scard, "Counts the members of a set.";
+    "sismember" 3 [READONLY FAST SINCE_STEPS] (1 1 1 [RO]) Set "1.0.0" sismember, "Returns whether a set has a member.";
+    "smismember" -3 [READONLY FAST SINCE_STEPS] (1 1 1 [RO access]) Set "6.2.0" smismember, "Returns whether a set has each of several members.";
+    "smembers" 2 [READONLY SINCE_STEPS] (1 1 1 [RO access]) {ANY_ORDER} Set "1.0.0" smembers, "Returns all members of a set.";
+    "srandmember" -2 [READONLY SINCE_STEPS] (1 1 1 [RO access]) {VARIES} Set "1.0.0" srandmember, "Returns random members of a set.";
+    "sscan" -3 [READONLY SINCE_STEPS] (1 1 1 [RO access]) {VARIES} Set "2.8.0" sscan, "Lists the members of a set, a page at a time.";
+    "sinter" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sinter, "Returns the members that all sets have.";
+    "sintercard" -3 [READONLY MOVABLEKEYS SINCE_STEPS] (0 0 0 [RO access]) + Counted(1) Set "7.0.0" algebra::sintercard, "Counts the members that all sets have.";
+    "sinterstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [RW update] [RO access]) Set "1.0.0" algebra::sinterstore, "Stores the members that all sets have.";
+    "sunion" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sunion, "Returns the members that any of the sets has.";
+    "sunionstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sunionstore, "Stores the members that any of the sets has.";
+    "sdiff" -2 [READONLY SINCE_STEPS] (1 -1 1 [RO access]) {ANY_ORDER} Set "1.0.0" algebra::sdiff, "Returns the members that only the first set has.";
+    "sdiffstore" -3 [WRITE DENYOOM SINCE_STEPS] (1 -1 1 [OW update] [RO access]) Set "1.0.0" algebra::sdiffstore, "Stores the members that only the first set has.";
+};
+
+/// Redis keeps a set of up to this many integers as a sorted array.
+pub(crate) const INTSET_MEMBERS_MAX: usize = 512;
+
+type Answer = Result<Reply, Reply>;
+
+/// Members as the elements of a reply. A small set of integers is listed in numeric order, as Redis lists it.
+fn listed(members: impl IntoIterator<Item = Bytes>) -> Vec<Reply> {
+    let mut members = Vec::from_iter(members);
+    if members.len() <= INTSET_MEMBERS_MAX && members.iter().all(|it| number::integer(it).is_some())
+    {
+        members.sort_by_cached_key(|member| number::integer(member));
+    }
+    members.into_iter().map(Reply::Bulk).collect()
+}
+
+fn sadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let key = arguments.get(1);
+    let mut set = keys.members(key)?;
+    Work::Change.charge(keys, arguments.len() - 2)?;
+    let added = (2..arguments.len()).filter(|at| set.insert(arguments.bytes(*at))).count();
+    keys.save(key, set)?;
+    Ok(Reply::count(added))
+}
+
+fn srem(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let key = arguments.get(1);
+    let mut set = keys.members(key)?;
+    Work::Change.charge(keys, arguments.len() - 2)?;
+    let removed = arguments.skip(2).filter(|member| set.remove(member)).count();
+    keys.save(key, set)?;
+    Ok(Reply::count(removed))
+}
+
+/// `SPOP key [count]`.
+fn spop(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let count = match arguments.len() {
+        2 => None,
+        3 => Some(range::count(arguments, 2, 0, range::NOT_POSITIVE)?),
+        _ => return Err(syntax_error()),
+    };
+    let key = arguments.get(1);
+    let mut set = keys.members(key)?;
+    let ranks = random::distinct(keys, set.len(), count.unwrap_or(1))?;
+    Work::Change.charge(keys, ranks.len())?;
+    let mut popped: Vec<Bytes> =
+        ranks.into_iter().filter_map(|rank| set.at(rank).cloned()).collect();
+    for member in &popped {
+        set.remove(member);
+    }
+    keys.save(key, set)?;
+    Ok(if count.is_some() { Reply::Set(listed(popped)) } else { Reply::value(popped.pop()) })
+}
+
+fn smove(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let (source_key, target_key, member) = (arguments.get(1), arguments.get(2), arguments.get(3));
+    let mut source = keys.members(source_key)?;
+    if source.is_empty() {
+        return Ok(Reply::Integer(0));
+    }
+    let mut target = keys.members(target_key)?;
+    let is_member = source.contains(member);
+    if is_member && source_key != target_key {
+        Work::Change.charge(keys, 2)?;
+        source.remove(member);
+        target.insert(arguments.bytes(3));
+        keys.save(source_key, source)?;
+        keys.save(target_key, target)?;
+    }
+    Ok(Reply::count(is_member))
+}
+
+fn scard(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(Reply::count(keys.members(arguments.get(1))?.len()))
+}
+
+fn sismember(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    Ok(Reply::count(keys.members(arguments.get(1))?.contains(arguments.get(2))))
+}
+
+fn smismember(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let set = keys.members(arguments.get(1))?;
+    Work::Lookup.charge(keys, arguments.len() - 2)?;
+    Ok(Reply::Array(arguments.skip(2).map(|member| Reply::count(set.contains(member))).collect()))
+}
+
+fn smembers(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let set = keys.members(arguments.get(1))?;
+    Work::Visit.charge(keys, 2 * set.len())?;
+    Ok(Reply::Set(listed(set.iter().cloned())))
+}
+
+/// `SRANDMEMBER key [count]`.
+fn srandmember(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let count = match arguments.len() {
+        2 => None,
+        3 => Some(range::signed_count(arguments, 2)?),
+        _ => return Err(syntax_error()),
+    };
+    let set = keys.members(arguments.get(1))?;
+    let ranks = random::picks(keys, set.len(), count.unwrap_or(1))?;
+    let mut members = ranks.into_iter().map(|rank| Reply::value(set.at(rank).cloned()));
+    Ok(match count {
+        Some(_) => Reply::Array(members.collect()),
+        None => members.next().unwrap_or(Reply::Null),
+    })
+}
+
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`.
+fn sscan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    scan::cursor(arguments.get(2))?;
+    let set = keys.members(arguments.get(1))?;
+    if set.is_empty() {
+        return Ok(scan::reply(0, Vec::new()));
+    }
+    let mut scan = Scan::parse(arguments, None)?;
+    Work::Visit.charge(keys, 2 * set.len())?;
+    keys.spend(scan.work_ns(set.len(), set.iter().map(Bytes::len).sum()))?;
+    let (cursor, page) = scan.page(set.iter(), |member| member);
+    Ok(scan::reply(cursor, listed(page.into_iter().cloned())))
+}
+
+#[cfg(test)]
+mod tests;
