@@ -84,7 +84,10 @@ impl Update {
             Self::Delete => Reply::Value(match keys.remove(key)? {
                 Held::Missing => None,
                 Held::Value(value) => Some(value.bytes),
-                Held::Omitted { .. } | Held::Siblings(_) => Some(Bytes::new()),
+                Held::Omitted { .. }
+                | Held::Collection(_)
+                | Held::OmittedCollection { .. }
+                | Held::Siblings(_) => Some(Bytes::new()),
             }),
             Self::Take => Reply::Value(strings::take(keys, key)?),
             Self::DeleteIfEqual(expected) => {
