@@ -257,3 +257,14 @@ fn forced_recoveries_that_once_failed_succeed() {
         assert_eq!(report.faults.get("forced recoveries"), Some(&1), "{}", report.reproduce());
     }
 }
+
+/// In these runs, a full node had room for the partitions that a rescue moved to it. It gave up the
+/// transfer anyway, because it had no room for a write that it had missed in another partition.
+#[test]
+fn rescues_of_full_disks_that_once_stalled_finish() {
+    for seed in [248, 464] {
+        let report = run(Settings::of_seed(seed));
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+        assert_eq!(report.faults.get("rescues of full disks"), Some(&1), "{}", report.reproduce());
+    }
+}

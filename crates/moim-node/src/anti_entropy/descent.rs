@@ -480,7 +480,7 @@ impl AntiEntropy {
             return self.end_exchange(peer, Some("its answer does not match the question"), turn);
         }
         match (result, question.transfer) {
-            (Err(why), Some(transfer)) if self.goes_on_without((peer, &transfer), &why) => {
+            (Err(why), Some(transfer)) if self.goes_on_without((peer, &transfer), &why, turn) => {
                 self.skip(peer, transfer, &why, turn);
             }
             (Err(why), _) => self.end_exchange(peer, Some(&why.to_string()), turn),

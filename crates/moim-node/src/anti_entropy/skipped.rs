@@ -34,19 +34,24 @@ impl AntiEntropy {
     }
 
     /// Whether the exchange continues after a replica has rejected an object. A node with a full disk still accepts
-    /// deletions, which free space. But a refilling node with a full disk stops, because it would be sent all its
-    /// values in vain.
+    /// deletions, which free space. But it stops if it has no room for a partition that it is receiving, because it
+    /// would be sent all the values in vain. The partitions that it already holds are no reason to stop: they travel in
+    /// the same run as those of a rescue, for which there may be room.
     pub(super) fn goes_on_without(
         &mut self,
         (peer, transfer): (NodeId, &ObjectTransfer),
         why: &ReplicaError,
+        turn: &Turn,
     ) -> bool {
         match why {
             // One replica knows that the version is gone. The other will learn that another way.
             ReplicaError::Forgotten | ReplicaError::ClockSkew(_) => true,
             ReplicaError::DiskFull => {
                 let fills = self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.fills());
-                !fills || !transfer.is_here
+                let (namespace, key) = transfer.place();
+                let partition = turn.placement.partition_of(namespace, &key);
+                let is_received = partition.is_some_and(|at| turn.copies.is_receiving(at));
+                !(fills && transfer.is_here && is_received)
             }
             _ => false,
         }

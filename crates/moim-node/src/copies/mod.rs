@@ -85,6 +85,11 @@ impl Copies {
         }
     }
 
+    /// Whether a refill or a ring change has yet to bring a partition's data to this node.
+    pub(crate) fn is_receiving(&self, partition: Partition) -> bool {
+        self.lacks(partition) || self.moving.as_ref().is_some_and(|moving| moving.brings(partition))
+    }
+
     fn lacks(&self, partition: Partition) -> bool {
         self.refill.as_ref().is_some_and(|refill| refill.lacks(partition))
     }

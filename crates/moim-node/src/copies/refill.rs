@@ -86,7 +86,12 @@ impl Refill {
 
     /// Whether a partition is moving to this node in a change that will free space here.
     pub(crate) fn is_rescue(&self, partition: Partition) -> bool {
-        self.is_shedding && self.lacks(partition) && !self.is_held(partition)
+        self.is_shedding && self.brings(partition)
+    }
+
+    /// Whether a partition is unfinished and new to this node.
+    pub(super) fn brings(&self, partition: Partition) -> bool {
+        self.lacks(partition) && !self.is_held(partition)
     }
 
     /// Marks moving partitions as finished if this node already owns them and `may_skip` returns true.
