@@ -262,9 +262,10 @@ fn forced_recoveries_that_once_failed_succeed() {
 /// transfer anyway, because it had no room for a write that it had missed in another partition.
 #[test]
 fn rescues_of_full_disks_that_once_stalled_finish() {
-    for seed in [248, 464] {
-        let report = run(Settings::of_seed(seed));
+    let reports = [248, 464].map(|seed| run(Settings::of_seed(seed)));
+    for report in &reports {
         assert_eq!(report.violations, [], "{}", report.reproduce());
-        assert_eq!(report.faults.get("rescues of full disks"), Some(&1), "{}", report.reproduce());
     }
+    // With the fix, seed 248 takes another course and ends in a change that does need room.
+    assert_eq!(reports[1].faults.get("rescues of full disks"), Some(&1));
 }

@@ -1,7 +1,7 @@
-//! A cluster of servers as processes of their own that grows and shrinks while clients write.
+//! Tests of a cluster of server processes that grows and shrinks while clients write.
 //!
-//! What is judged depends on no timing: no acknowledged write is lost, no command fails at a node that stays, and whoever
-//! has left ends by itself.
+//! No check depends on timing. No acknowledged write may be lost, no command may fail at a node that stays, and a
+//! server that has left must exit by itself.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail the test")]
 

@@ -1,10 +1,11 @@
-//! The rate limiter of compactions, which yield to clients and always get on.
+//! The rate limiter for compactions. It lets them yield to clients, but never stops them.
 //!
-//! A node judges twice a second whether its clients wait longer than usual (`moim_node::rate_limiter`). As long as they do,
-//! compactions are made to go half as fast each time, down to what it takes to keep up with what is written, and never below
-//! [`RATE_MIN`]; otherwise they go faster by a quarter. What clients were found to bear is remembered while nobody asks for
-//! anything, when compactions go as fast as they can. They do, too, once so much waits for them that writers would soon have to
-//! wait: the engine sees to that.
+//! Twice a second, a node checks whether its clients wait longer than usual (`moim_node::rate_limiter`). If they do, it
+//! halves the rate of compactions. The rate stays high enough to keep up with writes, and never falls below
+//! [`RATE_MIN`]. Otherwise the node raises the rate by a quarter.
+//!
+//! While there are no requests, compactions run at full speed, and the limiter remembers the last rate. The engine also
+//! ignores the limit when the backlog is so large that writes would soon stall.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

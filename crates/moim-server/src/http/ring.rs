@@ -1,4 +1,4 @@
-//! `/v1/ring` and `/v1/ring/key/{namespace}/{key}`: who holds what, and what each owner holds of a key.
+//! `/v1/ring` and `/v1/ring/key/{namespace}/{key}`: the owners of each partition, and each owner's copy of a key.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Servers as processes of their own, each at a loopback address of its own, and a client.
+//! A test cluster in which each server is a process with its own loopback address, and a client for it.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! What strangers may send, and what becomes of it: an answer below 500 or the end of the connection, never a hang.
-//! After each, the server still serves.
+//! Tests of malformed and hostile requests. Each must get a status below 500 or a closed connection, and must never
+//! hang. The server must still serve requests afterwards.
 
 use std::time::Duration;
 

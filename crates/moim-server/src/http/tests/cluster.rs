@@ -1,4 +1,4 @@
-//! What the server says of itself and the cluster.
+//! Tests of the routes that report on the server and the cluster.
 
 use super::harness::{Setup, read_reply, with, with_server};
 use crate::links::Cut;

@@ -1,4 +1,4 @@
-//! A server to send bytes to.
+//! Starts an HTTP server for a test, and sends raw requests to it.
 
 use std::cell::Cell;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Keys and values: what clients get for what they send.
+//! Tests of the routes that read and write keys.
 
 use super::harness::{read_reply, with_server};
 use base64::Engine as _;

@@ -1,4 +1,4 @@
-//! Two nodes that dial each other at the same time, taken step by step through every order of what can happen.
+//! Tests of two nodes that dial each other at the same time. They try every possible order of events.
 
 use moim_node::message::OpId;
 

@@ -1,4 +1,4 @@
-//! From a peer's name to a connection.
+//! Tests of resolving a peer's host name and connecting to it.
 
 use std::io;
 use std::net::SocketAddr;

@@ -43,7 +43,7 @@ fn a_rename_takes_the_latest_expiry_along() {
 }
 
 #[test]
-fn a_rename_that_never_finds_rest_leaves_the_key_and_says_so() {
+fn a_rename_of_a_key_that_keeps_changing_fails_and_leaves_the_key() {
     let plain = (["RENAME old new"], "an earlier value", ":1");
     let unless_taken = (["RENAMENX old new"], "no value", ":0");
     for (rename, left, there) in [plain, unless_taken] {
@@ -52,7 +52,7 @@ fn a_rename_that_never_finds_rest_leaves_the_key_and_says_so() {
             one.ask(&["SET old 0"]).await;
             let increments = vec!["INCR old"; 500];
             let (renamed, _) = tokio::join!(one.ask(&rename), other.ask(&increments));
-            assert!(renamed[0].starts_with("-ERR others wrote the key"), "{renamed:?}");
+            assert!(renamed[0].starts_with("-ERR other clients wrote the key"), "{renamed:?}");
             assert!(renamed[0].contains(left), "{renamed:?}");
             assert_eq!(one.ask(&["GET old"]).await, ["\"500\""]);
             assert_eq!(one.ask(&["EXISTS new"]).await, [there]);
