@@ -104,14 +104,10 @@ impl Copies {
         self.progress.get(&partition).map_or(Hlc::ZERO, |progress| progress.complete)
     }
 
-    /// Whether this node still has to receive the data of a partition, after a lost disk or in a ring change.
-    fn awaits(&self, partition: Partition) -> bool {
-        self.lacks(partition) || self.moving.as_ref().is_some_and(|it| it.receives(partition))
-    }
 
     /// Records how far an owner that is filling a partition of this node is complete.
     pub(crate) fn note_source(&mut self, partition: Partition, complete: Hlc) {
-        if self.awaits(partition) {
+        if self.is_receiving(partition) {
             self.inherited.note(partition, complete);
         }
     }
@@ -119,7 +115,7 @@ impl Copies {
     /// Like [`Self::complete_until`], but includes the completeness of the owners that filled the partition. New writes
     /// may rely on it. Incoming versions are not rejected because of it, since it is not persisted.
     pub(crate) fn seen_until(&self, partition: Partition) -> Hlc {
-        if self.awaits(partition) {
+        if self.is_receiving(partition) {
             return Hlc::ZERO;
         }
         self.complete_until(partition).max(self.inherited.of(partition))
