@@ -9,7 +9,7 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists` | the commands, one file for each group |
+//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`sort`] | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
@@ -25,6 +25,7 @@ mod errors;
 pub mod expiry;
 mod flag;
 mod generic;
+mod geo;
 pub mod glob;
 mod hashes;
 mod hyperloglog;
@@ -42,6 +43,8 @@ mod range;
 mod reply;
 mod scan;
 mod sets;
+pub mod sort;
+mod sorted_sets;
 pub mod strings;
 mod sum;
 pub mod table;

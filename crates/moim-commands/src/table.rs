@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::{
-    Arguments, Flag, KeyPlaces, Keys, MoreKeys, Reply, bitfield, bits, expiry, generic,
-    hyperloglog, keyspace, lcs, strings, wrong_arity,
+    Arguments, Flag, KeyPlaces, Keys, MoreKeys, Reply, bitfield, bits, expiry, generic, geo,
+    hyperloglog, keyspace, lcs, sort, sorted_sets, strings, wrong_arity,
 };
 
 /// The function of a command. An error reply is returned as `Err` so that `?` works.
 pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
 
 /// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
-const GROUPS: [&[Command<Function>]; 11] = [
+const GROUPS: &[&[Command<Function>]] = &[
     strings::COMMANDS,
     expiry::COMMANDS,
     generic::COMMANDS,
@@ -27,6 +27,9 @@ const GROUPS: [&[Command<Function>]; 11] = [
     crate::hashes::COMMANDS,
     crate::sets::COMMANDS,
     crate::lists::COMMANDS,
+    sorted_sets::COMMANDS,
+    geo::COMMANDS,
+    sort::COMMANDS,
 ];
 
 /// The group of a command in `COMMAND DOCS`.
@@ -209,7 +212,7 @@ macro_rules! commands {
 
 /// All commands of this crate.
 pub fn all() -> impl Iterator<Item = &'static Command<Function>> {
-    GROUPS.into_iter().flatten()
+    GROUPS.iter().copied().flatten()
 }
 
 static BY_NAME: LazyLock<BTreeMap<&'static [u8], &'static Command<Function>>> =

@@ -13,7 +13,9 @@ use std::rc::Rc;
 
 use moim_commands::expiry::Unit;
 use moim_commands::strings::{Condition, Options};
-use moim_commands::{Arguments, Flag, OwnedArguments, WRITTEN_BYTES_MAX, wrong_arity};
+use moim_commands::{
+    Arguments, Flag, MoreKeys, OwnedArguments, WRITTEN_BYTES_MAX, sort, wrong_arity,
+};
 use moim_node::Request;
 use moim_node::api::{Action, Expiry, Failure};
 use moim_node::namespace::Conflict;
@@ -63,12 +65,20 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     let keys = || command.key_places(arguments).map(|at| call.get(at));
     let (first, count) = (keys().next().unwrap_or_default(), keys().len());
     let template = connection.request(first, Action::Get);
-    if count == 1 && !command.has(Flag::WRITE) && command.name != "mget" {
+    let pattern_keys: Vec<_> = match command.more_keys {
+        MoreKeys::Patterns | MoreKeys::SortStore => sort::sample_keys(arguments).collect(),
+        _ => Vec::new(),
+    };
+    if count == 1 && pattern_keys.is_empty() && !command.has(Flag::WRITE) && command.name != "mget"
+    {
         let request = Request { action: read_of(command), ..template };
         return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
     let lane = connection.lane_of(template.namespace, first);
-    let is_one_slot = keys().skip(1).all(|key| connection.lane_of(template.namespace, key) == lane);
+    let is_one_slot = keys()
+        .skip(1)
+        .chain(pattern_keys.iter().map(Vec::as_slice))
+        .all(|key| connection.lane_of(template.namespace, key) == lane);
     let is_old = first_release::is_member(&connection.server.store);
     if command.has(Flag::PER_KEY)
         && (count == 1 || !is_one_slot || is_old || !fits_one_step(call, count))

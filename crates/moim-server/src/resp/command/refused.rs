@@ -34,7 +34,7 @@ const TRACKING: &str =
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
-    (&["bzpopmin", "bzpopmax", "bzmpop", "waitaof"], BLOCKING),
+    (&["waitaof"], BLOCKING),
     (
         &[
             "subscribe",
