@@ -9,39 +9,64 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`publish`] | messages that scripts publish |
-//! | [`table`], `flag`, [`tip`] | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs` | the commands, one file for each group |
-//! | `reply`, [`arguments`], [`number`], [`decimal`], `sum`, [`glob`], [`payload`] | conversions to and from bytes |
+//! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
+//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`sort`] | the commands, one module for each group |
+//! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
+//! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
+//! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod arguments;
 mod bitfield;
 mod bits;
+mod content;
 pub mod decimal;
+mod double;
+pub mod encoding;
 mod errors;
 pub mod expiry;
 mod flag;
 mod generic;
+mod geo;
 pub mod glob;
+mod hashes;
 mod hyperloglog;
+mod key_places;
 mod keys;
 mod keyspace;
 mod lcs;
+mod lists;
+mod multi_pop;
 pub mod number;
 pub mod payload;
 pub mod program;
 pub mod publish;
+mod random;
+mod range;
 mod reply;
+mod scan;
+mod sets;
+pub mod sort;
+mod sorted_sets;
 pub mod strings;
 mod sum;
 pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tip;
+mod work;
 
 pub use arguments::{Arguments, OwnedArguments};
-pub use errors::{before_nul, error_ending, not_an_integer, syntax_error, wrong_arity};
+pub use content::Content;
+pub use errors::{
+    before_nul, error_ending, not_a_float, not_an_integer, syntax_error, wrong_arity, wrong_type,
+};
 pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;
-pub use keys::{Edit, Held, KEYS_MAX, Keys, Refusal, Rules, Value, WRITTEN_BYTES_MAX};
+pub use key_places::{KeyPlaces, MoreKeys};
+pub use keys::{
+    Collections, Edit, Hash, Held, KEYS_MAX, KeyType, Keys, List, NewValue, Refusal, Rules, Set,
+    SortedSet, Value, View, WRITTEN_BYTES_MAX,
+};
 pub use keyspace::{Listings, check_flush};
+pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply, split_array};

@@ -6,6 +6,10 @@ use crate::{Held, Keys, OwnedArguments, Refusal, Reply, Rules, table};
 /// The time of all tests, in Unix milliseconds.
 pub(crate) const NOW_MS: u64 = 1_000_000;
 
+/// The error for a key of another type.
+pub(crate) const WRONG_TYPE: &str =
+    "WRONGTYPE Operation against a key holding the wrong kind of value";
+
 /// A command from words that are separated by spaces.
 pub(crate) fn command(line: &str) -> OwnedArguments {
     OwnedArguments::gather(line.split(' ').map(str::as_bytes))
@@ -46,10 +50,17 @@ fn show(reply: &Reply) -> String {
             String::from_utf8_lossy(text).into_owned()
         }
         Reply::Integer(number) => number.to_string(),
-        Reply::Null => "nil".to_owned(),
-        Reply::Array(items) => {
+        Reply::Null | Reply::NullArray => "nil".to_owned(),
+        Reply::Array(items) | Reply::Set(items) => {
             format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(", "))
         }
+        Reply::Pairs(pairs) | Reply::Map(pairs) => {
+            let pair =
+                |(first, second): &(Reply, Reply)| format!("{}={}", show(first), show(second));
+            format!("[{}]", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
+        }
+        Reply::Double(number) => crate::decimal::general(*number, 17),
+        Reply::Coordinate(number) => crate::decimal::fixed(*number),
         other => format!("{other:?}"),
     }
 }

@@ -84,7 +84,10 @@ impl Update {
             Self::Delete => Reply::Value(match keys.remove(key)? {
                 Held::Missing => None,
                 Held::Value(value) => Some(value.bytes),
-                Held::Omitted { .. } | Held::Siblings(_) => Some(Bytes::new()),
+                Held::Omitted { .. }
+                | Held::Collection(_)
+                | Held::OmittedCollection { .. }
+                | Held::Siblings(_) => Some(Bytes::new()),
             }),
             Self::Take => Reply::Value(strings::take(keys, key)?),
             Self::DeleteIfEqual(expected) => {
@@ -193,7 +196,7 @@ mod tests {
             other => format!("{other:?}"),
         };
         keys.end().unwrap();
-        let written = keys.into_edits().next().map(|edit| match edit.value {
+        let written = keys.into_edits().next().map(|edit| match edit.value.into_string() {
             Some(value) => format!("{:?} until {}", value.bytes, value.expires_ms),
             None => "deleted".to_owned(),
         });

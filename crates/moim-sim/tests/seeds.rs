@@ -257,3 +257,15 @@ fn forced_recoveries_that_once_failed_succeed() {
         assert_eq!(report.faults.get("forced recoveries"), Some(&1), "{}", report.reproduce());
     }
 }
+
+/// In these runs, a full node had room for the partitions that a rescue moved to it. It gave up the
+/// transfer anyway, because it had no room for a write that it had missed in another partition.
+#[test]
+fn rescues_of_full_disks_that_once_stalled_finish() {
+    let reports = [248, 464].map(|seed| run(Settings::of_seed(seed)));
+    for report in &reports {
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+    // With the fix, seed 248 takes another course and ends in a change that does need room.
+    assert_eq!(reports[1].faults.get("rescues of full disks"), Some(&1));
+}

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{Unfinished, cross_slot};
-use moim_commands::{Edit, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
+use moim_commands::{Edit, Flag, Held, Keys, NewValue, OwnedArguments, Refusal, Reply};
 use moim_node::api::{Action, Expiry};
 use moim_node::program::{KEPT_BYTES_MAX, Program, Watched, held_of, outcome_of};
 use moim_node::{Outcome, Request};
@@ -37,7 +37,9 @@ pub(super) enum Writes {
 /// One command whose first key is the one that it writes, if it writes any.
 pub(super) fn command(call: &Call<'_>) -> Step {
     let connection = Rc::clone(call.connection);
-    let first = call.command.key_places(call.len()).next().map_or(&[][..], |at| call.get(at));
+    let mut places = call.command.key_places(call.arguments);
+    let place = if call.command.more_keys.is_destination() { places.last() } else { places.next() };
+    let first = place.map_or(&[][..], |at| call.get(at));
     let template = connection.request(first, Action::Get);
     let writes = if call.command.has(Flag::WRITE) {
         Writes::Home(connection.lane_of(template.namespace, first))
@@ -72,7 +74,7 @@ pub(super) async fn run(
         let (home, others): (Vec<Edit>, Vec<Edit>) =
             edits.into_iter().partition(|edit| is_home(&edit.key));
         if let (Writes::Deletions, Some(edit)) =
-            (writes, others.iter().find(|edit| edit.value.is_some()))
+            (writes, others.iter().find(|edit| edit.value != NewValue::Deleted))
         {
             return outcome_of(Refusal::Other(cross_slot(&edit.key)));
         }
@@ -152,7 +154,7 @@ async fn write_step(
 ) -> Outcome {
     let mut commands = Vec::new();
     for Edit { key, value, .. } in edits {
-        let Some(value) = value else {
+        let NewValue::String(value) = value else {
             commands.push(OwnedArguments::of(&[b"del", &**key]));
             continue;
         };
@@ -174,7 +176,7 @@ async fn write_step(
 }
 
 fn plain_write(template: &Request, Edit { key, value, .. }: Edit) -> Request {
-    let action = value.map_or(Action::Delete { context: None }, |value| {
+    let action = value.into_string().map_or(Action::Delete { context: None }, |value| {
         let expiry = Expiry::of_deadline(value.expires_ms);
         Action::Put { value: value.bytes.into(), expiry, context: None }
     });

@@ -33,20 +33,7 @@ const TRACKING: &str =
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
-    (
-        &[
-            "blpop",
-            "brpop",
-            "brpoplpush",
-            "blmove",
-            "blmpop",
-            "bzpopmin",
-            "bzpopmax",
-            "bzmpop",
-            "waitaof",
-        ],
-        BLOCKING,
-    ),
+    (&["waitaof"], BLOCKING),
     (
         &[
             "xadd",
