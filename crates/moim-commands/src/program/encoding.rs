@@ -14,6 +14,7 @@ const LAYOUT: u8 = 1;
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
 const MAY_LIST: u8 = 4;
+const WAKE_UP: u8 = 8;
 
 impl Code {
     /// Appends the bytes that [`Self::decode`] reads.
@@ -21,7 +22,8 @@ impl Code {
         let mark = |mark: u8, is_set: bool| if is_set { mark } else { 0 };
         let marks = mark(RESP3, self.protocol == Protocol::Resp3)
             | mark(TRANSACTION, self.is_transaction)
-            | mark(MAY_LIST, self.listings.is_some());
+            | mark(MAY_LIST, self.listings.is_some())
+            | mark(WAKE_UP, self.wants_wake_up);
         out.extend([LAYOUT, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
@@ -60,8 +62,17 @@ impl Code {
         }
         let listings = if marks & MAY_LIST == 0 { None } else { Some(listings(&mut reader)?) };
         reader.finish()?;
-        let is_transaction = marks & TRANSACTION != 0;
-        Ok(Self { commands, is_transaction, protocol, reply_bytes_max, ttl, seed, listings })
+        let (is_transaction, wants_wake_up) = (marks & TRANSACTION != 0, marks & WAKE_UP != 0);
+        Ok(Self {
+            commands,
+            is_transaction,
+            protocol,
+            reply_bytes_max,
+            ttl,
+            seed,
+            listings,
+            wants_wake_up,
+        })
     }
 }
 

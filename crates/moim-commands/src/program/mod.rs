@@ -31,6 +31,8 @@ pub struct Code {
     pub seed: u64,
     /// Answers to earlier [`Need`]s; `None` if the client's node cannot supply any.
     pub listings: Option<Listings>,
+    /// Whether the client's node waits for the program's keys, and wants to be told when they receive something.
+    pub wants_wake_up: bool,
 }
 
 /// How a program uses its keys.
@@ -101,6 +103,7 @@ impl Code {
             ttl: TtlPolicy::default(),
             seed: 0,
             listings: None,
+            wants_wake_up: false,
         }
     }
 

@@ -97,6 +97,7 @@ impl Channels {
                     sender.on_delivered(from, first, &counts, turn);
                 }
             }
+            ChannelMessage::WakeUp(keys) => emit(ChannelEvent::WakeUp(keys), turn),
             ChannelMessage::Survey { id, survey } => receiver.on_survey(from, id, survey, turn),
             ChannelMessage::Surveyed { id, result } => surveys.on_result(from, id, result, turn),
         }

@@ -1,10 +1,12 @@
 //! The interface of pub/sub: a node's subscriptions, the requests that the server makes, the events
 //! that it gets back, and the messages between nodes. The part `channels` implements it.
+//! The wake-ups for blocked clients travel the same way.
 
 mod subscriptions;
 
 use bytes::Bytes;
 pub use moim_commands::publish::Publication;
+use moim_core::NamespaceId;
 
 pub use subscriptions::{Limit, PATTERN_UNITS_MAX, Subscriptions};
 
@@ -19,6 +21,17 @@ pub const SURVEY_ENTRY_BYTES: usize = 48;
 /// Identifies a subscriber on its node. The server uses the id of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubscriberId(pub u64);
+
+/// Stands for a key in a wake-up. Two keys with the same hash only cause a needless attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaitedKeyHash(pub u64);
+
+impl WaitedKeyHash {
+    /// The hash of a key of a namespace.
+    pub fn of(namespace: NamespaceId, key: &[u8]) -> Self {
+        Self(moim_core::fingerprint(key) ^ u64::from(namespace.0))
+    }
+}
 
 /// The three kinds of subscriptions. Each has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +108,8 @@ pub enum ChannelEvent {
     Surveyed(RequestId, SurveyResult),
     /// A request was rejected, and nothing was published.
     Rejected(RequestId, Failure),
+    /// These keys have received something, so the clients that wait for them should try again.
+    WakeUp(Vec<WaitedKeyHash>),
 }
 
 /// The subscribers of one channel or pattern.
@@ -150,4 +165,6 @@ pub enum ChannelMessage {
         /// The receiver's subscriptions.
         result: SurveyResult,
     },
+    /// Answers earlier programs that wanted a wake-up: these keys have received something.
+    WakeUp(Vec<WaitedKeyHash>),
 }

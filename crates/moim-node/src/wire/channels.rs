@@ -4,7 +4,7 @@ use bytes::BufMut;
 use moim_commands::glob::PATTERN_BYTES_MAX;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey};
+use crate::pubsub::{ChannelMessage, Kind, Publication, Selection, Survey, WaitedKeyHash};
 
 pub(super) fn put(out: &mut Vec<u8>, message: &ChannelMessage) {
     let mut head = |tag: u8, numbers: &[u64]| {
@@ -26,6 +26,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &ChannelMessage) {
         ChannelMessage::Survey { id, survey } => {
             head(3, &[*id]);
             put_survey(out, survey);
+        }
+        ChannelMessage::WakeUp(keys) => {
+            head(6, &[]);
+            put_list(out, keys, |out, key| out.put_u64(key.0));
         }
         ChannelMessage::Surveyed { id, result: None } => head(4, &[*id]),
         ChannelMessage::Surveyed { id, result: Some(counts) } => {
@@ -62,6 +66,7 @@ pub(super) fn take(reader: &mut Reader) -> Result<Option<ChannelMessage>, Decode
             id: reader.u64("survey")?,
             result: Some(list(reader, |it| Ok((it.slice("name")?, it.varint("count")?)))?),
         },
+        6 => ChannelMessage::WakeUp(list(reader, |it| it.u64("key").map(WaitedKeyHash))?),
         _ => return Ok(None),
     }))
 }
@@ -131,6 +136,7 @@ mod tests {
             survey(Kind::Pattern, Selection::All),
             survey(Kind::Channel, Selection::Matching("a*".into())),
             survey(Kind::Shard, Selection::Named(vec!["a".into(), "".into()])),
+            ChannelMessage::WakeUp(vec![WaitedKeyHash(7)]),
             ChannelMessage::Surveyed { id: 9, result: None },
             ChannelMessage::Surveyed { id: 9, result: Some(vec![("a".into(), 2)]) },
         ] {

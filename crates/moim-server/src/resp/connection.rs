@@ -13,6 +13,7 @@ use moim_node::Request;
 use moim_node::api::Action;
 use moim_node::namespace::{Namespace, Namespaces};
 
+use super::blocking::Blocked;
 use super::dispatch::Queued;
 use super::encode::Reply;
 use super::flow::{CommandNumber, Flow, Load};
@@ -57,6 +58,7 @@ pub(crate) struct Connection {
     /// The numbers of its subscriptions to channels, patterns and shard channels.
     pub(crate) subscriptions: Cell<[usize; 3]>,
     pub(crate) mailbox: Mailbox,
+    pub(crate) blocked: Cell<Blocked>,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was woken since its task last looked: a turn answers many commands, and one call is enough.
@@ -115,6 +117,7 @@ impl Connection {
             },
             subscriptions: Cell::default(),
             mailbox: Mailbox::default(),
+            blocked: Cell::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),
@@ -173,6 +176,17 @@ impl Connection {
         let before = flow.cost();
         flow.count_in(number, load);
         self.server.throttle.acquire(flow.cost() - before, now);
+    }
+
+    /// Whether its command has found nothing, and waits.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked.get() != Blocked::No
+    }
+
+    /// Returns the load of its last command to the node's budget, because the command only waits from now on.
+    pub(crate) fn release_load(&self) {
+        let cost = self.flow.borrow_mut().release_last();
+        self.server.throttle.release(cost);
     }
 
     /// Has the task look again.

@@ -101,6 +101,22 @@ impl Flow {
         }
     }
 
+    /// Stops counting the load of the last command, and returns its cost.
+    pub(crate) fn release_last(&mut self) -> usize {
+        let last = self.slots.back_mut().filter(|slot| slot.reply.is_none());
+        let load = last.map(|slot| std::mem::take(&mut slot.load)).unwrap_or_default();
+        self.cost -= load.cost;
+        self.expected_bytes -= load.reply_bytes;
+        load.cost
+    }
+
+    /// Measures the latency of the last command from now on.
+    pub(crate) fn restart_clock(&mut self, now: Instant) {
+        if let Some(slot) = self.slots.back_mut() {
+            slot.started = now;
+        }
+    }
+
     /// The reply to a command is to be swallowed.
     pub(crate) fn mute(&mut self, number: CommandNumber) {
         if let Some(slot) = self.slot(number) {

@@ -19,7 +19,7 @@
 //! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `session` | the connection's options, which `RESET` clears |
-//! | `pubsub` | passing messages to subscribers |
+//! | `pubsub`, `blocking` | passing messages to subscribers; letting clients wait for keys |
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands |
@@ -29,6 +29,7 @@
 //! | `settings`, `login` | settings and password checks |
 
 mod answer;
+mod blocking;
 mod command;
 mod connection;
 mod dispatch;

@@ -11,6 +11,7 @@ use moim_node::pubsub::Kind;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+use super::blocking::Waits;
 use super::command::{self, Configuration, Scripts};
 use super::connection::{Closing, Connection};
 use super::failure;
@@ -73,6 +74,7 @@ pub struct RedisServer {
     pub(crate) settings: RespSettings,
     pub(crate) throttle: Throttle,
     pub(crate) pubsub: PubSub,
+    pub(crate) waits: Waits,
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
@@ -114,6 +116,7 @@ impl RedisServer {
         let server = Rc::new(Self {
             store,
             pubsub: PubSub::default(),
+            waits: Waits::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),
@@ -185,6 +188,7 @@ impl RedisServer {
         let mut stats = self.stats.borrow().clone();
         stats.connections = self.connections.borrow().len() as u64;
         stats.buffers_bytes = self.buffers_bytes();
+        stats.blocked = self.waits.blocked() as u64;
         self.store.subscriptions(|subscriptions| {
             stats.subscribers = subscriptions.subscribers() as u64;
             stats.subscribed_names = Kind::ALL.map(|kind| subscriptions.names(kind) as u64);
@@ -199,6 +203,8 @@ impl RedisServer {
     pub fn end_after_replies(&self) {
         if self.stopping.get() == Stopping::No {
             self.stopping.set(Stopping::EndAfterReplies);
+            // Blocked clients stop waiting.
+            self.each(|connection| connection.wake());
         }
     }
 
@@ -253,9 +259,9 @@ impl RedisServer {
         self.connections.borrow().get(&id).cloned()
     }
 
-    /// The memory that counts against the budget for clients: buffers beyond each connection's share, and pub/sub.
+    /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub and waits.
     pub(crate) fn buffers_bytes(&self) -> u64 {
-        self.counted().buffers_bytes + self.pubsub.bytes() as u64
+        self.counted().buffers_bytes + (self.pubsub.bytes() + self.waits.bytes()) as u64
     }
 
     /// Changes the stats.

@@ -54,6 +54,8 @@ pub struct RespStats {
     pub hits: u64,
     /// Reads of one key that found none.
     pub misses: u64,
+    /// Connections that wait in a blocking command now.
+    pub blocked: u64,
     /// Connections that have a subscription now.
     pub subscribers: u64,
     /// Distinct channels, patterns and shard channels that have a subscriber now.
@@ -94,6 +96,11 @@ impl RespStats {
     /// Returns these figures as Prometheus metrics.
     pub fn metrics(&self) -> Vec<Metric> {
         let mut metrics = self.totals();
+        metrics.push(Metric::gauge(
+            "moim_redis_blocked_clients",
+            "Clients that wait in a blocking command.",
+            count(self.blocked),
+        ));
         metrics.extend(self.of_pubsub());
         metrics.push(Metric {
             name: "moim_redis_command_seconds",

@@ -195,7 +195,7 @@ impl Act<'_> {
                     self.counted = Some((index(id.0), count));
                 }
                 ChannelEvent::Rejected(id, _) => self.sent[index(id.0)].fate = Fate::Rejected,
-                ChannelEvent::Surveyed(..) => unreachable!("no client has sent a survey"),
+                other => unreachable!("no client has asked for {other:?}"),
             }
         }
         for at in 0..self.subscribers.len() {

@@ -130,6 +130,8 @@ impl Coordinator {
         if step.failed.is_some() {
             return;
         }
+        let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
+        self.updates.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
         let is_grouped = edits.len() > 1
             && turn.feature_level() >= FeatureLevel::STEPS
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);

@@ -19,6 +19,7 @@
 //! | `handover` | returning slots to a node that has restarted |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
+//! | `wake_ups` | telling other nodes when a key that their clients wait for has received something |
 //! | `commit` | writing the changes of a step |
 //! | `group` | sending all writes of a step to each replica in one message |
 
@@ -28,6 +29,7 @@ mod group;
 mod handover;
 mod selection;
 mod step;
+mod wake_ups;
 mod watch;
 
 pub(super) use forward::{ForwardOp, RecentForwards};
@@ -134,6 +136,7 @@ pub(crate) struct Updates {
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     budget: Budget,
+    wake_ups: wake_ups::WakeUps,
     /// Requests that are not answered yet, in all queues and steps.
     requests: usize,
     /// Whether steps of the slots that this node owns may start (see `handover`).

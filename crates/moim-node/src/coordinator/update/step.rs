@@ -463,6 +463,9 @@ impl Coordinator {
                 continue;
             }
             let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);
+            if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
+                self.updates.wake_ups.note((&waiter.origin, step.queue.0), program, outcome, turn);
+            }
             if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use moim_core::NamespaceId;
 
+use super::super::blocking::Blocked;
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
 use super::super::failure::namespace_name;
@@ -86,13 +87,20 @@ pub(super) fn reply(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn unblock(call: &Call<'_>) -> Decided {
-    call.integer(2)?;
-    let way = call.len() == 3 || call.len() == 4 && (call.is(3, "TIMEOUT") || call.is(3, "ERROR"));
-    if !way {
-        let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
-        return Err(Reply::error(text));
+    let how = match call.len() {
+        3 => Blocked::UnblockedByTimeout,
+        4 if call.is(3, "TIMEOUT") => Blocked::UnblockedByTimeout,
+        4 if call.is(3, "ERROR") => Blocked::UnblockedByError,
+        _ => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+    };
+    let connection =
+        u64::try_from(call.integer(2)?).ok().and_then(|id| call.server().connection(id));
+    let blocked = connection.filter(|connection| connection.blocked.get() == Blocked::Yes);
+    if let Some(connection) = &blocked {
+        connection.blocked.set(how);
+        connection.wake();
     }
-    Ok(Step::Done(Reply::Integer(0)))
+    Ok(Step::Done(Reply::count(blocked.is_some())))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {
@@ -183,6 +191,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     for (flag, set) in [
         ('P', connection.is_subscriber()),
         ('x', multi >= 0),
+        ('b', connection.is_blocked()),
         ('e', session.marks.no_evict),
         ('T', session.marks.no_touch),
     ] {

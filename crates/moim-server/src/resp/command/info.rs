@@ -150,7 +150,8 @@ fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     });
     lines.put("client_recent_max_input_buffer", input);
     lines.put("client_recent_max_output_buffer", output);
-    lines.put("blocked_clients", 0);
+    lines.put("blocked_clients", server.waits.blocked());
+    lines.put("total_blocking_keys", server.waits.keys());
     lines.put("tracking_clients", 0);
     lines.put("pubsub_clients", server.store.subscriptions(Subscriptions::subscribers));
 }

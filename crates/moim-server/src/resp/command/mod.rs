@@ -9,6 +9,7 @@
 
 mod acl;
 mod across;
+mod blocking;
 mod client;
 mod cluster;
 mod config;
@@ -214,6 +215,11 @@ async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> R
         }
         Err(reply) => Step::Done(reply),
     };
+    finish(connection, step).await
+}
+
+/// Runs a step outside the lanes, for a command that has the connection to itself.
+async fn finish(connection: &Rc<Connection>, step: Step) -> Reply {
     match step {
         Step::Done(reply) => reply,
         Step::One(job) => job.run(connection).await,

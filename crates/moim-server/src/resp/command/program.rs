@@ -56,6 +56,7 @@ pub(crate) fn code_of(
             .unwrap_or_default(),
         seed: server.draw(),
         listings: Some(Listings::default()),
+        wants_wake_up: false,
     }
 }
 
@@ -107,6 +108,12 @@ impl Plan {
             self.spell_out(true, server)?;
         }
         Ok(self)
+    }
+
+    /// Asks the owner for a wake-up if the program finds nothing (see [`crate::resp::blocking`]).
+    pub(super) fn wanting_wake_up(mut self) -> Self {
+        self.program.code.wants_wake_up = true;
+        self
     }
 
     /// The keys that it names.

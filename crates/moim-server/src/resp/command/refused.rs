@@ -13,7 +13,7 @@ use super::{Call, Decided};
 /// Characters of a client's words that are repeated in an error.
 const QUOTED_MAX: usize = 128;
 
-const BLOCKING: &str = "Moim has no blocking commands; poll instead";
+const DURABLE: &str = "a write is as durable as node.durability says before it is acknowledged";
 const STREAMS: &str = "Moim has no streams; use a separate message broker";
 const REPLICATION: &str =
     "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
@@ -33,7 +33,7 @@ const TRACKING: &str =
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
-    (&["waitaof"], BLOCKING),
+    (&["waitaof"], DURABLE),
     (
         &[
             "xadd",

@@ -10,8 +10,8 @@ use moim_commands::table::with_full_name;
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, client, cluster, config, conversation, data, idle, info, introspect,
-    memory, moim, moves, pubsub, refused, script, server, transaction, walk,
+    Call, Decided, Flag, acl, blocking, client, cluster, config, conversation, data, idle, info,
+    introspect, memory, moim, moves, pubsub, refused, script, server, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -21,7 +21,7 @@ type Handler = fn(&Call<'_>) -> Decided;
 pub(crate) type Command = moim_commands::table::Command<Handler>;
 
 /// The handler of a command of [`moim_commands`]. Most of them share one.
-fn handler_of(name: &str) -> Handler {
+fn handler_of(name: &str, flags: Flag) -> Handler {
     match name {
         "get" => data::get,
         "set" => data::set,
@@ -36,6 +36,7 @@ fn handler_of(name: &str) -> Handler {
         "ping" => conversation::ping,
         "echo" => conversation::echo,
         "time" => server::time,
+        _ if flags.has(Flag::BLOCKING) => blocking::pop,
         _ => data::run,
     }
 }
@@ -43,7 +44,8 @@ fn handler_of(name: &str) -> Handler {
 static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
     let (unknown, own) = OWN.split_at(UNKNOWN + 1);
     let same = |command: &Command| command.with(command.run);
-    let data = moim_commands::table::all().map(|command| command.with(handler_of(command.name)));
+    let data = moim_commands::table::all()
+        .map(|command| command.with(handler_of(command.name, command.flags)));
     unknown.iter().map(same).chain(data).chain(own.iter().map(same)).collect()
 });
 
@@ -83,7 +85,7 @@ const OWN: &[Command] = commands! {
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "7.0.0" client::no_evict, "Sets a flag that has no effect: Moim does not evict clients.";
     "client|no-touch" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "7.2.0" client::no_touch, "Sets a flag that is shown by CLIENT INFO and has no other effect.";
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Connection "3.2.0" client::reply, "Turns replies on or off, or skips the next one.";
-    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Returns 0: no command blocks.";
+    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection of this node.";
     "client|help" 2 [LOADING STALE] (0 0 0) Connection "5.0.0" introspect::help, "Lists the subcommands.";
 
     // Server.

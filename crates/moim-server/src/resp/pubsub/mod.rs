@@ -114,6 +114,7 @@ impl RedisServer {
                 ChannelEvent::Deliver(publication, audiences) => {
                     self.deliver(&publication, audiences);
                 }
+                ChannelEvent::WakeUp(keys) => keys.into_iter().for_each(|key| self.waits.wake(key)),
                 ChannelEvent::Lost(subscribers) => self.close_after_gap(&subscribers),
                 ChannelEvent::Published(id, count) => {
                     if let Some(Asker::Publisher(reply)) = self.take_asker(id) {

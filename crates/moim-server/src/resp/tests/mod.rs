@@ -2,6 +2,8 @@
 
 mod abuse;
 mod atomicity;
+mod blocking;
+mod conversation;
 pub(super) mod fake;
 mod harness;
 mod order;

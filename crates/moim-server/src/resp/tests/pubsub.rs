@@ -1,48 +1,18 @@
 //! Pub/sub on one real node: conversations of several clients, and the limits.
 
-use std::time::Duration;
-
+use super::conversation::{Conversation, until};
 use super::fake::FakeNode;
 use super::harness::{Client, Ports, on_loop};
 use crate::resp::RespSettings;
 
-/// Runs lines of the form `client: request ;; request → reply ;; reply`. A line without requests only reads. A reply that
-/// ends in `…` is compared by its beginning.
 async fn converse(ports: &Ports, lines: &[&str]) -> Vec<Client> {
-    let mut clients = Vec::new();
-    for _ in 0..3 {
-        clients.push(Client::connect(ports.plain).await);
-    }
-    for line in lines {
-        let (client, rest) = line.split_once(':').unwrap();
-        let (requests, expected) = rest.split_once('→').unwrap();
-        let requests = requests.split(";;").map(str::trim).filter(|it| !it.is_empty());
-        let bytes: Vec<u8> = requests.flat_map(super::harness::encode).collect();
-        let expected: Vec<&str> = expected.split(";;").map(str::trim).collect();
-        let got = clients[client.parse::<usize>().unwrap()].say(&bytes, expected.len()).await;
-        let is_like = |(got, expected): (&String, &&str)| {
-            expected.strip_suffix('…').map_or(got == expected, |start| got.starts_with(start))
-        };
-        assert!(
-            got.len() == expected.len() && got.iter().zip(&expected).all(is_like),
-            "{line}\n{got:?}"
-        );
-    }
-    clients
+    let mut conversation = Conversation::begin(ports).await;
+    conversation.run(lines).await;
+    conversation.clients
 }
 
 fn check(settings: RespSettings, lines: &[&str]) {
     on_loop(async { drop(converse(&Ports::of_node(settings).await, lines).await) });
-}
-
-async fn until(mut condition: impl FnMut() -> bool) {
-    for _ in 0..6_000 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the condition did not become true");
 }
 
 #[test]
@@ -72,7 +42,7 @@ fn only_resp2_restricts_a_subscriber() {
             "0: GET k → -ERR Can't execute 'get': only (P|S)SUBSCRIBE…",
             r#"1: HELLO 3 ;; SUBSCRIBE a ;; PING ;; GET k → {… ;; >["subscribe" "a" :1] ;; +PONG ;; _"#,
             r#"1: MULTI ;; PUBLISH a 1 ;; PING ;; EXEC → +OK ;; +QUEUED ;; +QUEUED ;; [:2 +PONG] ;; >["message" "a" "1"]"#,
-            "2: CLIENT KILL TYPE normal ;; CLIENT KILL TYPE pubsub → :0 ;; :2",
+            "2: CLIENT KILL TYPE normal ;; CLIENT KILL TYPE pubsub → :1 ;; :2",
             r#"0: → ["message" "a" "1"] ;; <closed>"#,
         ],
     );

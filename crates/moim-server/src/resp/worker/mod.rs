@@ -244,6 +244,9 @@ impl Worker {
 
     /// Polls the task that runs alone. Says whether there is none (any more).
     fn run_task(&mut self, context: &mut Context<'_>) -> bool {
+        if self.connection.is_blocked() {
+            self.watch_blocked_client(context);
+        }
         let Some((number, task)) = &mut self.running else { return true };
         let Poll::Ready(reply) = task.as_mut().poll(context) else { return false };
         let number = *number;

@@ -123,6 +123,29 @@ impl Worker {
         }
     }
 
+    /// Closes the connection if a blocked client has gone, so that nothing is popped for it. The end of its input may be
+    /// behind further commands, so those are buffered as far as there is room.
+    pub(super) fn watch_blocked_client(&mut self, context: &mut Context<'_>) {
+        let room_bytes = self.connection.room_bytes().max(2 * SHARE_BYTES);
+        while !self.ended {
+            match self.stream.poll_peek(context, &mut ReadBuf::new(&mut [0])) {
+                Poll::Ready(Ok(1..)) if self.backlog.memory_bytes() < room_bytes => {}
+                Poll::Ready(Ok(0) | Err(_)) => break,
+                Poll::Ready(Ok(_)) | Poll::Pending => return,
+            }
+            let room = self.backlog.room(&self.connection.server);
+            match pin!(self.stream.read_buf(room)).poll(context) {
+                Poll::Ready(Ok(0) | Err(_)) => break,
+                Poll::Ready(Ok(bytes)) => self.heard(bytes),
+                Poll::Pending => return,
+            }
+        }
+        self.ended = true;
+        if self.connection.closing() == Closing::Open {
+            self.connection.close(Closing::AfterReplies);
+        }
+    }
+
     /// Whether something waits in the socket; if not, the task is woken when it does.
     pub(super) fn has_unread(&self, context: &mut Context<'_>) -> bool {
         let mut byte = [0];

@@ -1,0 +1,176 @@
+//! `BLPOP` and the other blocking pops. Their functions in [`moim_commands`] never wait, so this module calls them until
+//! one returns something.
+//!
+//! The first attempt tries all keys in order: in one step if they share a slot, and otherwise one after the other. Later
+//! attempts try only a key that has received something. No attempt starts once the client has gone or its time is up, and
+//! the result of an attempt that has started is always returned.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use moim_commands::OwnedArguments;
+use moim_node::Request;
+use moim_node::api::Action;
+
+use super::super::blocking::{Finding, Wait, WaitedKey, probe};
+use super::super::connection::{Closing, Connection};
+use super::super::encode::Reply;
+use super::program::Plan;
+use super::{Call, Command, Decided, Flag, Step, data, finish};
+
+/// The most keys of one blocking command.
+const KEYS_MAX: usize = 10_000;
+
+/// A blocking command in progress.
+struct Pop {
+    connection: Rc<Connection>,
+    row: &'static Command,
+    command: OwnedArguments,
+    /// Has the namespace and the levels.
+    template: Request,
+    /// The positions of its keys among the arguments.
+    places: Range<usize>,
+    /// The distinct keys to pop from, in order.
+    sources: Vec<WaitedKey>,
+    is_one_slot: bool,
+}
+
+pub(super) fn pop(call: &Call<'_>) -> Decided {
+    let Call { command: row, arguments, connection } = *call;
+    let timeout_at = if row.has(Flag::MOVABLEKEYS) { 1 } else { call.len() - 1 };
+    let (first, count) = (row.key_places(arguments).next(), row.key_places(arguments).len());
+    // The command's function returns the right error for bad arguments. In a transaction nothing blocks.
+    let (Some(first), Ok(timeout_ms), false) =
+        (first, arguments.timeout_ms(timeout_at), connection.is_executing_transaction())
+    else {
+        return data::run(call);
+    };
+    if count > KEYS_MAX {
+        return Err(Reply::error(format!(
+            "TOOLARGE a blocking command may name {KEYS_MAX} keys, and this one names {count}; wait for the others on \
+             another connection"
+        )));
+    }
+    let template = connection.request(&[], Action::Get);
+    let keys = || (first..first + count).map(|at| call.get(at));
+    let lane = |key| connection.lane_of(template.namespace, key);
+    let mut known = HashSet::new();
+    let sources =
+        keys().take(if is_move(row) { 1 } else { count }).filter(|key| known.insert(*key));
+    let pop = Pop {
+        connection: Rc::clone(connection),
+        row,
+        command: OwnedArguments::copy(arguments),
+        places: first..first + count,
+        sources: sources.map(|key| WaitedKey::new(template.namespace, key)).collect(),
+        is_one_slot: keys().all(|key| lane(key) == lane(call.get(first))),
+        template,
+    };
+    let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+    let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+    Ok(Step::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
+}
+
+fn is_move(row: &Command) -> bool {
+    matches!(row.name, "blmove" | "brpoplpush")
+}
+
+impl Pop {
+    async fn run(&self, deadline: Option<Instant>) -> Result<Reply, Reply> {
+        // The wake-up can arrive before the reply to the attempt that asked for it.
+        let wait = Wait::new(&self.connection, &self.sources, self.command.weight(), deadline);
+        if let Some(reply) = self.first_attempt().await {
+            return Ok(reply);
+        }
+        let wait = wait?;
+        loop {
+            let source = wait.next_turn().await?;
+            let finding = match self.attempt_on(source).await {
+                None => Finding::Empty,
+                // Nothing was popped, and the next probe brings another turn.
+                Some(reply) if has_code(&reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN"]) => {
+                    Finding::Empty
+                }
+                // As in Redis, the client goes on waiting if its key gets a value of another type.
+                Some(reply)
+                    if has_code(&reply, &["WRONGTYPE"]) && !self.has_wrong_target().await =>
+                {
+                    Finding::MaybeMore
+                }
+                Some(reply) => return Ok(reply),
+            };
+            wait.end_turn(source, finding);
+        }
+    }
+
+    async fn first_attempt(&self) -> Option<Reply> {
+        if self.is_one_slot {
+            return self.attempt(self.command.clone()).await;
+        }
+        for source in &self.sources {
+            if self.connection.closing() != Closing::Open {
+                return Some(Reply::Silence);
+            }
+            if let Some(reply) = self.attempt_on(source).await {
+                return Some(reply);
+            }
+        }
+        None
+    }
+
+    /// Tries one key. Returns `None` if it is empty.
+    async fn attempt_on(&self, source: &WaitedKey) -> Option<Reply> {
+        let arguments = self.command.borrow();
+        if !is_move(self.row) {
+            let mut before: Vec<&[u8]> = arguments.skip(0).take(self.places.start).collect();
+            if self.row.has(Flag::MOVABLEKEYS) {
+                before[self.places.start - 1] = b"1";
+            }
+            let words =
+                before.into_iter().chain([&*source.key]).chain(arguments.skip(self.places.end));
+            return self.attempt(OwnedArguments::gather(words)).await;
+        }
+        if self.is_one_slot {
+            return self.attempt(self.command.clone()).await;
+        }
+        // A move between slots is not a single program, so a probe has to ask for the wake-up.
+        let call = Call { command: self.row, arguments, connection: &self.connection };
+        let reply =
+            found(finish(&self.connection, data::run(&call).unwrap_or_else(Step::Done)).await);
+        if reply.is_none() {
+            probe(&self.connection.server, source);
+        }
+        reply
+    }
+
+    async fn attempt(&self, command: OwnedArguments) -> Option<Reply> {
+        let plan = Plan::command(&self.connection, &self.template, command).wanting_wake_up();
+        found(plan.run(&self.connection).await)
+    }
+
+    /// Whether this is a move whose source is a list, so that `WRONGTYPE` is about its target.
+    async fn has_wrong_target(&self) -> bool {
+        let command = OwnedArguments::of(&[b"llen", &*self.sources[0].key]);
+        is_move(self.row)
+            && self.attempt(command).await.is_some_and(|reply| {
+                matches!(&reply, Reply::Encoded(length) if length.starts_with(b":") && length != ":0\r\n")
+            })
+    }
+}
+
+/// The reply, unless it is a null.
+fn found(reply: Reply) -> Option<Reply> {
+    let is_null = match &reply {
+        Reply::Encoded(bytes) => matches!(bytes[..], [b'*' | b'$', b'-', ..] | [b'_', ..]),
+        other => matches!(other, Reply::Null | Reply::NullArray),
+    };
+    (!is_null).then_some(reply)
+}
+
+fn has_code(reply: &Reply, codes: &[&str]) -> bool {
+    reply
+        .error_text()
+        .is_some_and(|text| codes.iter().any(|code| text.starts_with(code.as_bytes())))
+}
