@@ -10,6 +10,9 @@ super::collections::view! {
     Hash
 }
 
+/// The largest hash that keeps the order of insertion. This is the default of Redis's `hash-max-listpack-entries`.
+const ORDERED_FIELDS_MAX: usize = 512;
+
 fn pair(field: &Element) -> (&Bytes, &Bytes) {
     (field.name(), field.value())
 }
@@ -30,11 +33,16 @@ impl Hash {
         self.0.rank_from(name)
     }
 
-    /// Iterates over all names and values.
+    /// Iterates over all names and values. As in Redis, a small hash lists its fields in the order in which they were
+    /// first set.
     pub fn iter(
         &self,
     ) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> + ExactSizeIterator + Clone {
-        self.range(0..self.len())
+        let mut fields: Vec<&Element> = self.0.range(0..self.len()).collect();
+        if fields.len() <= ORDERED_FIELDS_MAX {
+            fields.sort_by_key(|field| field.ordinal());
+        }
+        fields.into_iter().map(pair)
     }
 
     /// Iterates over the names and values with these ranks.

@@ -420,6 +420,7 @@ fn all_counted<V>(object: Option<&Object<V>>) -> impl Iterator<Item = CountedVer
     let (one, several) = match object {
         None => (None, &[][..]),
         Some(Object::Lww(version)) => (counted(version), &[][..]),
+        Some(Object::Collection(collection)) => (counted(&collection.summary()), &[][..]),
         Some(Object::Siblings(siblings)) => (None, siblings.versions()),
     };
     one.into_iter().chain(several.iter().filter_map(counted))

@@ -5,7 +5,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::{Content, Header, Object, SIBLINGS_MAX, Siblings, Stamp, Version};
+use super::collection::{KIND_COLLECTION, KIND_REMNANT};
+use super::{Collection, Content, Header, Object, SIBLINGS_MAX, Siblings, Stamp, Version};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use crate::codec::{DecodeError, Put, Reader};
@@ -19,7 +20,7 @@ const ACTORS_MAX: usize = 65_536;
 /// [`Siblings::next_dot`] never continues from it.
 pub(super) const COUNTER_MAX: u64 = Dot::COUNTER_MAX;
 
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 const KIND_VALUE: u8 = 1;
 const KIND_DELETED: u8 = 2;
 const KIND_DROPPED: u8 = 3;
@@ -53,10 +54,10 @@ pub fn hlc_of(encoded: &[u8]) -> Hlc {
     Hlc::from_u64(fixed_u64(encoded, 10))
 }
 
-/// Whether an encoded object is a single value, as opposed to a tombstone, a bare header or siblings. Reads only the
-/// kind byte.
+/// Whether an encoded object is a single value or a collection with elements, as opposed to a tombstone, a bare header
+/// or siblings. Reads only the kind byte.
 pub fn is_plain_value(encoded: &[u8]) -> bool {
-    matches!(encoded.get(1), Some(&(KIND_VALUE | KIND_REVISED_VALUE)))
+    matches!(encoded.get(1), Some(&(KIND_VALUE | KIND_REVISED_VALUE | KIND_COLLECTION)))
 }
 
 fn fixed_u64(encoded: &[u8], at: usize) -> u64 {
@@ -70,6 +71,7 @@ impl Object {
         let encoded = match self {
             Self::Lww(version) => encode_lww(version),
             Self::Siblings(siblings) => encode_siblings(siblings),
+            Self::Collection(collection) => collection.encode(),
         };
         debug_assert_eq!(
             hlc_of(&encoded),
@@ -92,11 +94,14 @@ impl Object {
             return Err(DecodeError::Invalid("object format"));
         }
         let kind = reader.u8("object kind")?;
-        let _expires_ms = reader.u64("object expiry")?;
+        let expires_ms = reader.u64("object expiry")?;
         let written = Hlc::from_u64(reader.u64("object time")?);
         match kind {
             KIND_VALUE..=KIND_REVISED_DROPPED => Err(DecodeError::Truncated("object header")),
             KIND_SIBLINGS | KIND_SIBLINGS_AGELESS => decode_siblings(reader, kind, written),
+            KIND_COLLECTION..=KIND_REMNANT => {
+                Collection::decode(reader, kind, expires_ms, written).map(Self::Collection)
+            }
             _ => Err(DecodeError::Invalid("object kind")),
         }
     }
@@ -192,6 +197,12 @@ fn stamp(bytes: &[u8; IDENTITY_BYTES]) -> Result<Stamp, DecodeError> {
     Ok(Stamp { written: Hlc::from_u64(fixed_u64(bytes, 0)), dot })
 }
 
+pub(super) fn read_stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
+    let written = Hlc::from_u64(reader.u64("stamp time")?);
+    let actor = actor(reader)?;
+    Ok(Stamp { written, dot: Dot { actor, counter: counter(reader.u64("dot counter")?)? } })
+}
+
 fn encode_lww(version: &Version) -> Bytes {
     let value = version.value().map_or(&[][..], |value| value);
     let mut bytes = Vec::with_capacity(REVISED_HEADER_BYTES + value.len());
@@ -260,20 +271,11 @@ fn decode_siblings(mut reader: Reader, kind: u8, written: Hlc) -> Result<Object,
     let count = reader.count("sibling count", SIBLINGS_MAX * ACTORS_MAX)?;
     let mut versions = Vec::with_capacity(count.min(SIBLINGS_MAX));
     for _ in 0..count {
-        let written = Hlc::from_u64(reader.u64("sibling time")?);
-        let actor = actor(&mut reader)?;
-        let counter = counter(reader.u64("dot counter")?)?;
+        let Stamp { written, dot } = read_stamp(&mut reader)?;
         let created_ms = reader.u64("creation time")?;
         let expires_ms = reader.u64("expiry")?;
         let content = Content::Value(reader.slice("value")?);
-        versions.push(Version {
-            written,
-            dot: Dot { actor, counter },
-            created_ms,
-            expires_ms,
-            content,
-            base: None,
-        });
+        versions.push(Version { written, dot, created_ms, expires_ms, content, base: None });
     }
     reader.finish()?;
     let siblings = Siblings::from_parts(context, ages, versions, written);
@@ -297,13 +299,13 @@ pub(super) fn put_stamp(bytes: &mut impl BufMut, stamp: Stamp) {
     bytes.put_u64(stamp.dot.counter);
 }
 
-fn put_actor(bytes: &mut impl BufMut, actor: Actor) {
+pub(super) fn put_actor(bytes: &mut impl BufMut, actor: Actor) {
     bytes.put_u64(actor.node.0);
     bytes.put_u64(actor.epoch.run);
     bytes.put_u32(actor.epoch.serial);
 }
 
-fn actor(reader: &mut Reader) -> Result<Actor, DecodeError> {
+pub(super) fn actor(reader: &mut Reader) -> Result<Actor, DecodeError> {
     let node = NodeId(reader.u64("dot node")?);
     let epoch = Epoch { run: reader.u64("dot epoch")?, serial: reader.u32("dot epoch serial")? };
     Ok(Actor { node, epoch })

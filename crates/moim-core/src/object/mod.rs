@@ -1,16 +1,19 @@
 //! A replica's state for one key, and [`Object::join`], the only way to merge two such states (INV-4).
 //!
-//! There are two kinds of object. A namespace chooses one when it is created:
+//! There are three kinds of object. A namespace chooses between `lww` and `siblings` when it is created:
 //!
 //! - A single [`Version`] (`lww`). The latest independent write wins, and among its revisions the latest wins. Versions
 //!   are ordered by hybrid time and then by dot, and the winner replaces the whole value.
+//! - A [`Collection`] (`lww`): a hash, set, sorted set or list. Collections merge by element, and a later version
+//!   replaces them.
 //! - [`Siblings`] (`siblings`). Every write that no other write has seen is kept, under one causal context. This uses
 //!   dotted version vectors (Preguiça et al. 2012), because plain per-server vectors make the number of siblings
 //!   explode, as they did in Riak 1.x.
 //!
 //! Invariants, each with a property test:
 //!
-//! - `join` is commutative, associative and idempotent.
+//! - `join` is commutative, associative and idempotent. The remnant of an expired collection is an exception to
+//!   associativity, because it has lost its elements.
 //! - `join` never loses a concurrent sibling.
 //! - Objects with equal contexts have equal siblings, so [`Object::digest`] hashes only the context.
 //!
@@ -29,7 +32,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
-pub use collection::{Amount, Contents, Element, Kind};
+pub use collection::{Amount, Author, Collection, Contents, Element, Kind};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
@@ -48,10 +51,13 @@ pub enum Object<V = Bytes> {
     Lww(Version<V>),
     /// All concurrent versions and their causal context.
     Siblings(Siblings),
+    /// A hash, set, sorted set or list.
+    Collection(Collection),
 }
 
 /// An object without its last-writer-wins value. It is enough for joining, comparing and counting, and does not keep
-/// the value's memory alive. Siblings keep their values, because a join may take versions from both sides.
+/// the value's memory alive. Siblings and collections keep their values, because a join may take parts from both
+/// sides.
 pub type Header = Object<()>;
 
 /// The result of joining an incoming object into the local one.
@@ -65,7 +71,7 @@ pub enum JoinResult {
     Merged(Object),
 }
 
-/// The two objects are of different kinds. One of them must belong to another namespace, which is a peer's mistake.
+/// Only one of the two objects is [`Siblings`]. One of them must belong to another namespace, which is a peer's mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KindMismatch;
 
@@ -90,7 +96,14 @@ impl<V> Object<V> {
                 })
             }
             (Self::Siblings(held), Object::Siblings(new)) => Ok(held.join(new)),
-            _ => Err(KindMismatch),
+            (Self::Collection(held), Object::Collection(new)) => Ok(held.join(new)),
+            (Self::Collection(held), Object::Lww(new)) => Ok(held.join_version(new)),
+            (Self::Lww(held), Object::Collection(new)) => Ok(match new.join_version(held) {
+                JoinResult::Unchanged => JoinResult::Incoming,
+                JoinResult::Incoming => JoinResult::Unchanged,
+                merged @ JoinResult::Merged(_) => merged,
+            }),
+            (Self::Siblings(_), _) | (_, Object::Siblings(_)) => Err(KindMismatch),
         }
     }
 
@@ -99,10 +112,28 @@ impl<V> Object<V> {
         matches!(self.join(other), Ok(JoinResult::Unchanged))
     }
 
+    /// Returns the base for a revision of this object. Siblings have no revisions.
+    pub fn base(&self) -> Option<Stamp> {
+        match self {
+            Self::Lww(version) => Some(version.base()),
+            Self::Collection(collection) => Some(collection.base()),
+            Self::Siblings(_) => None,
+        }
+    }
+
+    /// Returns the collection, if the object is one that is visible to a reader at `wall_ms`.
+    pub fn collection(&self, wall_ms: u64) -> Option<&Collection> {
+        match self {
+            Self::Collection(collection) => collection.is_live(wall_ms).then_some(collection),
+            Self::Lww(_) | Self::Siblings(_) => None,
+        }
+    }
+
     /// Returns the creation time of the first version that is live at `wall_ms`, in Unix milliseconds.
     pub fn created_ms(&self, wall_ms: u64) -> Option<u64> {
         match self {
             Self::Lww(version) => version.is_live(wall_ms).then_some(version.created_ms),
+            Self::Collection(_) => self.collection(wall_ms).map(|live| live.summary().created_ms),
             Self::Siblings(siblings) => {
                 let mut versions = siblings.versions().iter();
                 versions.find(|version| version.is_live(wall_ms)).map(|version| version.created_ms)
@@ -110,10 +141,12 @@ impl<V> Object<V> {
         }
     }
 
-    /// Returns the headers of all versions, including deleted and expired ones.
+    /// Returns the headers of all versions, including deleted and expired ones. A collection yields its
+    /// [summary](Collection::summary).
     pub fn version_headers(&self) -> impl Iterator<Item = Version<()>> {
         let (one, several) = match self {
             Self::Lww(version) => (Some(version.header()), &[][..]),
+            Self::Collection(collection) => (Some(collection.summary()), &[][..]),
             Self::Siblings(siblings) => (None, siblings.versions()),
         };
         one.into_iter().chain(several.iter().map(Version::header))
@@ -125,6 +158,7 @@ impl<V> Object<V> {
     pub fn emptied(&self) -> Object {
         match self {
             Self::Lww(version) => Object::Lww(version.without_value()),
+            Self::Collection(collection) => Object::Collection(collection.remnant()),
             Self::Siblings(siblings) => Object::Siblings(siblings.without(|_| true)),
         }
     }
@@ -133,6 +167,7 @@ impl<V> Object<V> {
     pub fn written(&self) -> Hlc {
         match self {
             Self::Lww(version) => version.written,
+            Self::Collection(collection) => collection.written(),
             Self::Siblings(siblings) => siblings.written(),
         }
     }
@@ -141,7 +176,7 @@ impl<V> Object<V> {
     pub fn unchanged_since(&self) -> Option<Hlc> {
         match self {
             Self::Lww(version) => version.unchanged_since(),
-            Self::Siblings(_) => None,
+            Self::Siblings(_) | Self::Collection(_) => None,
         }
     }
 
@@ -154,6 +189,7 @@ impl<V> Object<V> {
     pub fn context(&self) -> Context {
         match self {
             Self::Lww(version) => Context::Lww(version.written),
+            Self::Collection(collection) => Context::Lww(collection.written()),
             Self::Siblings(siblings) => Context::Siblings(siblings.context().clone()),
         }
     }
@@ -167,6 +203,7 @@ impl<V> Object<V> {
                 encoding::put_stamp(&mut &mut bytes[..], version.stamp());
                 xxhash_rust::xxh3::xxh3_128(&bytes)
             }
+            Self::Collection(collection) => collection.digest(),
             Self::Siblings(siblings) => {
                 let mut bytes = Vec::with_capacity(64);
                 encoding::put_vector(&mut bytes, siblings.context());
@@ -177,10 +214,11 @@ impl<V> Object<V> {
 }
 
 impl Object {
-    /// Returns all versions, including deleted and expired ones.
+    /// Returns all versions, including deleted and expired ones. A collection has none.
     pub fn versions(&self) -> &[Version] {
         match self {
             Self::Lww(version) => std::slice::from_ref(version),
+            Self::Collection(_) => &[],
             Self::Siblings(siblings) => siblings.versions(),
         }
     }
@@ -200,6 +238,12 @@ impl Object {
             }
             Self::Siblings(siblings) if siblings.versions().iter().any(is_due) => {
                 Reclaim::Shrink(Self::Siblings(siblings.without(is_due)))
+            }
+            Self::Collection(collection)
+                if collection.kind().is_some()
+                    && Slice::of(&collection.summary()).has_passed(wall_ms) =>
+            {
+                Reclaim::Shrink(Self::Collection(collection.remnant()))
             }
             _ => Reclaim::Keep,
         }

@@ -23,6 +23,8 @@ pub struct Contents {
     /// The members of a sorted set by score. The index is built at its first use, and clones share it.
     by_score: Arc<OnceLock<Elements>>,
     bytes: u64,
+    /// The highest ordinal of a field.
+    ordinal: u64,
     expires_ms: u64,
     /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
     pub(super) delta: Option<Delta>,
@@ -30,23 +32,46 @@ pub struct Contents {
 }
 
 /// The difference between contents and the stored collection that they were read from.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Delta {
+    /// The elements of that collection, including the hidden ones.
+    pub(super) stored: Elements,
     /// One element for each key that was added, replaced or removed. Only its key matters.
     pub(super) touched: Elements,
+    adds_elements: bool,
     pub(super) sets_deadline: bool,
 }
 
 impl Contents {
     /// Returns empty contents without a deadline.
     pub fn new(kind: Kind) -> Self {
-        Self { delta: None, ..Self::stored(kind, Elements::default(), 0) }
+        Self::of(kind, Elements::default(), 0)
     }
 
-    pub(super) fn stored(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
+    fn of(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
         let bytes = elements.iter().map(|element| element.bytes()).sum();
-        let (by_score, delta) = (Arc::default(), Some(Delta::default()));
-        Self { kind, elements, by_score, bytes, expires_ms, delta, changes: 0 }
+        let ordinal = elements.iter().map(|element| element.ordinal()).max().unwrap_or(0);
+        Self {
+            kind,
+            elements,
+            by_score: Arc::default(),
+            bytes,
+            ordinal,
+            expires_ms,
+            delta: None,
+            changes: 0,
+        }
+    }
+
+    /// Returns the contents of a collection whose elements are `stored`.
+    pub(super) fn read(kind: Kind, visible: Elements, expires_ms: u64, stored: Elements) -> Self {
+        let delta = Delta {
+            stored,
+            touched: Elements::default(),
+            adds_elements: false,
+            sets_deadline: false,
+        };
+        Self { delta: Some(delta), ..Self::of(kind, visible, expires_ms) }
     }
 
     /// Returns the same values as new contents, for another key. This takes O(n), unless the contents are new already.
@@ -57,7 +82,7 @@ impl Contents {
         }
         let copy = |element: &Element| Arc::new(Element::pending(element.body.clone()));
         let elements: Vec<_> = self.range(0..self.len()).map(copy).collect();
-        Self { delta: None, ..Self::stored(self.kind, elements.into(), self.expires_ms) }
+        Self::of(self.kind, elements.into(), self.expires_ms)
     }
 
     /// Returns the type.
@@ -78,6 +103,11 @@ impl Contents {
     /// Whether the contents started empty, instead of being read from a stored collection.
     pub fn is_new(&self) -> bool {
         self.delta.is_none()
+    }
+
+    /// Whether an element was added or replaced. Otherwise writing the contents needs no more space than before.
+    pub fn adds_elements(&self) -> bool {
+        self.delta.as_ref().map_or(!self.is_empty(), |delta| delta.adds_elements)
     }
 
     /// Returns the bytes that the elements count against the pair limit.
@@ -158,7 +188,9 @@ impl Contents {
 
     /// Sets a field, and returns whether it is new. If the value results from an increment, `added` is its amount.
     pub fn put_field(&mut self, name: Bytes, value: Bytes, added: Option<Amount>) -> bool {
-        self.put(Body::Field { name, value }, added).is_none()
+        let ordinal = self.get(&name).map_or(self.ordinal.saturating_add(1), Element::ordinal);
+        self.ordinal = self.ordinal.max(ordinal);
+        self.put(Body::Field { name, value, ordinal }, added).is_none()
     }
 
     /// Adds a member to a set, and returns whether it is new.
@@ -222,10 +254,11 @@ impl Contents {
         let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());
         self.bytes = self.bytes + bytes(new) - bytes(old);
         self.changes += 1;
-        if let (Some(Delta { touched, .. }), Some(element)) = (&mut self.delta, old.or(new))
-            && let (rank, None) = find(touched, element.key())
-        {
-            touched.insert(rank, Arc::clone(element));
+        if let (Some(delta), Some(element)) = (&mut self.delta, old.or(new)) {
+            delta.adds_elements |= new.is_some();
+            if let (rank, None) = find(&delta.touched, element.key()) {
+                delta.touched.insert(rank, Arc::clone(element));
+            }
         }
         if self.kind == Kind::SortedSet
             && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()

@@ -66,9 +66,11 @@ impl Eq for Float {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
+    /// The ordinal tells the order in which the fields of a hash were first set.
     Field {
         name: Bytes,
         value: Bytes,
+        ordinal: u64,
     },
     Member {
         name: Bytes,
@@ -132,6 +134,11 @@ impl Element {
     /// Returns the score of a member of a sorted set, and 0 for other elements.
     pub fn score(&self) -> f64 {
         if let Body::Scored { score, .. } = self.body { score.0 } else { 0.0 }
+    }
+
+    /// Returns a number that is higher for fields that were added to their hash later, and 0 for other elements.
+    pub fn ordinal(&self) -> u64 {
+        if let Body::Field { ordinal, .. } = self.body { ordinal } else { 0 }
     }
 
     pub(super) fn place(&self) -> Option<&Place> {

@@ -1,11 +1,215 @@
 //! Collections: hashes, sets, sorted sets and lists that merge by element.
+//!
+//! A collection is a set of immutable *elements* and a *head*. The head records which writes the collection has seen.
+//! A join keeps an element unless the other side has seen it and no longer holds it, as in an observed-remove set
+//! without tombstones (Bieniusa et al. 2012).
+//!
+//! Every write of a collection is a revision (see [`Version::base`]). So a later `SET` or `DEL` outranks its elements,
+//! but elements never outrank each other.
+//!
+//! Invariants, each with a property test in `laws`:
+//!
+//! - Collections with equal heads have equal elements, so the digest hashes only the head.
+//! - An empty collection is not a deletion. It removes only the elements that it has seen.
+//! - Expiry removes no element. An expired collection shrinks to a *remnant*. Of a remnant and a collection, the one
+//!   that was written last stays whole. Otherwise a replica that was away would strip a key that others have refreshed.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `head`, `element`, `place`, `sum` | the parts of a collection |
+//! | `join` | merging with another collection or a version |
+//! | `contents`, `tree` | the indexed form that commands read and change |
+//! | `revise` | turning changed contents into the next collection |
+//! | `encoding` | the binary format |
 
 mod contents;
 mod element;
+mod encoding;
+mod head;
+mod join;
 mod place;
+mod revise;
 mod sum;
 mod tree;
 
+#[cfg(test)]
+mod laws;
+#[cfg(test)]
+mod tests;
+
 pub use contents::Contents;
 pub use element::{Element, Kind};
+pub(super) use encoding::{KIND_COLLECTION, KIND_REMNANT};
+pub use revise::Author;
 pub use sum::Amount;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::contents::Elements;
+use self::element::{Body, WriteId};
+use self::head::{Head, Rank};
+use super::{Content, Stamp, Version};
+use crate::NodeId;
+use crate::clock::{Actor, Dot, Epoch, Hlc};
+
+/// A replica's state for a key that holds a hash, set, sorted set or list. A clone takes constant time.
+#[derive(Clone, Debug)]
+pub struct Collection(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    /// In a remnant, the head has no writers.
+    head: Head,
+    /// The highest base and the latest stamp of all writes.
+    rank: Rank,
+    digest: u128,
+    outline: Outline,
+    storage: Storage,
+}
+
+#[derive(Debug)]
+enum Storage {
+    /// The elements in storage order.
+    Decoded(Elements),
+    /// The same, validated but still encoded. A replica that only stores and forwards them never decodes them.
+    Encoded(Bytes),
+    /// The elements were reclaimed.
+    Remnant,
+}
+
+/// The type and the deadline, as the elements determine them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Outline {
+    /// The kind of the latest element. Concurrent writes can leave elements of other kinds, which are hidden.
+    kind: Option<(WriteId, Kind)>,
+    expires_ms: u64,
+}
+
+impl Outline {
+    /// Takes an element into account. Elements must be noted in storage order, in which the latest deadline is last.
+    fn note(&mut self, element: &Element) {
+        self.kind = self.kind.max(element.kind().map(|kind| (element.id, kind)));
+        if let Body::Deadline { expires_ms } = element.body {
+            self.expires_ms = expires_ms;
+        }
+    }
+}
+
+impl Collection {
+    fn new(head: Head, outline: Outline, storage: Storage) -> Self {
+        let (rank, digest) = (head.rank(), encoding::digest(&head));
+        Self(Arc::new(State { head, rank, digest, outline, storage }))
+    }
+
+    /// Returns the type, or `None` if there are no elements.
+    pub fn kind(&self) -> Option<Kind> {
+        self.0.outline.kind.map(|(_, kind)| kind)
+    }
+
+    /// Whether the elements were reclaimed.
+    pub fn is_remnant(&self) -> bool {
+        matches!(self.0.storage, Storage::Remnant)
+    }
+
+    /// Returns the deadline in Unix milliseconds. It is 0 if there is none, or if all elements were removed.
+    pub fn expires_ms(&self) -> u64 {
+        if self.kind().is_some() || self.is_remnant() { self.0.outline.expires_ms } else { 0 }
+    }
+
+    /// Whether it has elements that have not expired at `wall_ms`.
+    pub fn is_live(&self, wall_ms: u64) -> bool {
+        self.kind().is_some() && !self.has_expired(wall_ms)
+    }
+
+    fn has_expired(&self, wall_ms: u64) -> bool {
+        self.is_remnant() || (1..=wall_ms).contains(&self.0.outline.expires_ms)
+    }
+
+    /// Returns the timestamp of the newest write.
+    pub fn written(&self) -> Hlc {
+        self.0.rank.own.written
+    }
+
+    /// Returns the base for a revision of this collection.
+    pub fn base(&self) -> Stamp {
+        self.0.rank.base
+    }
+
+    /// Returns a hash of the head. A remnant keeps the digest of its collection.
+    pub fn digest(&self) -> u128 {
+        self.0.digest
+    }
+
+    /// Returns each writer that the head lists, with the time of its newest write.
+    pub fn writers(&self) -> impl Iterator<Item = (Actor, Hlc)> {
+        self.0.head.writers.iter().map(|writer| (writer.actor, writer.newest))
+    }
+
+    /// Describes the collection as one version, for code that only counts or compares objects. The dot is derived from
+    /// the digest, so the stamp changes whenever the collection does. An empty collection appears as a tombstone.
+    pub fn summary(&self) -> Version<()> {
+        #[expect(clippy::cast_possible_truncation, reason = "the digest is split into its halves")]
+        let (high, low) = ((self.digest() >> 64) as u64, self.digest() as u64);
+        let actor = Actor { node: NodeId(high), epoch: Epoch { run: low, serial: 0 } };
+        let first = self.0.head.writers.iter().map(|writer| writer.first).min();
+        Version {
+            written: self.written(),
+            dot: Dot { actor, counter: 1 },
+            created_ms: first.unwrap_or_else(|| self.written()).millis(),
+            expires_ms: self.expires_ms(),
+            content: match self.kind() {
+                Some(_) => Content::Value(()),
+                None if self.is_remnant() => Content::Dropped,
+                None => Content::Deleted,
+            },
+            base: Some(Box::new(self.base())),
+        }
+    }
+
+    /// Returns the remnant, which replaces this collection and every older state of it in a join.
+    #[must_use]
+    pub fn remnant(&self) -> Self {
+        let State { rank, digest, .. } = *self.0;
+        Self::remnant_of(self.0.head.mark, rank, digest, self.expires_ms())
+    }
+
+    fn remnant_of(mark: Option<Rank>, rank: Rank, digest: u128, expires_ms: u64) -> Self {
+        let (head, outline) =
+            (Head { mark, writers: Vec::new() }, Outline { kind: None, expires_ms });
+        Self(Arc::new(State { head, rank, digest, outline, storage: Storage::Remnant }))
+    }
+
+    /// Returns the elements that readers see, even if they have expired. This takes O(n).
+    pub fn contents(&self) -> Contents {
+        let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
+        let stored = self.elements();
+        let of_kind: Vec<_> =
+            stored.iter().filter(|element| element.kind() == Some(kind)).cloned().collect();
+        let is_same_key = |a: &Arc<Element>, b: &Arc<Element>| a.key() == b.key();
+        let visible = if of_kind.windows(2).any(|pair| is_same_key(&pair[0], &pair[1])) {
+            of_kind.chunk_by(is_same_key).map(sum::resolve).collect()
+        } else {
+            of_kind
+        };
+        Contents::read(kind, visible.into(), self.expires_ms(), stored)
+    }
+
+    fn elements(&self) -> Elements {
+        match &self.0.storage {
+            Storage::Decoded(elements) => elements.clone(),
+            Storage::Encoded(bytes) => encoding::decode_elements(&self.0.head, bytes.clone()),
+            Storage::Remnant => Elements::default(),
+        }
+    }
+}
+
+impl PartialEq for Collection {
+    fn eq(&self, other: &Self) -> bool {
+        let identity = |it: &Self| (it.digest(), it.is_remnant(), it.expires_ms());
+        identity(self) == identity(other) && self.elements() == other.elements()
+    }
+}
+
+impl Eq for Collection {}

@@ -20,7 +20,7 @@ pub(super) struct Level {
 impl Level {
     /// The tiebreak of a level whose write has no stamp yet. A new level always differs from its neighbours in its
     /// number, so the final tiebreak does not change the order.
-    const PENDING: u64 = u64::MAX;
+    pub(super) const PENDING: u64 = u64::MAX;
 
     fn new(number: i64) -> Self {
         Self { number, tiebreak: Self::PENDING }

@@ -4,6 +4,7 @@
 //! Redis. Its [`Sum`] records how much each node has contributed to that value. A reader that finds concurrent elements
 //! takes one of them and adds the contributions that only the others include.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,7 +40,7 @@ pub(super) struct Share {
     /// The time of the latest increment.
     pub(super) newest: Hlc,
     /// The total of the integer increments. It wraps around, because only differences are used.
-    pub(super) integer: i128,
+    pub(super) integer: i64,
     /// The total of the other increments. It is finite.
     pub(super) float: Float,
 }
@@ -49,7 +50,7 @@ impl Share {
         Self { first, newest: first.0, integer: 0, float: Float(0.0) }
     }
 
-    fn add(&mut self, integer: i128, float: f64) {
+    fn add(&mut self, integer: i64, float: f64) {
         self.integer = self.integer.wrapping_add(integer);
         self.float = Float((self.float.0 + float).clamp(f64::MIN, f64::MAX));
     }
@@ -73,7 +74,7 @@ impl Sum {
     /// which sets the value.
     pub(super) fn after(old: Option<&Element>, amount: Amount) -> Option<Box<Self>> {
         let (integer, float) = match amount {
-            Amount::Integer(integer) => (integer.into(), 0.0),
+            Amount::Integer(integer) => (integer, 0.0),
             Amount::Float(float) if float.is_finite() => (0, float),
             Amount::Float(_) => return None,
         };
@@ -112,13 +113,13 @@ impl Sum {
     /// Drops the shares that can no longer change: their node has started a later share, and this write has seen
     /// everything up to that start.
     fn fold(&mut self, complete: Hlc) {
-        let starts: Vec<Moment> = self.shares.iter().map(|share| share.first).collect();
+        let starts =
+            self.shares.iter().map(|share| share.first).filter(|&(time, _)| time <= complete);
+        let latest_start: BTreeMap<NodeId, Hlc> = starts.map(|(time, node)| (node, time)).collect();
         let folded = &mut self.folded;
         self.shares.retain(|share| {
-            let closes = |&(time, node): &Moment| {
-                node == share.first.1 && share.newest < time && time <= complete
-            };
-            let is_closed = starts.iter().any(closes);
+            let is_closed =
+                latest_start.get(&share.first.1).is_some_and(|&start| share.newest < start);
             if is_closed {
                 *folded = share.newest.max(*folded);
             }
@@ -186,7 +187,7 @@ fn add_to_text(text: &[u8], gain: &Share) -> Option<Bytes> {
             return None;
         }
         if let Ok(integer) = text.parse::<i128>() {
-            return Some(integer.saturating_add(gain.integer).to_string().into());
+            return Some(integer.saturating_add(gain.integer.into()).to_string().into());
         }
     }
     let sum = text.parse::<f64>().ok()? + gain.integer as f64 + gain.float.0;

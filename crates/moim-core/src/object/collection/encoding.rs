@@ -1,0 +1,324 @@
+//! The binary encoding of collections. `docs/disk-format.md` describes it.
+//!
+//! Decoding checks every invariant that later code relies on (INV-9), and allocates only for bytes that are present.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+
+use super::contents::Elements;
+use super::element::{Body, Float, WriteId};
+use super::head::{Head, Rank, Writer};
+use super::place::{Level, Place};
+use super::sum::{Moment, Share, Sum};
+use super::{Collection, Element, Outline, Storage};
+use crate::NodeId;
+use crate::clock::Hlc;
+use crate::codec::{DecodeError, Put, Reader};
+use crate::object::encoding::{FORMAT, actor, put_actor, put_stamp, read_stamp};
+
+pub(in crate::object) const KIND_COLLECTION: u8 = 18;
+/// A collection without elements. It has a kind of its own, so that the sweep for tombstones finds it without decoding.
+const KIND_EMPTIED: u8 = 19;
+pub(in crate::object) const KIND_REMNANT: u8 = 20;
+
+/// The low five bits of an element's tag are its type. The other types and the two highest bits are not assigned yet.
+const TAG_FIELD: u8 = 1;
+const TAG_MEMBER: u8 = 2;
+const TAG_SCORED: u8 = 3;
+const TAG_ITEM: u8 = 4;
+const TAG_DEADLINE: u8 = 5;
+const TAG_HAS_SUM: u8 = 1 << 5;
+
+pub(super) fn digest(head: &Head) -> u128 {
+    let mut bytes = Vec::with_capacity(80 + 80 * head.writers.len());
+    put_head(&mut bytes, head);
+    xxhash_rust::xxh3::xxh3_128(&bytes)
+}
+
+impl Collection {
+    fn object_kind(&self) -> u8 {
+        match self.kind() {
+            Some(_) => KIND_COLLECTION,
+            None if self.is_remnant() => KIND_REMNANT,
+            None => KIND_EMPTIED,
+        }
+    }
+
+    pub(in crate::object) fn encode(&self) -> Bytes {
+        let head = &self.0.head;
+        let mut bytes = vec![FORMAT, self.object_kind()];
+        bytes.put_u64(self.expires_ms());
+        bytes.put_u64(self.written().as_u64());
+        match &self.0.storage {
+            Storage::Decoded(elements) => {
+                put_head(&mut bytes, head);
+                elements.iter().for_each(|element| put_element(&mut bytes, head, element));
+            }
+            Storage::Encoded(elements) => {
+                put_head(&mut bytes, head);
+                bytes.put_slice(elements);
+            }
+            Storage::Remnant => {
+                put_rank(&mut bytes, head.mark);
+                put_rank(&mut bytes, Some(self.0.rank));
+                bytes.put_u128(self.digest());
+            }
+        }
+        // Caches count the length of the bytes, so they must not have spare capacity.
+        bytes.into_boxed_slice().into()
+    }
+
+    /// Decodes the bytes after the fields that all objects start with.
+    pub(in crate::object) fn decode(
+        mut reader: Reader,
+        kind: u8,
+        expires_ms: u64,
+        written: Hlc,
+    ) -> Result<Self, DecodeError> {
+        let collection = if kind == KIND_REMNANT {
+            let (mark, rank) = (rank(&mut reader)?, rank(&mut reader)?);
+            let rank = rank
+                .filter(|&rank| Some(rank) > mark)
+                .ok_or(DecodeError::Invalid("remnant rank"))?;
+            let digest = reader.u128("remnant digest")?;
+            reader.finish()?;
+            Self::remnant_of(mark, rank, digest, expires_ms)
+        } else {
+            let mut head = head(&mut reader)?;
+            let elements = reader.rest();
+            let outline = validate(&mut head, Reader::new(elements.clone()))?;
+            Self::new(head, outline, Storage::Encoded(elements))
+        };
+        let front = (collection.object_kind(), collection.expires_ms(), collection.written());
+        check(
+            front == (kind, expires_ms, written) && written < WriteId::pending().time,
+            "collection header",
+        )?;
+        Ok(collection)
+    }
+}
+
+fn check(holds: bool, field: &'static str) -> Result<(), DecodeError> {
+    if holds { Ok(()) } else { Err(DecodeError::Invalid(field)) }
+}
+
+/// Checks all elements, and counts them for each writer.
+fn validate(head: &mut Head, mut reader: Reader) -> Result<Outline, DecodeError> {
+    let (mut outline, mut previous) = (Outline::default(), None::<Element>);
+    while reader.remaining() > 0 {
+        let (writer, element) = element(&mut reader, head)?;
+        check(previous.is_none_or(|it| it.storage_order(&element).is_lt()), "order of elements")?;
+        head.writers[writer].elements += 1;
+        outline.note(&element);
+        previous = Some(element);
+    }
+    Ok(outline)
+}
+
+pub(super) fn decode_elements(head: &Head, validated: Bytes) -> Elements {
+    let mut reader = Reader::new(validated);
+    let mut elements = Vec::with_capacity(head.writers.iter().map(|writer| writer.elements).sum());
+    while reader.remaining() > 0 {
+        let (_, element) = element(&mut reader, head).expect("the elements were validated");
+        elements.push(Arc::new(element));
+    }
+    elements.into()
+}
+
+fn put_rank(bytes: &mut Vec<u8>, rank: Option<Rank>) {
+    let Some(Rank { base, own }) = rank else { return bytes.put_u8(0) };
+    bytes.put_u8(if base == own { 1 } else { 2 });
+    put_stamp(bytes, base);
+    if base != own {
+        put_stamp(bytes, own);
+    }
+}
+
+fn rank(reader: &mut Reader) -> Result<Option<Rank>, DecodeError> {
+    let stamps = reader.count("stamps of a rank", 2)?;
+    if stamps == 0 {
+        return Ok(None);
+    }
+    let base = read_stamp(reader)?;
+    let own = if stamps == 2 { read_stamp(reader)? } else { base };
+    Ok(Some(Rank { base, own }))
+}
+
+/// Writes a time as its distance from a later one.
+fn put_earlier(bytes: &mut Vec<u8>, time: Hlc, later: Hlc) {
+    bytes.put_varint(later.as_u64().wrapping_sub(time.as_u64()));
+}
+
+fn earlier(reader: &mut Reader, later: Hlc, field: &'static str) -> Result<Hlc, DecodeError> {
+    let time = later.as_u64().checked_sub(reader.varint(field)?);
+    time.map(Hlc::from_u64).ok_or(DecodeError::Invalid(field))
+}
+
+fn put_head(bytes: &mut Vec<u8>, head: &Head) {
+    put_rank(bytes, head.mark);
+    bytes.put_varint(head.writers.len() as u64);
+    let mut previous = head.mark.map(|mark| mark.base);
+    for writer in &head.writers {
+        put_actor(bytes, writer.actor);
+        let has_own_base = previous.replace(writer.base) != Some(writer.base);
+        bytes.put_u8(has_own_base.into());
+        if has_own_base {
+            put_stamp(bytes, writer.base);
+        }
+        bytes.put_u64(writer.newest.as_u64());
+        put_earlier(bytes, writer.first, writer.newest);
+        put_earlier(bytes, writer.complete, writer.newest);
+    }
+}
+
+fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
+    let mut head = Head { mark: rank(reader)?, writers: Vec::new() };
+    let mut base = head.mark.map(|mark| mark.base);
+    for _ in 0..reader.varint("writer count")? {
+        let actor = actor(reader)?;
+        if reader.count("writer flag", 1)? == 1 {
+            base = Some(read_stamp(reader)?);
+        }
+        let base = base.ok_or(DecodeError::Invalid("writer base"))?;
+        let newest = Hlc::from_u64(reader.u64("writer time")?);
+        let first = earlier(reader, newest, "writer's first time")?;
+        let complete = earlier(reader, newest, "writer's complete time")?;
+        let writer = Writer { actor, base, first, newest, complete, elements: 0 };
+        check(complete < newest && Some(writer.rank()) > head.mark, "writer")?;
+        check(head.writers.last().is_none_or(|last| last.actor < actor), "order of writers")?;
+        head.writers.push(writer);
+    }
+    check(!head.writers.is_empty(), "writer count")?;
+    Ok(head)
+}
+
+fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
+    let tag = match element.body {
+        Body::Field { .. } => TAG_FIELD,
+        Body::Member { .. } => TAG_MEMBER,
+        Body::Scored { .. } => TAG_SCORED,
+        Body::Item { .. } => TAG_ITEM,
+        Body::Deadline { .. } => TAG_DEADLINE,
+    };
+    bytes.put_u8(if element.sum.is_some() { tag | TAG_HAS_SUM } else { tag });
+    let writer =
+        head.position(element.id.actor).expect("the head lists the writer of each element");
+    bytes.put_varint(writer as u64);
+    put_earlier(bytes, element.id.time, head.writers[writer].newest);
+    match &element.body {
+        Body::Field { name, value, ordinal } => {
+            bytes.put_length_prefixed(name);
+            bytes.put_length_prefixed(value);
+            bytes.put_varint(*ordinal);
+        }
+        Body::Member { name } => bytes.put_length_prefixed(name),
+        Body::Scored { name, score } => {
+            bytes.put_length_prefixed(name);
+            bytes.put_f64(score.0);
+        }
+        Body::Item { place, value } => {
+            put_place(bytes, place, element.id);
+            bytes.put_length_prefixed(value);
+        }
+        Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
+    }
+    if let Some(sum) = &element.sum {
+        put_sum(bytes, sum, element.id.time);
+    }
+}
+
+/// Returns the position of the element's writer, and the element.
+fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Element), DecodeError> {
+    let tag = reader.u8("element tag")?;
+    let at = reader.count("element writer", head.writers.len() - 1)?;
+    let writer = &head.writers[at];
+    let id = WriteId { time: earlier(reader, writer.newest, "element time")?, actor: writer.actor };
+    check(writer.could_add(id.time, head.mark), "element time")?;
+    let has_sum = tag & TAG_HAS_SUM != 0;
+    let body = match (tag & !TAG_HAS_SUM, has_sum) {
+        (TAG_FIELD, _) => Body::Field {
+            name: reader.slice("field name")?,
+            value: reader.slice("field value")?,
+            ordinal: reader.varint("field ordinal")?,
+        },
+        (TAG_MEMBER, false) => Body::Member { name: reader.slice("member")? },
+        (TAG_SCORED, _) => {
+            let (name, score) = (reader.slice("member")?, f64::from_bits(reader.u64("score")?));
+            check(!score.is_nan(), "score")?;
+            Body::Scored { name, score: Float(score) }
+        }
+        (TAG_ITEM, false) => Body::Item { place: place(reader, id)?, value: reader.slice("item")? },
+        (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
+        _ => return Err(DecodeError::Invalid("element tag")),
+    };
+    let sum = has_sum.then(|| sum(reader, id.time).map(Box::new)).transpose()?;
+    Ok((at, Element { id, body, sum }))
+}
+
+/// Writes a signed number so that small magnitudes take few bytes.
+fn put_signed(bytes: &mut Vec<u8>, number: i64) {
+    bytes.put_varint(((number << 1) ^ (number >> 63)).cast_unsigned());
+}
+
+fn signed(reader: &mut Reader, field: &'static str) -> Result<i64, DecodeError> {
+    let bits = reader.varint(field)?;
+    Ok((bits >> 1).cast_signed() ^ -(bits & 1).cast_signed())
+}
+
+/// Most levels were created by the item's own write. Their tiebreak is therefore written as a difference from that one.
+fn put_place(bytes: &mut Vec<u8>, place: &Place, id: WriteId) {
+    let own = id.tiebreak();
+    bytes.put_varint(place.rest.len() as u64);
+    for level in std::iter::once(&place.first).chain(&place.rest) {
+        put_signed(bytes, level.number);
+        bytes.put_varint(level.tiebreak ^ own);
+    }
+}
+
+fn place(reader: &mut Reader, id: WriteId) -> Result<Place, DecodeError> {
+    let (own, further) = (id.tiebreak(), reader.varint("place depth")?);
+    let mut level = || {
+        let number = signed(reader, "place number")?;
+        let tiebreak = reader.varint("place tiebreak")? ^ own;
+        check(tiebreak != 0 && tiebreak != Level::PENDING, "place tiebreak")?;
+        Ok(Level { number, tiebreak })
+    };
+    Ok(Place { first: level()?, rest: (0..further).map(|_| level()).collect::<Result<_, _>>()? })
+}
+
+fn put_moment(bytes: &mut Vec<u8>, (time, node): Moment, later: Hlc) {
+    put_earlier(bytes, time, later);
+    bytes.put_varint(node.0);
+}
+
+fn moment(reader: &mut Reader, later: Hlc) -> Result<Moment, DecodeError> {
+    Ok((earlier(reader, later, "time in a sum")?, NodeId(reader.varint("node in a sum")?)))
+}
+
+fn put_sum(bytes: &mut Vec<u8>, sum: &Sum, written: Hlc) {
+    put_moment(bytes, sum.origin, written);
+    bytes.put_varint(sum.folded.as_u64());
+    bytes.put_varint(sum.shares.len() as u64);
+    for share in &sum.shares {
+        put_earlier(bytes, share.newest, written);
+        put_moment(bytes, share.first, share.newest);
+        put_signed(bytes, share.integer);
+        // The low bytes of a round float are zero, so the reversed bytes make a short varint.
+        bytes.put_varint(share.float.0.to_bits().swap_bytes());
+    }
+}
+
+fn sum(reader: &mut Reader, written: Hlc) -> Result<Sum, DecodeError> {
+    let origin = moment(reader, written)?;
+    let folded = Hlc::from_u64(reader.varint("folded time")?);
+    let mut shares: Vec<Share> = Vec::new();
+    for _ in 0..reader.varint("share count")? {
+        let newest = earlier(reader, written, "share time")?;
+        let (first, integer) = (moment(reader, newest)?, signed(reader, "share integer")?);
+        let float = f64::from_bits(reader.varint("share float")?.swap_bytes());
+        check(float.is_finite() && shares.last().is_none_or(|last| last.first < first), "share")?;
+        shares.push(Share { first, newest, integer, float: Float(float) });
+    }
+    Ok(Sum { origin, folded, shares })
+}

@@ -1,0 +1,118 @@
+//! The head of a collection: a summary of all writes that the collection has seen.
+
+use std::cmp::Reverse;
+
+use super::element::WriteId;
+use crate::clock::{Actor, Hlc};
+use crate::object::{Stamp, Version};
+
+/// The order of writes to a key: first by the independent write that they derive from, then by their own stamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) base: Stamp,
+    pub(super) own: Stamp,
+}
+
+impl Rank {
+    pub(super) fn of<V>(version: &Version<V>) -> Self {
+        Self { base: version.base(), own: version.stamp() }
+    }
+}
+
+/// One node in one epoch. Each of its writes has seen all of its earlier writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Writer {
+    pub(super) actor: Actor,
+    /// The base of all its writes.
+    pub(super) base: Stamp,
+    /// The times of its first and latest write.
+    pub(super) first: Hlc,
+    pub(super) newest: Hlc,
+    /// Its latest write had seen every write to the key up to this time. It is less than `newest`.
+    pub(super) complete: Hlc,
+    /// The number of its elements in the collection. It is not encoded.
+    pub(super) elements: usize,
+}
+
+impl Writer {
+    /// Returns the rank of its write at `time`.
+    fn rank_at(&self, time: Hlc) -> Rank {
+        Rank { base: self.base, own: WriteId { time, actor: self.actor }.stamp() }
+    }
+
+    pub(super) fn rank(&self) -> Rank {
+        self.rank_at(self.newest)
+    }
+
+    /// Whether a collection with this mark can hold an element that the writer added at `time`.
+    pub(super) fn could_add(&self, time: Hlc, mark: Option<Rank>) -> bool {
+        time <= self.newest && Some(self.rank_at(time)) > mark
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Head {
+    /// The highest version that the collection has met. It has removed all writes of a lower rank.
+    pub(super) mark: Option<Rank>,
+    /// Sorted by actor.
+    pub(super) writers: Vec<Writer>,
+}
+
+impl Head {
+    pub(super) fn position(&self, actor: Actor) -> Result<usize, usize> {
+        self.writers.binary_search_by_key(&actor, |writer| writer.actor)
+    }
+
+    pub(super) fn writer(&self, actor: Actor) -> Option<&Writer> {
+        self.position(actor).ok().map(|at| &self.writers[at])
+    }
+
+    /// Returns the time up to which the collection has seen every write.
+    pub(super) fn complete(&self) -> Hlc {
+        self.writers.iter().map(|writer| writer.complete).max().unwrap_or_default()
+    }
+
+    /// Returns a function that tells whether the collection has seen a write.
+    pub(super) fn seen(&self) -> impl Fn(WriteId) -> bool {
+        let complete = self.complete();
+        move |id| {
+            id.time <= complete
+                || self.writer(id.actor).is_some_and(|writer| id.time <= writer.newest)
+        }
+    }
+
+    /// Returns the highest base and the latest stamp of all writers, which may belong to different writers.
+    pub(super) fn rank(&self) -> Rank {
+        let highest = |a: Rank, b: Rank| Rank { base: a.base.max(b.base), own: a.own.max(b.own) };
+        self.writers.iter().map(Writer::rank).reduce(highest).expect("a collection has a writer")
+    }
+
+    /// Whether this head has seen every write that `other` has seen.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let seen = self.seen();
+        self.mark >= other.mark
+            && self.complete() >= other.complete()
+            && other
+                .writers
+                .iter()
+                .all(|writer| seen(WriteId { time: writer.newest, actor: writer.actor }))
+    }
+
+    /// Returns the higher mark, and the later state of each writer.
+    pub(super) fn union(&self, other: &Self) -> Self {
+        let mut writers = [&self.writers[..], &other.writers].concat();
+        writers.sort_by_key(|writer| (writer.actor, Reverse(writer.rank())));
+        writers.dedup_by_key(|writer| writer.actor);
+        Self { mark: self.mark.max(other.mark), writers }
+    }
+
+    pub(super) fn clear_counts(&mut self) {
+        self.writers.iter_mut().for_each(|writer| writer.elements = 0);
+    }
+
+    /// Drops the writers that hold no element and whose writes are covered by the complete time.
+    pub(super) fn prune(&mut self) {
+        let complete = self.complete();
+        self.writers.retain(|writer| writer.elements > 0 || writer.newest > complete);
+    }
+}

@@ -1,0 +1,107 @@
+//! Joins a collection with another collection, or with a string or deletion.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use super::contents::Elements;
+use super::head::{Head, Rank};
+use super::{Collection, Element, Outline, Storage};
+use crate::object::{JoinResult, Object, Version};
+
+impl Collection {
+    /// Joins `incoming` into `self`.
+    pub(in crate::object) fn join(&self, incoming: &Self) -> JoinResult {
+        if self.is_remnant() || incoming.is_remnant() {
+            return if self.prevails_over(incoming) {
+                JoinResult::Unchanged
+            } else {
+                JoinResult::Incoming
+            };
+        }
+        if self.digest() == incoming.digest() {
+            return JoinResult::Unchanged;
+        }
+        let (ours, theirs) = (&self.0.head, &incoming.0.head);
+        match (ours.covers(theirs), theirs.covers(ours)) {
+            (true, false) => return JoinResult::Unchanged,
+            (false, true) => return JoinResult::Incoming,
+            _ => {}
+        }
+        let merged = self.merge(incoming);
+        match merged.digest() {
+            digest if digest == self.digest() => JoinResult::Unchanged,
+            digest if digest == incoming.digest() => JoinResult::Incoming,
+            _ => JoinResult::Merged(Object::Collection(merged)),
+        }
+    }
+
+    /// Joins a version into `self`. The version removes the writes that it outranks, and becomes the mark.
+    pub(in crate::object) fn join_version<V>(&self, version: &Version<V>) -> JoinResult {
+        let mark = Rank::of(version);
+        let writers = &self.0.head.writers;
+        if self.is_remnant() {
+            if self.0.rank <= mark { JoinResult::Incoming } else { JoinResult::Unchanged }
+        } else if Some(mark) <= self.0.head.mark {
+            JoinResult::Unchanged
+        } else if writers.iter().all(|writer| writer.rank() <= mark) {
+            JoinResult::Incoming
+        } else {
+            let head = Head { mark: Some(mark), writers: writers.clone() };
+            let marked = Self::normalized(head, self.elements().iter().cloned().collect());
+            JoinResult::Merged(Object::Collection(marked))
+        }
+    }
+
+    /// Decides between two states of which at least one is a remnant. A remnant does not know which elements it had, so
+    /// one of the two stays whole.
+    fn prevails_over(&self, other: &Self) -> bool {
+        let order = |it: &Self| {
+            let Rank { base, own } = it.0.rank;
+            (own, it.is_remnant(), base, it.0.head.mark, it.expires_ms(), it.digest())
+        };
+        let is_outranked = |it: &Self, by: &Self| Some(it.0.rank) <= by.0.head.mark;
+        is_outranked(other, self) || (!is_outranked(self, other) && order(self) >= order(other))
+    }
+
+    /// Merges two whole collections. An element stays if the other side holds it or has not seen it.
+    pub(super) fn merge(&self, other: &Self) -> Self {
+        let (ours, theirs) = (self.elements(), other.elements());
+        let (we_saw, they_saw) = (self.0.head.seen(), other.0.head.seen());
+        let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());
+        let mut elements = Vec::with_capacity(ours.len().max(theirs.len()));
+        loop {
+            let order = match (ours.peek(), theirs.peek()) {
+                (Some(our), Some(their)) => our.storage_order(their),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (None, None) => break,
+            };
+            let kept = match order {
+                Ordering::Less => ours.next().filter(|element| !they_saw(element.id)),
+                Ordering::Greater => theirs.next().filter(|element| !we_saw(element.id)),
+                Ordering::Equal => ours.next().and(theirs.next()),
+            };
+            elements.extend(kept.cloned());
+        }
+        Self::normalized(self.0.head.union(&other.0.head), elements)
+    }
+
+    /// Drops the writes that the mark outranks, and the writers that are no longer needed.
+    fn normalized(mut head: Head, mut elements: Vec<Arc<Element>>) -> Self {
+        let mark = head.mark;
+        head.writers.retain(|writer| Some(writer.rank()) > mark);
+        head.clear_counts();
+        let mut outline = Outline::default();
+        elements.retain(|element| {
+            let Ok(at) = head.position(element.id.actor) else { return false };
+            let stays = head.writers[at].could_add(element.id.time, mark);
+            if stays {
+                head.writers[at].elements += 1;
+                outline.note(element);
+            }
+            stays
+        });
+        head.prune();
+        Self::new(head, outline, Storage::Decoded(Elements::from(elements)))
+    }
+}
