@@ -46,6 +46,8 @@ pub(crate) struct AdmittedRequest {
     pub(crate) is_use: bool,
     /// Set for a write that replicas must store together with the other writes of its step.
     pub(crate) group: Option<GroupId>,
+    /// Whether the write only removes data, so that replicas may store it in the margin of a full disk.
+    pub(crate) frees_room: bool,
     /// Whether a timeout counts against the peer. Among the keys that a step reads or writes
     /// together, only the first counts. Otherwise one request with a short timeout would get
     /// healthy peers skipped.

@@ -8,7 +8,7 @@ pub use moim_commands::Expiry;
 use moim_commands::program::Access;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
-use moim_core::object::{Context, Draft, Version};
+use moim_core::object::{Collection, Context, Draft, Version};
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
@@ -18,6 +18,7 @@ use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
 use crate::program::Program;
+use crate::stored::StoredObject;
 use crate::update::{Reply, Update, UpdateError};
 
 /// The time of a turn, supplied by the server or the simulator.
@@ -189,11 +190,26 @@ pub struct Found {
     /// The context that covers the versions read, or `None` if the key was never written. Deleted
     /// and expired keys have a context too.
     pub context: Option<Context>,
-    /// The live versions. Only a `siblings` namespace can have more than one.
+    /// The live versions. Only a `siblings` namespace can have more than one. A collection has one
+    /// version, with its times and an empty value.
     pub versions: Vec<Version>,
+    /// The hash, set, sorted set or list, if the key holds one.
+    pub collection: Option<Collection>,
     /// Whether a replica that the result depended on had to read its disk, or was so slow that
     /// another replica was asked instead.
     pub from_disk: bool,
+}
+
+impl Found {
+    /// The result of a read that returned this object at `wall_ms`, from memory.
+    pub(crate) fn of(object: Option<&StoredObject>, wall_ms: u64) -> Self {
+        object.map_or_else(Self::default, |object| Self {
+            context: Some(object.header.context()),
+            versions: object.live(wall_ms),
+            collection: object.header.collection(wall_ms).cloned(),
+            from_disk: false,
+        })
+    }
 }
 
 /// A page of keys.

@@ -12,6 +12,7 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, Slot};
 
+use crate::membership::FeatureLevel;
 use crate::membership::Record;
 
 /// How concurrent versions are resolved. This is fixed when the namespace is created.
@@ -176,13 +177,17 @@ impl Namespace {
     }
 
     /// The rules for commands on the keys of one of its slots.
-    pub fn rules(&self, slot: Slot) -> Rules {
+    pub fn rules(&self, slot: Slot, level: FeatureLevel) -> Rules {
         Rules {
             ttl: self.ttl(),
             pair_bytes_max: self.pair_bytes_max(),
             slot: (self.slots == Slots::ByKey).then_some(slot),
             reads_before_writes: self.conflict == Conflict::Siblings,
-            collections: Collections::NeedsUpgrade,
+            collections: match self.conflict {
+                Conflict::Siblings => Collections::Siblings,
+                Conflict::Lww if level < FeatureLevel::STEPS => Collections::NeedsUpgrade,
+                Conflict::Lww => Collections::Allowed,
+            },
         }
     }
 

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Access, Code, ScriptCall, keys_of};
-use moim_commands::{Held, Protocol, Refusal, Reply, Value};
+use moim_commands::{Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
-use moim_core::object::{Context, Version};
+use moim_core::object::Context;
 
 use crate::api::{Failure, Found, Outcome};
 
@@ -16,6 +16,9 @@ pub const BASE_KEYS_MAX: usize = 1_024;
 /// The maximum size of the values that one step keeps in memory. For further keys, it only records
 /// that they exist.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
+
+/// The approximate memory that a decoded element takes in addition to its bytes.
+const DECODED_ELEMENT_BYTES: u64 = 160;
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,14 +105,42 @@ impl Watched {
     }
 }
 
-/// The state that commands see for a key with these live versions.
-pub fn held_of(live: &[Version]) -> Held {
-    match live {
-        [] => Held::Missing,
-        [version] => version.value().map_or(Held::Missing, |bytes| {
-            Held::Value(Value { bytes: bytes.clone(), expires_ms: version.expires_ms })
-        }),
-        several => Held::Siblings(u32::try_from(several.len()).unwrap_or(u32::MAX)),
+impl Found {
+    /// The type of the key's value, if it has one.
+    pub fn key_type(&self) -> Option<KeyType> {
+        match &self.collection {
+            Some(collection) => collection.kind().map(KeyType::Collection),
+            None => (!self.versions.is_empty()).then_some(KeyType::String),
+        }
+    }
+
+    /// The state that commands see for the key.
+    pub fn held(&self) -> Held {
+        match (&self.collection, &self.versions[..]) {
+            (Some(collection), _) => Held::Collection(collection.contents()),
+            (None, []) => Held::Missing,
+            (None, [version]) => version.value().map_or(Held::Missing, |bytes| {
+                Held::Value(Value { bytes: bytes.clone(), expires_ms: version.expires_ms })
+            }),
+            (None, several) => Held::Siblings(u32::try_from(several.len()).unwrap_or(u32::MAX)),
+        }
+    }
+
+    /// Like [`Self::held`], but omits the value if the program's keys take more than [`KEPT_BYTES_MAX`]. `kept_bytes`
+    /// counts the memory of the keys that were loaded so far.
+    pub fn held_within(&self, kept_bytes: &mut u64) -> Held {
+        if let Some(collection) = self.collection.as_ref().filter(|_| *kept_bytes > KEPT_BYTES_MAX)
+            && let Some(kind) = collection.kind()
+        {
+            return Held::OmittedCollection { kind, expires_ms: collection.expires_ms() };
+        }
+        let held = self.held();
+        *kept_bytes += held.bytes();
+        if let Held::Collection(contents) = &held {
+            *kept_bytes += contents.len() as u64 * DECODED_ELEMENT_BYTES;
+            return held;
+        }
+        if *kept_bytes > KEPT_BYTES_MAX { held.omitted() } else { held }
     }
 }
 

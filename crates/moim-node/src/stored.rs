@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use moim_core::codec::DecodeError;
-use moim_core::object::{Header, OBJECT_BYTES_MAX, Object, Version};
+use moim_core::object::{Content, Header, OBJECT_BYTES_MAX, Object, Version};
 
 /// An object's encoded bytes and its decoded header. Any values in the header share the allocation of the bytes.
 #[derive(Clone, Debug)]
@@ -20,6 +20,7 @@ impl StoredObject {
         let header = match (Self::decode(encoded.clone()), object) {
             (Ok(stored), _) => stored.header,
             (Err(_too_long), Object::Siblings(siblings)) => Header::Siblings(siblings),
+            (Err(_too_long), Object::Collection(collection)) => Header::Collection(collection),
             (Err(_too_long), Object::Lww(_)) => {
                 Header::of(&encoded).expect("the bytes encode a single version")
             }
@@ -49,6 +50,7 @@ impl StoredObject {
             Some(header) => header,
             None => match Object::decode(encoded.clone())? {
                 Object::Siblings(siblings) => Header::Siblings(siblings),
+                Object::Collection(collection) => Header::Collection(collection),
                 Object::Lww(_) => unreachable!("its header was read"),
             },
         };
@@ -60,20 +62,36 @@ impl StoredObject {
         match &self.header {
             Header::Lww(version) => Object::Lww(version.whole(&self.encoded)),
             Header::Siblings(siblings) => Object::Siblings(siblings.clone()),
+            Header::Collection(collection) => Object::Collection(collection.clone()),
         }
     }
 
-    /// Returns the versions that are visible to a reader at `wall_ms`, in Unix milliseconds.
+    /// Returns the versions that are visible to a reader at `wall_ms`, in Unix milliseconds. A collection appears as
+    /// one version with an empty value.
     pub(crate) fn live(&self, wall_ms: u64) -> Vec<Version> {
         match &self.header {
             Header::Lww(version) if version.is_live(wall_ms) => vec![version.whole(&self.encoded)],
-            Header::Lww(_) => Vec::new(),
+            Header::Collection(collection) if collection.is_live(wall_ms) => {
+                vec![without_bytes(collection.summary())]
+            }
+            Header::Lww(_) | Header::Collection(_) => Vec::new(),
             Header::Siblings(siblings) => {
                 let versions = siblings.versions().iter();
                 versions.filter(|version| version.is_live(wall_ms)).cloned().collect()
             }
         }
     }
+}
+
+/// Returns a version whose value, if it has one, is empty.
+pub(crate) fn without_bytes(header: Version<()>) -> Version {
+    let Version { written, dot, created_ms, expires_ms, content, base } = header;
+    let content = match content {
+        Content::Value(()) => Content::Value(Bytes::new()),
+        Content::Deleted => Content::Deleted,
+        Content::Dropped => Content::Dropped,
+    };
+    Version { written, dot, created_ms, expires_ms, content, base }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 pub use moim_commands::expiry::ExpiryCondition;
 pub use moim_commands::strings::Condition;
-use moim_commands::{Held, Keys, expiry, strings};
+use moim_commands::{Held, KeyType, Keys, expiry, strings};
 
 use crate::api::{Expiry, Failure, Outcome};
 
@@ -77,7 +77,7 @@ impl Update {
         let truth = |truth: bool| Reply::Integer(truth.into());
         Ok(match self {
             Self::Set { value, expiry, condition } => {
-                let previous = keys.string(key)?;
+                let previous = string_unless_collection(keys, key)?;
                 let applied = strings::set_if(keys, (key, value.clone()), *expiry, *condition)?;
                 Reply::Set { applied, previous }
             }
@@ -90,9 +90,10 @@ impl Update {
                 | Held::Siblings(_) => Some(Bytes::new()),
             }),
             Self::Take => Reply::Value(strings::take(keys, key)?),
-            Self::DeleteIfEqual(expected) => {
-                truth(keys.string(key)?.as_ref() == Some(expected) && keys.delete(key)?)
-            }
+            Self::DeleteIfEqual(expected) => truth(
+                string_unless_collection(keys, key)?.as_ref() == Some(expected)
+                    && keys.delete(key)?,
+            ),
             Self::Append(tail) => length(strings::append_to(keys, key, tail)?),
             Self::SetRange { offset, patch } => {
                 length(strings::patch(keys, key, *offset as usize, patch)?)
@@ -130,6 +131,18 @@ impl Update {
             Self::SetRange { offset, patch } => u64::from(*offset) + patch.len() as u64,
             _ => 0,
         }
+    }
+}
+
+/// The key's string. A collection equals no string, and a conditional write may replace it.
+fn string_unless_collection(
+    keys: &mut Keys,
+    key: &[u8],
+) -> Result<Option<Bytes>, moim_commands::Reply> {
+    if matches!(keys.kind(key)?, Some(KeyType::Collection(_))) {
+        Ok(None)
+    } else {
+        keys.string(key)
     }
 }
 
@@ -181,7 +194,7 @@ impl UpdateError {
 
 #[cfg(test)]
 mod tests {
-    use moim_commands::{Rules, Value};
+    use moim_commands::{NewValue, Rules, Value};
 
     use super::*;
 
@@ -196,9 +209,10 @@ mod tests {
             other => format!("{other:?}"),
         };
         keys.end().unwrap();
-        let written = keys.into_edits().next().map(|edit| match edit.value.into_string() {
-            Some(value) => format!("{:?} until {}", value.bytes, value.expires_ms),
-            None => "deleted".to_owned(),
+        let written = keys.into_edits().next().map(|edit| match edit.value {
+            NewValue::String(value) => format!("{:?} until {}", value.bytes, value.expires_ms),
+            NewValue::Deleted => "deleted".to_owned(),
+            NewValue::Collection(_) => "a collection".to_owned(),
         });
         format!("{}; {answer}", written.unwrap_or_else(|| "nothing".to_owned()))
     }

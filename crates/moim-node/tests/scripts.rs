@@ -8,6 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod changes;
+mod collections;
 mod programs;
 mod recovery;
 
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use moim_commands::KeyType;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
@@ -437,10 +439,13 @@ impl World {
     fn show(&mut self, key: &str, outcome: Outcome) -> String {
         match outcome {
             Outcome::Found(found) => {
-                let seen = found.context.is_some();
+                let (seen, key_type) = (found.context.is_some(), found.key_type());
                 self.watched.insert(key.to_owned(), Watched::new(0, &found, self.time_ms));
                 if let Some(context) = found.context {
                     self.contexts.insert(key.to_owned(), context);
+                }
+                if let Some(KeyType::Collection(kind)) = key_type {
+                    return format!("({kind:?})");
                 }
                 let values: Vec<_> = found.versions.iter().map(text).collect();
                 if values.is_empty() {
@@ -665,6 +670,8 @@ impl World {
             "level" => return self.level(node),
             "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),
+            "stored" => return self.stored(node, words[2]),
+            "compact" => self.compact(node),
             "recover" => return self.recover(node, &words[2..]),
             "removal" => return self.removal(node),
             "repair" => {

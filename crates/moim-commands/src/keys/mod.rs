@@ -194,6 +194,11 @@ impl Keys {
         Err(unfinished)
     }
 
+    /// Seeds the random numbers of a run that calls a command directly, without a program.
+    pub fn seed(&mut self, seed: u64) {
+        self.run.random = seed;
+    }
+
     /// Gives the run the listings and the random seed of its program.
     pub(crate) fn supply(&mut self, listings: Option<Listings>, seed: u64) {
         (self.run.listings, self.run.random) = (listings, seed);

@@ -201,10 +201,3 @@ pub enum NewValue {
     /// it removes only the elements that were read.
     Collection(Contents),
 }
-
-impl NewValue {
-    /// The string, if the value is one.
-    pub fn into_string(self) -> Option<Value> {
-        if let Self::String(value) = self { Some(value) } else { None }
-    }
-}

@@ -1,7 +1,8 @@
 //! The bulk transfer that a refilling node requests before it compares Merkle trees.
 //!
-//! The transfer carries the data that the trees do not count: tombstones, headers of expired values, and the deletions
-//! recorded in sibling contexts. For partitions in which the node has no data, it carries everything.
+//! The transfer carries the data that the trees do not count: tombstones, emptied collections, headers of expired
+//! values, and the deletions recorded in sibling contexts.
+//! For partitions in which the node has no data, it carries everything.
 //!
 //! Comparing trees finds only live values. That is enough for a replica that missed a write, because W other owners
 //! have it. It is not enough for a replica that lost its disk, because it was one of those W. If it held a deletion
@@ -267,10 +268,10 @@ const SOON_MS: u64 = 60_000;
 fn is_uncounted(encoded: &Bytes, horizon_ms: u64) -> bool {
     let soon_ms = horizon_ms.saturating_add(SOON_MS);
     match Object::decode(encoded.clone()) {
-        Ok(Object::Lww(version)) => {
-            version.value().is_none() || Slice::of(&version).has_passed(soon_ms)
-        }
         Ok(Object::Siblings(_)) => true,
+        Ok(object @ (Object::Lww(_) | Object::Collection(_))) => object
+            .version_headers()
+            .any(|version| version.value().is_none() || Slice::of(&version).has_passed(soon_ms)),
         Err(_) => false,
     }
 }

@@ -112,7 +112,7 @@ pub(super) fn entries_of(
         hashes.push((key_hash, ()));
         // Treat an undecodable object as missing. Reads of the key report the error.
         let Ok(object) = Object::decode(encoded.clone()) else { continue };
-        let counts = object.versions().iter().filter(|version| version.value().is_some());
+        let counts = object.version_headers().filter(|version| version.value().is_some());
         for version in counts.filter(|version| slices.contains(&Slice::of(version))) {
             let sum = entry_hash(place.namespace, &key, version.stamp());
             let (key, encoded) = (key.clone(), encoded.clone());

@@ -2,7 +2,7 @@
 //!
 //! A last-writer-wins object is stored only as its encoded bytes, in the same allocation that the log and the memory
 //! table use. Reading its fields from the start of those bytes is as fast as copying them. Siblings are stored decoded,
-//! because decoding them takes several allocations.
+//! because decoding them takes several allocations. So is the head of a collection.
 //!
 //! The header of a large value is worth caching on its own. It takes a tenth of the memory, and it is all that a write
 //! needs, or a read whose value comes from another replica.
@@ -102,17 +102,22 @@ fn header(encoded: &[u8]) -> Header {
     Header::of(encoded).expect("plain objects are of this kind, and were decoded before")
 }
 
-/// Whether the object can be cached as bytes alone. That excludes siblings, and objects too large to be decoded again.
+/// Whether the object can be cached as bytes alone. That excludes siblings, collections, and
+/// objects too large to be decoded again.
 fn is_plain(stored: &StoredObject) -> bool {
     matches!(stored.header, Header::Lww(_)) && stored.encoded.len() <= OBJECT_BYTES_MAX
 }
 
-/// Estimates the memory taken by decoded siblings: their versions, and their context pairs with ages.
+/// Estimates the memory taken by decoded siblings: their versions, and their context pairs with ages. Of a
+/// collection only the head is decoded.
 fn decoded_bytes(header: &Header) -> usize {
     const VERSION_BYTES: usize = 96;
     const PAIR_BYTES: usize = 48;
+    const HEAD_BYTES: usize = 384;
+    const WRITER_BYTES: usize = 96;
     match header {
         Header::Lww(_) => 0,
+        Header::Collection(collection) => HEAD_BYTES + WRITER_BYTES * collection.writers().count(),
         Header::Siblings(siblings) => {
             VERSION_BYTES * siblings.versions().len() + PAIR_BYTES * siblings.context().len()
         }

@@ -84,6 +84,7 @@ impl Coordinator {
             begun: turn.clock.last(),
             is_use: !matches!(request.action, Action::Peek),
             group: None,
+            frees_room: false,
             counts_misses: true,
         })
     }

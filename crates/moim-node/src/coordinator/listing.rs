@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::object::{Content, Object, Version};
+use moim_core::object::Object;
 use moim_core::ring::Slot;
 
 use super::{Coordinator, Job, Operation};
@@ -19,6 +19,7 @@ use crate::keyspace;
 use crate::message::{KeyEntries, Message, OpId, ReadPart, ReadResult, clamp_limit};
 use crate::namespace::Namespace;
 use crate::owners::Owners;
+use crate::stored::without_bytes;
 use crate::target::Target;
 use crate::turn::Turn;
 
@@ -164,7 +165,7 @@ impl Coordinator {
             ReadResult::Object(Some(encoded)) => match Object::decode(encoded) {
                 Ok(object) => ReplicaCopy::Held(
                     object.context(),
-                    object.versions().iter().map(emptied).collect(),
+                    object.version_headers().map(without_bytes).collect(),
                 ),
                 Err(_) => ReplicaCopy::Unknown(ReplicaError::Unsupported),
             },
@@ -220,14 +221,6 @@ impl Coordinator {
         };
         self.finish(op.job.origin, Outcome::Inspected(inspection), turn);
     }
-}
-
-fn emptied(version: &Version) -> Version {
-    let content = match &version.content {
-        Content::Value(_) => Content::Value(Bytes::new()),
-        gone => gone.clone(),
-    };
-    Version { content, ..version.clone() }
 }
 
 /// Joins the replicas' pages, up to the hash at which the first of them ends. If replicas differ on

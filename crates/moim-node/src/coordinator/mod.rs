@@ -347,9 +347,7 @@ impl Coordinator {
                 }
             }
             origin => {
-                let context = object.map(|object| object.header.context());
-                let live = object.map(|object| object.live(turn.now.wall_ms));
-                let found = Found { context, versions: live.unwrap_or_default(), from_disk };
+                let found = Found { from_disk, ..Found::of(object, turn.now.wall_ms) };
                 self.finish(origin, Outcome::Found(found), turn);
             }
         }

@@ -112,7 +112,10 @@ impl Coordinator {
             origin => op.origin = origin,
         }
         let Object::Lww(version) = op.stored.whole() else {
-            unreachable!("only lww owners answer superseded")
+            // A fallback rejects a whole group if one of its strings is too old. The group's
+            // collections travel again with those strings, and keep their timestamps.
+            op.slots = op.slots.again(&op.admitted.owners);
+            return self.send_round(op, None, turn);
         };
         turn.stats.restamped += 1;
         let written = turn.stamp();
@@ -183,8 +186,11 @@ impl WriteOp {
     /// Whether this is a blind write in a namespace with strict quorums, where every acknowledged
     /// write is on the key's owners.
     fn is_independent(&self) -> bool {
-        let is_revision =
-            matches!(&self.stored.header, Header::Lww(version) if version.is_revision());
+        let is_revision = match &self.stored.header {
+            Header::Lww(version) => version.is_revision(),
+            Header::Collection(_) => true,
+            Header::Siblings(_) => false,
+        };
         self.intent == Intent::Write && !is_revision && !self.admitted.sloppy
     }
 }

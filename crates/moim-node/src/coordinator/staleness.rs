@@ -196,6 +196,7 @@ impl StalenessOp {
 fn covers(object: &Header, version: &Version<()>) -> bool {
     match object {
         Header::Lww(held) => !version.outranks(held),
+        Header::Collection(held) => !version.outranks(&held.summary()),
         Header::Siblings(held) => held.context().contains(version.dot),
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct WriteOp {
     pub(super) asked_mono_ms: u64,
     /// Whether the owners were asked a second time with the same timestamp.
     pub(super) asked_again: bool,
-    /// Whether this write-back may use the margins of full disks (`full_disks`).
+    /// Whether this write may use the margins of full disks (`full_disks`).
     pub(super) uses_margin: bool,
 }
 
@@ -59,7 +59,7 @@ impl WriteOp {
     fn new(job: Job, stored: StoredObject, context: Context, slots: Slots) -> Self {
         let Job { origin, admitted } = job;
         let (origin, intent, asked_mono_ms) = (Some(origin), Intent::Write, 0);
-        let (asked_again, uses_margin) = (false, false);
+        let (asked_again, uses_margin) = (false, admitted.frees_room);
         Self {
             origin,
             admitted,

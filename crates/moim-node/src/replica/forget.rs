@@ -105,29 +105,31 @@ impl Replica {
     }
 
     /// Removes or prunes a key's object if that is safe.
-    pub(crate) fn forget(
-        &mut self,
-        target: &Target,
-        stored: Option<StoredObject>,
-        turn: &mut Turn,
-    ) {
+    pub(crate) fn forget(target: &Target, stored: Option<StoredObject>, turn: &mut Turn) {
         let Some(stored) = stored else { return };
         let policy = turn.placement.policy(target.namespace);
         let max_ttl_ms = policy.and_then(|policy: &Namespace| policy.max_ttl_ms);
-        match Self::moment(target, turn).judge(&stored.header, max_ttl_ms) {
+        let rules = Self::moment(target, turn);
+        match rules.judge(&stored.header, max_ttl_ms) {
             ForgetAction::Keep => {}
             ForgetAction::Whole => {
                 let is_dead = stored.header.created_ms(turn.now.wall_ms).is_none();
                 assert!(is_dead, "a live value was about to be forgotten");
                 turn.stats.forgotten += 1;
-                if matches!(stored.header, Header::Siblings(_)) {
+                let may_return = match &stored.header {
+                    Header::Lww(_) => false,
+                    Header::Siblings(_) => true,
+                    // No earlier state of a stable collection is left, so its epochs cannot reappear.
+                    Header::Collection(collection) => collection.written() > rules.stable,
+                };
+                if may_return {
                     turn.epochs.forget(&target.data_key);
                 }
                 turn.store.remove(&target.data_key);
             }
             ForgetAction::Pairs => {
                 let mut pruned = stored.clone();
-                self.prune(target, &mut pruned, turn);
+                Self::prune(target, &mut pruned, turn);
                 if pruned.header.digest() != stored.header.digest() {
                     turn.store.put(target.data_key.clone(), pruned);
                 }
@@ -138,7 +140,7 @@ impl Replica {
     /// Prunes an object's vector clock as far as is safe, and counts clocks that stay above the
     /// limit. Expired values that compaction could reclaim are reclaimed here too, because a cached
     /// value would otherwise keep its pair alive.
-    pub(crate) fn prune(&mut self, target: &Target, stored: &mut StoredObject, turn: &mut Turn) {
+    pub(crate) fn prune(target: &Target, stored: &mut StoredObject, turn: &mut Turn) {
         let pairs_max = turn.options.clock_pairs_max;
         let Header::Siblings(siblings) = &stored.header else { return };
         if siblings.context().len() <= pairs_max {
@@ -147,7 +149,9 @@ impl Replica {
         let due_ms = turn.passed_ms().saturating_sub(turn.options.max_clock_skew_ms);
         let mut small = match stored.whole().reclaim(due_ms) {
             Reclaim::Shrink(Object::Siblings(shrunk)) => shrunk,
-            Reclaim::Shrink(Object::Lww(_)) | Reclaim::Keep => siblings.clone(),
+            Reclaim::Shrink(Object::Lww(_) | Object::Collection(_)) | Reclaim::Keep => {
+                siblings.clone()
+            }
         };
         let gone = small.prune(turn.stable_until(target.place()), pairs_max);
         turn.stats.clock_pairs_pruned += gone as u64;

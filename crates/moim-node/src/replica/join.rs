@@ -1,6 +1,8 @@
 //! Joins an incoming object into the replica's copy, stores the result, and chooses the reply:
 //! stored, superseded or rejected.
 
+use std::borrow::Cow;
+
 use moim_core::NodeId;
 use moim_core::object::{Header, JoinResult, Version};
 
@@ -30,22 +32,26 @@ impl Replica {
             Admission::Known => return (WriteResult::Stored, batch),
             Admission::Refuse(why) => return (WriteResult::Refused(why), batch),
         }
-        let mut stored = match Self::joined(held, &incoming.header, turn) {
-            Ok(JoinResult::Incoming) => {
-                self.remember(&target, &incoming.header, held, turn);
-                incoming
-            }
+        let (mut stored, result) = match Self::joined(held, &incoming.header, turn) {
+            Ok(JoinResult::Incoming) => (incoming, WriteResult::Stored),
+            // A version that merges has removed only some elements of a collection, so the others
+            // supersede it.
             Ok(JoinResult::Merged(both)) => match StoredObject::readable(&both) {
-                Some(both) => both,
+                Some(both) => (both, self.verdict(held, &incoming.header, turn)),
                 None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
             },
             Ok(JoinResult::Unchanged) => {
-                return (self.unchanged(held, &incoming.header, turn), batch);
+                return (self.verdict(held, &incoming.header, turn), batch);
             }
             Err(why) => return (WriteResult::Refused(why), NOTHING),
         };
-        self.prune(&target, &mut stored, turn);
-        (WriteResult::Stored, self.keep(target, stored, fallback_for, turn))
+        self.remember(&target, &stored.header, held, turn);
+        // The object that replaces an expired collection may lack writes that this copy once had.
+        if matches!(held, Some(Header::Collection(held)) if held.is_remnant()) {
+            turn.epochs.forget(&target.data_key);
+        }
+        Self::prune(&target, &mut stored, turn);
+        (result, self.keep(target, stored, fallback_for, turn))
     }
 
     /// Writes an object as an owner or, together with a hint, as a fallback. Returns the batch.
@@ -60,6 +66,8 @@ impl Replica {
             self.add_hint(&target, &stored, fallback_for, turn);
             let has_hint = self.hints.record(&target.data_key).is_some();
             assert!(has_hint, "a fallback stored an object without a hint");
+        } else if let Header::Collection(collection) = &stored.header {
+            turn.epochs.confirm((&target.data_key, turn.own()), collection);
         }
         self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
         turn.store.put(target.data_key, stored)
@@ -87,13 +95,14 @@ impl Replica {
         })
     }
 
-    /// The reply when the join changed nothing. In an `lww` namespace this is *superseded*, because
-    /// a write that begins after another was acknowledged must end up above it. The exception is a
-    /// write that this replica has already had.
-    fn unchanged(&self, held: Option<&Header>, incoming: &Header, turn: &Turn) -> WriteResult {
-        match (held, incoming) {
-            (Some(Header::Lww(held)), Header::Lww(new))
-                if !self.has_had(held, new, turn)
+    /// The reply when the incoming object has not replaced the copy. For a string or a deletion this
+    /// is *superseded*, because a write that begins after another was acknowledged must end up above
+    /// it. The exception is a write that this replica has already had. Siblings and collections
+    /// merge, so they always count as stored.
+    fn verdict(&self, held: Option<&Header>, incoming: &Header, turn: &Turn) -> WriteResult {
+        match (held.and_then(ranked), incoming) {
+            (Some(held), Header::Lww(new))
+                if !self.has_had(&held, new, turn)
                     && turn.options.mutation != Some(Mutation::HideSuperseded) =>
             {
                 let by = held.written.max(held.base().written);
@@ -120,19 +129,25 @@ impl Replica {
     /// Remembers an accepted version, because its coordinator may still be counting votes after it
     /// has been replaced.
     fn remember(&mut self, target: &Target, incoming: &Header, held: Option<&Header>, turn: &Turn) {
-        let Header::Lww(version) = incoming else { return };
+        let Some(version) = ranked(incoming) else { return };
         let (patience_ms, now) = (u64::from(turn.options.request_timeout_ms), turn.now);
         let age_ms = now.wall_ms.saturating_sub(version.written.millis());
         if age_ms > patience_ms + turn.options.max_clock_skew_ms {
             return;
         }
-        let replaced = match held {
-            Some(Header::Lww(held)) => Some(held.stamp()),
-            _ => None,
-        };
+        let replaced = held.and_then(ranked).map(|held| held.stamp());
         // During a refill the replica cannot know how long it has had a version, since it may have
         // had it before.
         let is_filled = turn.copies.is_filled(target.partition);
-        self.recent.note(version, replaced, if is_filled { now.mono_ms } else { 0 });
+        self.recent.note(&version, replaced, if is_filled { now.mono_ms } else { 0 });
+    }
+}
+
+/// The version by which an object ranks against strings and deletions.
+fn ranked(object: &Header) -> Option<Cow<'_, Version<()>>> {
+    match object {
+        Header::Lww(version) => Some(Cow::Borrowed(version)),
+        Header::Collection(collection) => Some(Cow::Owned(collection.summary())),
+        Header::Siblings(_) => None,
     }
 }

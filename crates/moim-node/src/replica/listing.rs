@@ -78,7 +78,7 @@ impl Replica {
             let Some((_, hash, key)) = keyspace::split_data_key(&persisted) else { continue };
             match Object::decode(encoded) {
                 Ok(object) => {
-                    let live = object.live(turn.now.wall_ms).next().is_some();
+                    let live = object.created_ms(turn.now.wall_ms).is_some();
                     keys.push((hash, (key, object.written(), live)));
                 }
                 Err(_) => turn.stats.undecodable += 1,

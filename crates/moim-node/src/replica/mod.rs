@@ -563,7 +563,7 @@ impl Replica {
             Work::MakeSibling(write) => self.make_sibling(*write, stored, turn),
             Work::HandOff(handoff) => self.send_hint(handoff, stored, batch, turn),
             Work::Release { target } => self.release(&target, turn),
-            Work::Forget { target } => self.forget(&target, stored, turn),
+            Work::Forget { target } => Self::forget(&target, stored, turn),
         }
     }
 
@@ -662,7 +662,7 @@ impl Replica {
     ) -> Result<(), ReplicaError> {
         let conflict = turn.placement.policy(namespace).map(|policy| policy.conflict);
         match (conflict, header) {
-            (Some(Conflict::Lww), Header::Lww(_))
+            (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),
             _ => Err(ReplicaError::Namespace),
         }

@@ -49,8 +49,12 @@ impl Replica {
             return Admission::Join;
         }
         match (&incoming.header, held) {
-            (Header::Lww(version), None) if version.written <= complete() => {
-                if version.is_live(turn.now.wall_ms) {
+            // A collection is rejected whole or not at all. Its old elements may be part of a key
+            // that has expired here and was refreshed elsewhere.
+            (object @ (Header::Lww(_) | Header::Collection(_)), None)
+                if object.written() <= complete() =>
+            {
+                if object.created_ms(turn.now.wall_ms).is_some() {
                     Self::refuse_forgotten(turn)
                 } else {
                     Admission::Known
@@ -75,7 +79,7 @@ impl Replica {
                     () => Admission::Join,
                 }
             }
-            _ => Admission::Join,
+            (Header::Lww(_) | Header::Collection(_), _) => Admission::Join,
         }
     }
 
@@ -86,7 +90,7 @@ impl Replica {
         let is_needed = match held {
             Some(Header::Lww(version)) => !version.is_live(turn.now.wall_ms),
             Some(Header::Siblings(_)) => false,
-            None => true,
+            Some(Header::Collection(_)) | None => true,
         };
         if is_needed && turn.feature_level() >= FeatureLevel::STEPS && turn.placement.owns(target) {
             turn.copies.seen_until(target.partition)

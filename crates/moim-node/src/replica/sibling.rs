@@ -97,7 +97,9 @@ impl Replica {
         let siblings = match held {
             None => Siblings::new(),
             Some(Object::Siblings(siblings)) => siblings,
-            Some(Object::Lww(_)) => return Err(Outcome::Failed(Failure::BadContext)),
+            Some(Object::Lww(_) | Object::Collection(_)) => {
+                return Err(Outcome::Failed(Failure::BadContext));
+            }
         };
         let survivors = survivors(&siblings, &seen, &new.content).map_err(Outcome::Failed)?;
         Self::check_clock(&siblings, &seen, turn).map_err(Outcome::Failed)?;
@@ -105,7 +107,7 @@ impl Replica {
         let Some(mut stored) = StoredObject::readable(&Object::Siblings(siblings)) else {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
-        self.prune(&admitted.target, &mut stored, turn);
+        Self::prune(&admitted.target, &mut stored, turn);
         // A pruned pair covers no remaining version. If the client got it, the client would only
         // send it back.
         if let Object::Siblings(kept) = &stored.header {

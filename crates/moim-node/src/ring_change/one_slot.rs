@@ -145,7 +145,7 @@ impl Switches {
         *read = None;
         let is_dead = |(_, encoded): &(Bytes, Bytes)| {
             Object::decode(encoded.clone())
-                .is_ok_and(|object| object.live(turn.now.wall_ms).next().is_none())
+                .is_ok_and(|object| object.created_ms(turn.now.wall_ms).is_none())
         };
         match (page, ranges.pop()) {
             (Ok(page), Some((_, to))) if page.entries.iter().all(is_dead) => {

@@ -1,26 +1,29 @@
 //! Turns an outcome of the node into a reply. A [`Shape`] says what the command asked for.
 
 use bytes::Bytes;
-use moim_commands::program::{Unfinished, is_cross_slot};
-use moim_commands::{Keys, OwnedArguments};
+use moim_commands::program::{Unfinished, is_cross_slot, reply_too_large};
+use moim_commands::{Keys, OwnedArguments, wrong_type};
 use moim_core::object::Version;
 use moim_core::{NamespaceId, clock::Hlc};
 use moim_node::Outcome;
 use moim_node::api::{Failure, Found};
-use moim_node::program::{held_of, outcome_of};
+use moim_node::program::outcome_of;
 use moim_node::update;
 
 use super::command::Plan;
 use super::encode::Reply;
 use super::failure;
+use super::redis_server::RedisServer;
 use super::store::Store;
 use crate::context_text;
 
 /// What a command asked for.
 #[derive(Debug)]
 pub(crate) enum Shape {
-    /// The value, or null.
+    /// The string, or null. A collection is an error.
     Value,
+    /// The same for one key of `MGET`, where a collection is null too.
+    StringOrNull,
     /// `OK` for a write.
     Ok,
     /// What this command, which reads one key, makes of the key.
@@ -44,9 +47,21 @@ impl Shape {
     pub(crate) fn reply(&self, outcome: Outcome, namespace: NamespaceId, store: &Store) -> Reply {
         let failed = |failure| failure::reply(&failure, namespace, store);
         match (self, outcome) {
-            (Self::Value, Outcome::Found(found)) => single(found).map_or_else(failed, |it| {
-                Reply::value(it.as_ref().and_then(Version::value).cloned())
-            }),
+            (Self::Value | Self::Siblings(_), Outcome::Found(found))
+                if found.collection.is_some() =>
+            {
+                wrong_type()
+            }
+            (Self::StringOrNull, Outcome::Found(found)) if found.collection.is_some() => {
+                Reply::Null
+            }
+            (Self::StringOrNull, Outcome::Ran(Some(reply))) if reply.starts_with(b"-WRONGTYPE") => {
+                Reply::Null
+            }
+            (Self::Value | Self::StringOrNull, Outcome::Found(found)) => single(found)
+                .map_or_else(failed, |it| {
+                    Reply::value(it.as_ref().and_then(Version::value).cloned())
+                }),
             (Self::Ok, Outcome::Written { .. }) => Reply::OK,
             (_, Outcome::Failed(failure)) => failed(failure),
             (_, Outcome::Ran(None)) => Reply::NullArray,
@@ -57,10 +72,6 @@ impl Shape {
                 Some(error) => failure::with_slot_remedy(error.trim_ascii_end(), namespace, store),
                 None => Reply::Encoded(reply),
             },
-            (Self::Read(command), Outcome::Found(found)) => {
-                read(command, &found, store.now().wall_ms)
-                    .unwrap_or_else(|refused| self.reply(refused, namespace, store))
-            }
             (Self::Updated(answer), Outcome::Updated(reply)) => answer(reply),
             (Self::Context(key), Outcome::Written { context, .. }) => {
                 Reply::text(context_text::encode(namespace, key, &context))
@@ -75,15 +86,21 @@ impl Shape {
 }
 
 /// Runs a command that reads one key on what a quorum read has found.
-fn read(command: &OwnedArguments, found: &Found, now_ms: u64) -> Result<Reply, Outcome> {
+pub(crate) fn read(
+    command: &OwnedArguments,
+    found: &Found,
+    server: &RedisServer,
+) -> Result<Reply, Outcome> {
     let arguments = command.borrow();
     let Some(row) = moim_commands::table::find(arguments) else { return Ok(mismatch()) };
     let mut keys = Keys::default();
-    row.key_places(arguments)
-        .for_each(|at| keys.load(arguments.bytes(at), held_of(&found.versions)));
-    keys.begin(now_ms);
+    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held()));
+    keys.begin(server.store.now().wall_ms);
+    keys.seed(server.draw());
+    let bytes_max = server.settings.output_bytes_max;
     let reply = row.call(&mut keys, arguments);
     match keys.end() {
+        Ok(()) if reply.weight() > bytes_max => Ok(reply_too_large(bytes_max)),
         Ok(()) => Ok(reply),
         Err(Unfinished::Refused(refusal)) => Err(outcome_of(refusal)),
         Err(Unfinished::Unread(_)) => Ok(mismatch()),

@@ -14,7 +14,7 @@ use moim_node::namespace::Conflict;
 use moim_node::program::Program;
 use moim_node::{Outcome, Request};
 
-use super::answer::Shape;
+use super::answer::{self, Shape};
 use super::command::{Step, Together, code_of};
 use super::connection::Connection;
 use super::encode::Reply;
@@ -172,10 +172,18 @@ impl Connection {
 
     /// The reply to an outcome. Counts the hits and misses of reads.
     pub(crate) fn answer(&self, shape: &Shape, outcome: Outcome, namespace: NamespaceId) -> Reply {
-        let reply = shape.reply(outcome, namespace, &self.server.store);
+        let reply_to = |outcome| shape.reply(outcome, namespace, &self.server.store);
+        let reply = match (shape, outcome) {
+            (Shape::Read(command), Outcome::Found(found)) => {
+                answer::read(command, &found, &self.server).unwrap_or_else(reply_to)
+            }
+            (_, outcome) => reply_to(outcome),
+        };
         match (shape, &reply) {
-            (Shape::Value, Reply::Null | Reply::Bulk(_)) => self.count_read(reply != Reply::Null),
-            (Shape::Value, Reply::Encoded(value)) if !reply.is_error() => {
+            (Shape::Value | Shape::StringOrNull, Reply::Null | Reply::Bulk(_)) => {
+                self.count_read(reply != Reply::Null)
+            }
+            (Shape::Value | Shape::StringOrNull, Reply::Encoded(value)) if !reply.is_error() => {
                 self.count_read(is_bulk(value));
             }
             (Shape::Values, Reply::Encoded(values)) => {
@@ -250,7 +258,7 @@ impl Connection {
         let conflict = || self.server.store.namespaces(|all| Some(all.get(namespace)?.conflict));
         let command = match (&job.request.action, &job.shape) {
             (Action::Run(program), _) => return Some((**program).clone()),
-            (Action::Get, Shape::Value) => OwnedArguments::of(&[b"get", key]),
+            (Action::Get, Shape::Value | Shape::StringOrNull) => OwnedArguments::of(&[b"get", key]),
             (Action::Get | Action::Peek, Shape::Read(command)) => command.clone(),
             // In a `siblings` namespace a plain write adds a sibling, which no program does.
             (Action::Put { value, expiry, .. }, Shape::Ok) if conflict() == Some(Conflict::Lww) => {

@@ -12,8 +12,8 @@ use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
 
-use super::StepPart;
 use super::step::Step;
+use super::{StepPart, collection};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::coordinator::sibling_write::seen_in;
@@ -40,11 +40,15 @@ pub(super) struct SingleWrite {
 }
 
 impl SingleWrite {
+    fn new(key: Bytes, dot: Dot) -> Self {
+        Self { key, dot, may_be_read: false, own: None }
+    }
+
     /// Records the object that the next attempt has read.
     pub(super) fn note_read(&mut self, stored: Option<&StoredObject>) {
         self.own = match stored.map(StoredObject::whole) {
             Some(Object::Lww(version)) if version.dot == self.dot => Some(version),
-            Some(Object::Lww(_) | Object::Siblings(_)) | None => None,
+            Some(Object::Lww(_) | Object::Siblings(_) | Object::Collection(_)) | None => None,
         };
     }
 
@@ -90,8 +94,9 @@ impl Step {
     /// need a later stamp, and this node's clock must not follow that far.
     fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
         let admitted = &self.admitted;
-        let revised =
-            edits.iter().filter(|edit| admitted.conflict == Conflict::Lww && !edit.independent);
+        let revised = edits.iter().filter(|edit| {
+            admitted.conflict == Conflict::Lww && (!edit.independent || is_collection(edit))
+        });
         let mut stamps = revised.filter_map(|edit| Some(self.held(&edit.key)?.written()));
         let ahead = stamps.find(|&written| !turn.is_plausible(written))?;
         let why = ReplicaError::ClockSkew(ahead.millis().saturating_sub(turn.now.wall_ms));
@@ -123,10 +128,10 @@ impl Coordinator {
         let edits: Vec<Edit> =
             std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
         step.is_writing = true;
-        let has_values = edits.iter().any(|edit| edit.value != NewValue::Deleted);
+        let adds = edits.iter().any(adds_data);
         step.failed = step
             .ahead_of_clock(&edits, turn)
-            .or_else(|| has_values.then(|| Self::lack_of_room(&step.admitted, turn)).flatten());
+            .or_else(|| adds.then(|| Self::lack_of_room(&step.admitted, turn)).flatten());
         if step.failed.is_some() {
             return;
         }
@@ -134,21 +139,32 @@ impl Coordinator {
             && turn.feature_level() >= FeatureLevel::STEPS
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
+        // A collection is stored whole, so even a write that removes elements needs room.
+        let frees_room = !adds && turn.is_any_full() && edits.iter().any(is_collection);
         step.awaited = edits.len();
         let is_alone = edits.len() == 1;
         let mut siblings = Vec::new();
         for (at, edit) in edits.into_iter().enumerate() {
-            let mut job = step.job(&edit.key, is_alone && !edit.independent);
+            let runs_again = is_alone && !edit.independent && !is_collection(&edit);
+            let mut job = step.job(&edit.key, runs_again);
             (job.admitted.group, job.admitted.counts_misses) = (group, at == 0);
+            job.admitted.frees_room = frees_room;
             let held = step.held(&edit.key);
             // Do not advance the clock to an implausible timestamp. The replicas will reject a
             // deletion below it.
             if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
                 turn.clock.observe(held.written());
             }
-            let mut new = match edit.value.into_string() {
-                Some(value) => NewVersion::value(value.bytes, value.expires_ms),
-                None => NewVersion::deletion(),
+            let mut new = match edit.value {
+                NewValue::Deleted => NewVersion::deletion(),
+                NewValue::String(value) => NewVersion::value(value.bytes, value.expires_ms),
+                NewValue::Collection(contents) => {
+                    let part =
+                        step.part(&edit.key).expect("a collection is read before it is written");
+                    let stored = collection::revised(part, &contents, edit.independent, turn);
+                    self.begin_write(job, stored, None, turn);
+                    continue;
+                }
             };
             match conflict {
                 Conflict::Siblings if is_grouped => {
@@ -158,24 +174,16 @@ impl Coordinator {
                     self.begin_sibling_write(job, new, held.map(Header::context), turn);
                 }
                 Conflict::Lww => {
-                    let partition = job.admitted.target.partition;
-                    let complete = step.complete(&edit.key);
+                    let (partition, complete) =
+                        (job.admitted.target.partition, step.complete(&edit.key));
                     turn.clock.observe(complete);
-                    new.base = if edit.independent {
-                        None
-                    } else {
-                        base_of(partition, held, complete, turn)
-                    };
+                    new.base =
+                        base_of(partition, held, complete, turn).filter(|_| !edit.independent);
                     if !edit.changed && turn.feature_level() >= FeatureLevel::STEPS {
                         new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
                     }
                     let dot = self.next_lww_dot(turn);
-                    step.written = (is_alone && !edit.independent).then_some(SingleWrite {
-                        key: edit.key,
-                        dot,
-                        may_be_read: false,
-                        own: None,
-                    });
+                    step.written = runs_again.then(|| SingleWrite::new(edit.key, dot));
                     self.begin_lww(job, new, turn);
                 }
             }
@@ -215,22 +223,34 @@ fn base_of(
     {
         return None;
     }
-    match held {
-        Some(Header::Lww(version)) => Some(version.base()),
-        Some(Header::Siblings(_)) => None,
-        None => {
-            let written = match turn.options.mutation {
-                Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
-                _ => turn.copies.complete_until(partition).max(complete),
-            };
-            // A removed owner may still hand over older values. A base below them would let them
-            // replace this write.
-            let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
-            let is_below =
-                |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
-            (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
-        }
+    held.map_or_else(|| floor_of(partition, complete, turn), Header::base)
+}
+
+/// The base for a write to a missing key, whose read was `complete` up to this time. Returns `None`
+/// if the write must be independent.
+pub(super) fn floor_of(partition: Partition, complete: Hlc, turn: &Turn) -> Option<Stamp> {
+    let written = match turn.options.mutation {
+        Some(Mutation::RevisionsOfNothingFirst) => Hlc::ZERO,
+        _ => turn.copies.complete_until(partition).max(complete),
+    };
+    // A removed owner may still hand over older values. A base below them would let them replace
+    // this write.
+    let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
+    let is_below = |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
+    (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
+}
+
+/// Whether an edit does more than delete a key or remove elements.
+fn adds_data(edit: &Edit) -> bool {
+    match &edit.value {
+        NewValue::Deleted => false,
+        NewValue::String(_) => true,
+        NewValue::Collection(contents) => contents.adds_elements(),
     }
+}
+
+fn is_collection(edit: &Edit) -> bool {
+    matches!(edit.value, NewValue::Collection(_))
 }
 
 #[cfg(test)]

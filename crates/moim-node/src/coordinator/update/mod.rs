@@ -20,8 +20,10 @@
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
 //! | `commit` | writing the changes of a step |
+//! | `collection` | making the next state of a hash, set, sorted set or list |
 //! | `group` | sending all writes of a step to each replica in one message |
 
+mod collection;
 mod commit;
 mod forward;
 mod group;

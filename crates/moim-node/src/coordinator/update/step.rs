@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
-use moim_commands::{Held, Keys, Refusal, Reply, Rules};
+use moim_commands::{Keys, Refusal, Reply, Rules};
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
 
 use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::AdmittedRequest;
-use crate::api::{Failure, Outcome};
+use crate::api::{Failure, Found, Outcome};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
-use crate::program::{KEPT_BYTES_MAX, Program, held_of, outcome_of};
+use crate::program::{Program, outcome_of};
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -105,7 +105,7 @@ impl Waiter {
 /// A key that a step reads.
 #[derive(Debug)]
 pub(super) struct Part {
-    target: Target,
+    pub(super) target: Target,
     pub(super) held: Option<Header>,
     /// The time up to which `held` includes every write of the key.
     pub(super) complete: Hlc,
@@ -175,7 +175,8 @@ impl Step {
 
     fn new(queue: QueueId, admitted: AdmittedRequest, turn: &Turn) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
-        let rules = policy.map_or_else(Rules::default, |policy| policy.rules(queue.1));
+        let rules = policy
+            .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
         Self {
             queue,
             admitted,
@@ -282,14 +283,8 @@ impl Step {
     fn load(&mut self, at: usize, stored: Option<StoredObject>, turn: &Turn) {
         let part = &mut self.parts[at];
         let key = part.target.shared_key();
-        let mut held =
-            stored.as_ref().map_or(Held::Missing, |it| held_of(&it.live(turn.now.wall_ms)));
-        if let Held::Value(value) = &held {
-            self.kept_bytes += value.bytes.len() as u64;
-            if self.kept_bytes > KEPT_BYTES_MAX {
-                held = Held::Omitted { expires_ms: value.expires_ms };
-            }
-        }
+        let found = Found::of(stored.as_ref(), turn.now.wall_ms);
+        let held = found.held_within(&mut self.kept_bytes);
         if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }

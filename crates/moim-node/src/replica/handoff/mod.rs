@@ -284,9 +284,9 @@ impl Replica {
     /// already promised that it will send nothing so old (see `stability`), so the owners might
     /// reject the hint as forgotten.
     ///
-    /// An `lww` write is reported as superseded, so that it gets a new timestamp. A sibling cannot
-    /// be restamped. It is rejected only after twice the time, which is the margin that watermarks
-    /// leave.
+    /// An `lww` write is reported as superseded, so that it gets a new timestamp. A sibling or a
+    /// collection cannot be restamped. It is rejected only after twice the time, which is the margin
+    /// that watermarks leave.
     fn too_late(target: &Target, header: &Header, turn: &Turn) -> Option<WriteResult> {
         let (now, margin_ms) = (turn.clock.last(), turn.options.max_clock_skew_ms);
         let age_ms = now.millis().saturating_sub(header.written().millis());
@@ -295,10 +295,10 @@ impl Replica {
             Header::Lww(_) if age_ms > margin_ms => {
                 Some(WriteResult::Superseded { by: now, held_ms: LONG_HELD })
             }
-            Header::Siblings(_) if age_ms > 2 * margin_ms => {
+            Header::Siblings(_) | Header::Collection(_) if age_ms > 2 * margin_ms => {
                 Some(WriteResult::Refused(ReplicaError::Overloaded))
             }
-            Header::Lww(_) | Header::Siblings(_) => None,
+            Header::Lww(_) | Header::Siblings(_) | Header::Collection(_) => None,
         }
     }
 

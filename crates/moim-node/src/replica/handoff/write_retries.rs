@@ -208,7 +208,7 @@ impl WriteRetries {
         let Header::Lww(newer) = header else { return };
         let is_older = |retry: &WriteRetry| match &retry.stored.header {
             Header::Lww(copy) => newer.outranks(copy),
-            Header::Siblings(_) => false,
+            Header::Siblings(_) | Header::Collection(_) => false,
         };
         let older = self.queues.iter().filter_map(|(&node, queue)| {
             let id = *queue.by_key.get(data_key)?;
@@ -449,11 +449,12 @@ impl Replica {
         offers
     }
 
-    /// Whether the object is an expired `lww` version whose slice has passed on every clock.
+    /// Whether the object is an expired string or collection whose slice has passed on every clock.
     fn is_in_no_tree(encoded: &Bytes, turn: &Turn) -> bool {
         let passed_ms = turn.now.wall_ms.saturating_sub(turn.options.max_clock_skew_ms);
         match Object::decode(encoded.clone()) {
             Ok(Object::Lww(version)) => Slice::of(&version).has_passed(passed_ms),
+            Ok(Object::Collection(it)) => Slice::of(&it.summary()).has_passed(passed_ms),
             Ok(Object::Siblings(_)) | Err(_) => false,
         }
     }

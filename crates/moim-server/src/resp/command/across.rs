@@ -9,13 +9,19 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{Unfinished, cross_slot};
-use moim_commands::{Edit, Flag, Held, Keys, NewValue, OwnedArguments, Refusal, Reply};
+use moim_commands::{
+    Content, Edit, Flag, Keys, NewValue, OwnedArguments, Refusal, Reply, payload, split_array,
+};
+use moim_core::NamespaceId;
+use moim_core::object::Contents;
 use moim_node::api::{Action, Expiry};
-use moim_node::program::{KEPT_BYTES_MAX, Program, Watched, held_of, outcome_of};
+use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
 
 use super::super::connection::Connection;
+use super::super::failure;
 use super::super::order::LaneId;
+use super::super::store::Store;
 use super::program::{Plan, code_of, rules_of, run_here};
 use super::{Call, Step};
 
@@ -73,15 +79,19 @@ pub(super) async fn run(
         let is_home = |key: &[u8]| matches!(writes, Writes::Home(home) if connection.lane_of(template.namespace, key) == home);
         let (home, others): (Vec<Edit>, Vec<Edit>) =
             edits.into_iter().partition(|edit| is_home(&edit.key));
-        if let (Writes::Deletions, Some(edit)) =
-            (writes, others.iter().find(|edit| edit.value != NewValue::Deleted))
+        if let Some(error) =
+            others.iter().find_map(|edit| forbidden(edit, writes, template.namespace, store))
         {
-            return outcome_of(Refusal::Other(cross_slot(&edit.key)));
+            return outcome_of(Refusal::Other(error));
         }
         seen.retain(|key, _| is_home(key));
         seen.extend(watched());
         match write_step(connection, template, &home, seen).await {
-            Outcome::Ran(Some(written)) if written.starts_with(b"*") => {}
+            Outcome::Ran(Some(written)) if let Some(replies) = split_array(&written) => {
+                if let Some(error) = replies.into_iter().find(|reply| reply.starts_with(b"-")) {
+                    return Outcome::Ran(Some(error));
+                }
+            }
             Outcome::Ran(None) => {
                 match write_step(connection, template, &[], watched().collect()).await {
                     Outcome::Ran(Some(_)) => continue,
@@ -90,12 +100,13 @@ pub(super) async fn run(
             }
             failed => return failed,
         }
-        let requests = others.into_iter().map(|edit| plain_write(template, edit)).collect();
-        let failed = store
-            .all(requests)
-            .await
-            .into_iter()
-            .find(|outcome| matches!(outcome, Outcome::Failed(_)));
+        let requests =
+            others.into_iter().map(|edit| plain_write(connection, template, edit)).collect();
+        let is_failure = |outcome: &Outcome| match outcome {
+            Outcome::Ran(Some(reply)) => reply.starts_with(b"-"),
+            outcome => matches!(outcome, Outcome::Failed(_)),
+        };
+        let failed = store.all(requests).await.into_iter().find(is_failure);
         return failed.unwrap_or(Outcome::Ran(Some(reply)));
     }
     outcome_of(Refusal::Other(Reply::error(format!(
@@ -121,13 +132,7 @@ async fn run_once(
             let (Outcome::Found(found), Some(key)) = (&outcome, names.next()) else {
                 return Err(outcome);
             };
-            let mut held = held_of(&found.versions);
-            if let Held::Value(value) = &held {
-                kept_bytes += value.bytes.len() as u64;
-                if kept_bytes > KEPT_BYTES_MAX {
-                    held = Held::Omitted { expires_ms: value.expires_ms };
-                }
-            }
+            let held = found.held_within(&mut kept_bytes);
             seen.insert(key.clone(), Watched::new(0, found, since_ms));
             keys.load(key, held);
             Ok(())
@@ -151,18 +156,7 @@ async fn write_step(
     edits: &[Edit],
     watched: BTreeMap<Bytes, Watched>,
 ) -> Outcome {
-    let mut commands = Vec::new();
-    for Edit { key, value, .. } in edits {
-        let NewValue::String(value) = value else {
-            commands.push(OwnedArguments::of(&[b"del", &**key]));
-            continue;
-        };
-        commands.push(OwnedArguments::of(&[b"set", &**key, &value.bytes]));
-        commands.push(match value.expires_ms {
-            0 => OwnedArguments::of(&[b"persist", &**key]),
-            at_ms => OwnedArguments::of(&[b"pexpireat", &**key, at_ms.to_string().as_bytes()]),
-        });
-    }
+    let commands = edits.iter().flat_map(commands_of).collect();
     let program = Program::of(code_of(connection, template.namespace, commands, true), watched);
     let Some(key) = program.keys.first().cloned() else {
         return Outcome::Ran(Some("*0\r\n".into()));
@@ -174,10 +168,57 @@ async fn write_step(
         .await
 }
 
-fn plain_write(template: &Request, Edit { key, value, .. }: Edit) -> Request {
-    let action = value.into_string().map_or(Action::Delete { context: None }, |value| {
-        let expiry = Expiry::of_deadline(value.expires_ms);
-        Action::Put { value: value.bytes.into(), expiry, context: None }
-    });
-    Request { key, action, ..*template }
+/// The commands that give a key its new value.
+fn commands_of(Edit { key, value, .. }: &Edit) -> Vec<OwnedArguments> {
+    match value {
+        NewValue::Collection(contents) if !contents.is_empty() => {
+            vec![restore(key, contents, true)]
+        }
+        NewValue::Collection(_) | NewValue::Deleted => vec![OwnedArguments::of(&[b"del", &**key])],
+        NewValue::String(value) => vec![
+            OwnedArguments::of(&[b"set", &**key, &value.bytes]),
+            match value.expires_ms {
+                0 => OwnedArguments::of(&[b"persist", &**key]),
+                at_ms => OwnedArguments::of(&[b"pexpireat", &**key, at_ms.to_string().as_bytes()]),
+            },
+        ],
+    }
+}
+
+/// The command that stores a copy of a collection, with its deadline.
+pub(super) fn restore(key: &[u8], contents: &Contents, replaces: bool) -> OwnedArguments {
+    let (deadline, dump) =
+        (contents.expires_ms().to_string(), payload::encode(&Content::of(contents)));
+    let words = [b"restore", key, deadline.as_bytes(), &dump, b"absttl", b"replace"];
+    OwnedArguments::of(&words[..words.len() - usize::from(!replaces)])
+}
+
+/// The error for an edit outside the home slot, if the program may not make it.
+fn forbidden(edit: &Edit, writes: Writes, namespace: NamespaceId, store: &Store) -> Option<Reply> {
+    match (&edit.value, writes) {
+        (NewValue::Deleted, _) => None,
+        (_, Writes::Deletions) => Some(cross_slot(&edit.key)),
+        // Writing the whole collection would undo what other clients have done to it since the read.
+        (NewValue::Collection(_), Writes::Home(_)) if !edit.independent => {
+            let error = b"CROSSSLOT the transaction changes collections in several slots that depend on each other; \
+                nothing was changed";
+            Some(failure::with_slot_remedy(error, namespace, store))
+        }
+        (NewValue::Collection(_) | NewValue::String(_), Writes::Home(_)) => None,
+    }
+}
+
+fn plain_write(connection: &Connection, template: &Request, edit: Edit) -> Request {
+    let action = match &edit.value {
+        NewValue::Deleted => Action::Delete { context: None },
+        NewValue::String(value) => {
+            let expiry = Expiry::of_deadline(value.expires_ms);
+            Action::Put { value: value.bytes.clone().into(), expiry, context: None }
+        }
+        NewValue::Collection(_) => {
+            let code = code_of(connection, template.namespace, commands_of(&edit), false);
+            Action::Run(Box::new(Program::of(code, [])))
+        }
+    };
+    Request { key: edit.key, action, ..*template }
 }

@@ -7,6 +7,7 @@
 //! | any other command within one slot | a program in the slot's queue |
 //! | `MGET`, `MSET`, `DEL` and `EXISTS` across slots | each key by itself (`many`) |
 //! | `RENAME`, `COPY` and `MSETNX` across slots | several requests in turn (`moves`) |
+//! | pops, `LMOVE` and `SMOVE` across slots | one command for each key (`elements`) |
 //! | any other command across slots | reads from this node, and a checked write (`across`) |
 
 use std::rc::Rc;
@@ -26,7 +27,7 @@ use super::super::dispatch::Job;
 use super::super::failure;
 use super::super::order::Role;
 use super::program::{Plan, keys_max};
-use super::{Call, Command, Decided, Step, Together, across, first_release, many, moves};
+use super::{Call, Command, Decided, Step, Together, across, elements, first_release, many, moves};
 use crate::buffer_pool;
 
 pub(super) fn get(call: &Call<'_>) -> Decided {
@@ -94,6 +95,14 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
             "rename" | "renamenx" => moves::rename(call),
             "copy" => moves::copy_across(call),
             "msetnx" => moves::msetnx(call),
+            "lmove" | "rpoplpush" | "blmove" | "brpoplpush" => elements::move_item(call),
+            "smove" => Ok(elements::move_member(call)),
+            "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "blpop" | "brpop" | "bzpopmin"
+            | "bzpopmax"
+                if count > 0 =>
+            {
+                Ok(elements::pop_first(call))
+            }
             _ => Ok(across::command(call)),
         };
     }
@@ -161,7 +170,7 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
         let request = |action| Request { key: buffer_pool::key(key), action, ..template.clone() };
         let alone = || OwnedArguments::of(&[arguments.get(0), key]);
         match together {
-            Together::List => Job::plain(request(Action::Get), Shape::Value),
+            Together::List => Job::plain(request(Action::Get), Shape::StringOrNull),
             Together::Ok => {
                 let value = buffer_pool::draft(arguments.get(at + 1));
                 Job::plain(

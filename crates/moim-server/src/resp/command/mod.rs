@@ -15,6 +15,7 @@ mod config;
 mod conversation;
 mod counts;
 mod data;
+mod elements;
 mod first_release;
 mod idle;
 mod info;

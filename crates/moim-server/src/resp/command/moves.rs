@@ -1,13 +1,14 @@
 //! `RENAME`, `COPY` and `MSETNX` across slots, and `MOVE`. Each takes several requests, and only each request is atomic.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::{Arguments, OwnedArguments};
 use moim_core::NamespaceId;
-use moim_core::clock::Dot;
-use moim_core::object::{Context, Version};
+use moim_core::object::{Collection, Context, Version};
 use moim_node::api::{Action, Expiry};
+use moim_node::program::{Program, Watched};
 use moim_node::update::{self, Condition, Update};
 use moim_node::{Outcome, Request};
 
@@ -16,7 +17,7 @@ use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::store::Store;
-use super::{Call, Decided, Step, conversation, data, syntax_error};
+use super::{Call, Decided, Step, across, code_of, conversation, data, syntax_error};
 use crate::buffer_pool;
 
 /// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
@@ -40,10 +41,10 @@ pub(super) fn rename(call: &Call<'_>) -> Decided {
     let to = call.connection.request(call.get(2), Action::Get);
     let same = from.key == to.key;
     let plan = Move { from, to, if_missing };
-    let server = call.server().clone();
+    let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
         let moved =
-            if same { plan.stay(&server.store).await } else { plan.rename(&server.store).await };
+            if same { plan.stay(&connection).await } else { plan.rename(&connection).await };
         match moved {
             Err(error) => error,
             Ok(Moved::NoSource) => Reply::error("ERR no such key"),
@@ -109,9 +110,9 @@ pub(super) fn copy_across(call: &Call<'_>) -> Decided {
     }
     let to = Request { namespace: to_namespace, key: to, ..from.clone() };
     let plan = Move { from, to, if_missing };
-    let server = call.server().clone();
+    let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
-        match plan.copy(&server.store).await {
+        match plan.copy(&connection).await {
             Err(error) => error,
             Ok(Moved::Done) => Reply::Integer(1),
             Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
@@ -128,9 +129,9 @@ pub(super) fn move_away(call: &Call<'_>) -> Decided {
     }
     let to = Request { namespace, ..from.clone() };
     let plan = Move { from, to, if_missing: true };
-    let server = call.server().clone();
+    let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
-        match plan.rename(&server.store).await {
+        match plan.rename(&connection).await {
             Err(error) => error,
             Ok(Moved::Done) => Reply::Integer(1),
             Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
@@ -145,46 +146,85 @@ enum Moved {
     TargetTaken,
 }
 
+/// A key's value, as a read has found it.
+struct Source {
+    /// The string or, for a collection, its times and identity.
+    version: Version,
+    collection: Option<Collection>,
+    watched: Watched,
+}
+
+impl Source {
+    /// Whether a later read has found the same value and expiry.
+    fn is_like(&self, other: &Self) -> bool {
+        let (one, two) = (&self.version, &other.version);
+        if self.collection.is_some() || other.collection.is_some() {
+            return one.stamp() == two.stamp();
+        }
+        one.value() == two.value() && one.expires_ms == two.expires_ms
+    }
+}
+
 impl Move {
-    async fn copy(&self, store: &Store) -> Result<Moved, Reply> {
-        let Some(version) = read(&self.from, store).await? else { return Ok(Moved::NoSource) };
-        let written = self.write(&version, &mut None, store).await?;
+    async fn copy(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let Some(source) = read(&self.from, connection).await? else { return Ok(Moved::NoSource) };
+        let written = self.write(&source, &mut None, connection).await?;
         Ok(if written { Moved::Done } else { Moved::TargetTaken })
     }
 
     /// Copies until the source is still what was copied, and deletes it then: what others write to it is renamed as well.
-    async fn rename(&self, store: &Store) -> Result<Moved, Reply> {
-        let mut copied = None;
-        for _ in 0..COPIES_PER_RENAME_MAX {
-            let Some(version) = read(&self.from, store).await? else {
-                // Whoever has deleted it since the last copy did so after the rename.
-                return Ok(if copied.is_some() { Moved::Done } else { Moved::NoSource });
+    async fn rename(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let mut context = None;
+        for copies in 0..COPIES_PER_RENAME_MAX {
+            let Some(source) = read(&self.from, connection).await? else {
+                // A client that deleted the source since the last copy did so after the rename.
+                return Ok(if copies > 0 && !self.if_missing {
+                    Moved::Done
+                } else {
+                    Moved::NoSource
+                });
             };
-            if !self.write(&version, &mut copied, store).await? {
+            if !self.write(&source, &mut context, connection).await? {
                 return Ok(Moved::TargetTaken);
             }
-            let copy = if self.if_missing { self.target(store).await? } else { None };
-            // The delete compares values alone: an expiry that has changed is seen here.
-            if self.still_has(&version, store).await?
-                && delete_if_equal(&self.from, &version, store).await?
-            {
+            let copy = if self.if_missing { read(&self.to, connection).await? } else { None };
+            // The deletion of a string compares only values, so a changed expiry is detected here.
+            let is_unchanged =
+                read(&self.from, connection).await?.is_some_and(|now| now.is_like(&source));
+            if is_unchanged && delete_if_equal(&self.from, &source, connection).await? {
                 return Ok(Moved::Done);
             }
-            // The next copy, too, may only be made where nothing is. What is there now may be somebody else's, even if it is
-            // the same value.
-            if self.if_missing
-                && (self.target(store).await? != copy
-                    || !delete_if_equal(&self.to, &version, store).await?)
-            {
+            if self.if_missing && !self.remove_copy(copy, &source, connection).await? {
                 return Ok(Moved::TargetTaken);
             }
         }
         Err(self.gave_up())
     }
 
+    /// Deletes an outdated copy, because the next one may only be made on a missing key. Returns false if the target
+    /// belongs to another client now, which is possible even if it has the same value.
+    async fn remove_copy(
+        &self,
+        copy: Option<Source>,
+        source: &Source,
+        connection: &Connection,
+    ) -> Result<bool, Reply> {
+        let (Some(copy), Some(now)) = (copy, read(&self.to, connection).await?) else {
+            return Ok(false);
+        };
+        let is_own = match (&copy.collection, &source.collection) {
+            (Some(copy), Some(source)) => copy.contents() == source.contents(),
+            (None, None) => copy.version.value() == source.version.value(),
+            _ => false,
+        };
+        Ok(is_own
+            && now.version.dot == copy.version.dot
+            && delete_if_equal(&self.to, &copy, connection).await?)
+    }
+
     /// A rename to itself changes nothing, but the key must be there.
-    async fn stay(&self, store: &Store) -> Result<Moved, Reply> {
-        let found = read(&self.from, store).await?;
+    async fn stay(&self, connection: &Connection) -> Result<Moved, Reply> {
+        let found = read(&self.from, connection).await?;
         Ok(if found.is_some() { Moved::TargetTaken } else { Moved::NoSource })
     }
 
@@ -192,13 +232,18 @@ impl Move {
     /// before, which this one replaces.
     async fn write(
         &self,
-        version: &Version,
+        source: &Source,
         copied: &mut Option<Context>,
-        store: &Store,
+        connection: &Connection,
     ) -> Result<bool, Reply> {
-        let value = version.value().cloned().ok_or_else(mismatch)?;
-        let expiry = Expiry::of_deadline(version.expires_ms);
-        let action = if self.if_missing {
+        let store = &connection.server.store;
+        let value = source.version.value().cloned().ok_or_else(mismatch)?;
+        let expiry = Expiry::of_deadline(source.version.expires_ms);
+        let action = if let Some(collection) = &source.collection {
+            let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
+            let code = code_of(connection, self.to.namespace, vec![restore], false);
+            Action::Run(Box::new(Program::of(code, [])))
+        } else if self.if_missing {
             let condition = Condition::IfMissing;
             Action::Update(Update::Set { value, expiry: Some(expiry), condition })
         } else {
@@ -210,21 +255,12 @@ impl Move {
                 Ok(true)
             }
             Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
+            Outcome::Ran(Some(reply)) if reply.starts_with(b"+") => Ok(true),
+            Outcome::Ran(Some(reply)) if reply.starts_with(b"-BUSYKEY") => Ok(false),
+            Outcome::Ran(Some(error)) => Err(Reply::Encoded(error)),
             Outcome::Failed(failure) => Err(failure::reply(&failure, self.to.namespace, store)),
             _ => Err(mismatch()),
         }
-    }
-
-    /// Which write the target's value is of.
-    async fn target(&self, store: &Store) -> Result<Option<Dot>, Reply> {
-        Ok(read(&self.to, store).await?.map(|version| version.dot))
-    }
-
-    async fn still_has(&self, version: &Version, store: &Store) -> Result<bool, Reply> {
-        let found = read(&self.from, store).await?;
-        Ok(found.is_some_and(|now| {
-            now.value() == version.value() && now.expires_ms == version.expires_ms
-        }))
     }
 
     fn gave_up(&self) -> Reply {
@@ -237,25 +273,43 @@ impl Move {
 }
 
 /// The value that a request reads, if there is one.
-async fn read(request: &Request, store: &Store) -> Result<Option<Version>, Reply> {
+async fn read(request: &Request, connection: &Connection) -> Result<Option<Source>, Reply> {
+    let store = &connection.server.store;
     let failed = |failure| failure::reply(&failure, request.namespace, store);
+    let since_ms = store.now().wall_ms;
     match store.request(request.clone()).await {
-        Outcome::Found(found) => single(found).map_err(failed),
+        Outcome::Found(mut found) => {
+            let (watched, collection) =
+                (Watched::new(0, &found, since_ms), found.collection.take());
+            Ok(single(found).map_err(failed)?.map(|version| Source {
+                version,
+                collection,
+                watched,
+            }))
+        }
         Outcome::Failed(failure) => Err(failed(failure)),
         _ => Err(mismatch()),
     }
 }
 
-/// Deletes the key that a request names, if it has the value of this version; says whether it had.
+/// Deletes the key that a request names, if it still has the value that was read. Returns whether it had.
 async fn delete_if_equal(
     request: &Request,
-    version: &Version,
-    store: &Store,
+    source: &Source,
+    connection: &Connection,
 ) -> Result<bool, Reply> {
-    let expected = version.value().cloned().ok_or_else(mismatch)?;
-    let action = Action::Update(Update::DeleteIfEqual(expected));
+    let store = &connection.server.store;
+    let action = if source.collection.is_some() {
+        let delete = OwnedArguments::of(&[b"del", &*request.key]);
+        let code = code_of(connection, request.namespace, vec![delete], false);
+        Action::Run(Box::new(Program::of(code, [(request.key.clone(), source.watched.clone())])))
+    } else {
+        Action::Update(Update::DeleteIfEqual(source.version.value().cloned().ok_or_else(mismatch)?))
+    };
     match store.request(Request { action, ..request.clone() }).await {
         Outcome::Updated(update::Reply::Integer(deleted)) => Ok(deleted == 1),
+        Outcome::Ran(Some(error)) if error.starts_with(b"-") => Err(Reply::Encoded(error)),
+        Outcome::Ran(reply) => Ok(reply.is_some()),
         Outcome::Failed(failure) => Err(failure::reply(&failure, request.namespace, store)),
         _ => Err(mismatch()),
     }

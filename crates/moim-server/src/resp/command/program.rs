@@ -282,7 +282,9 @@ fn too_many_rounds() -> Reply {
 
 /// The rules of a namespace for a program that may use keys of any slot.
 pub(super) fn rules_of(store: &Store, namespace: NamespaceId) -> Rules {
-    let rules = |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b"")) };
+    let level = store.feature_level();
+    let rules =
+        |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b""), level) };
     store.namespaces(|all| all.get(namespace).map(rules)).unwrap_or_default()
 }
 

@@ -322,8 +322,8 @@ impl Walk {
 struct ScanOptions {
     sieve: Option<Sieve>,
     count: usize,
-    /// Whether a type is asked for that no value has.
-    nothing: bool,
+    /// The name of the only type to return, in lower case.
+    only_type: Option<String>,
 }
 
 pub(super) fn scan(call: &Call<'_>) -> Decided {
@@ -335,11 +335,14 @@ pub(super) fn scan(call: &Call<'_>) -> Decided {
             Err(error) => return error,
             Ok(found) => found,
         };
-        if options.nothing {
-            keys.clear();
-        }
         if let Some(sieve) = &mut options.sieve {
             keys = sieve.pick(keys).await;
+        }
+        if let Some(name) = &options.only_type {
+            keys = match walk.of_type(keys, name).await {
+                Ok(keys) => keys,
+                Err(error) => return error,
+            };
         }
         let keys = keys.into_iter().map(Reply::Bulk).collect();
         Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)])
@@ -361,7 +364,7 @@ fn cursor(text: &[u8]) -> Option<u64> {
 }
 
 fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
-    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, nothing: false };
+    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, only_type: None };
     let mut pattern = None;
     for at in (2..call.len()).step_by(2) {
         if at + 1 == call.len() {
@@ -373,7 +376,7 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
         } else if call.is(at, "MATCH") {
             pattern = Some(at + 1);
         } else if call.is(at, "TYPE") {
-            options.nothing = !call.is(at + 1, "string");
+            options.only_type = Some(call.text(at + 1).to_ascii_lowercase());
         } else {
             return Err(syntax_error());
         }
@@ -388,6 +391,26 @@ fn split_cursor(cursor: u64) -> (u64, u32) {
 }
 
 impl Walk {
+    /// The keys whose type has this name. A listing does not contain types, so each key is read.
+    async fn of_type(&self, keys: Vec<Bytes>, name: &str) -> Result<Vec<Bytes>, Reply> {
+        let peek =
+            |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
+        let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
+        let mut picked = Vec::new();
+        let pick = |outcome| match outcome {
+            Outcome::Found(found) => {
+                let is_wanted = found.key_type().is_some_and(|it| it.name() == name);
+                picked.extend(keys.next().filter(|_| is_wanted));
+                Ok(())
+            }
+            Outcome::Failed(failure) => {
+                Err(failure::reply(&failure, self.template.namespace, self.store()))
+            }
+            _ => Err(mismatch()),
+        };
+        self.store().for_each(reads, pick).await.map(|()| picked)
+    }
+
     /// Keys from a cursor on; the next cursor comes first.
     async fn scan(&self, cursor: u64, count: usize) -> Result<(u64, Vec<Bytes>), Reply> {
         let (number, hash) = split_cursor(cursor);

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::Keys;
 use moim_commands::program::{Need, Unfinished};
+use moim_commands::{Keys, NewValue};
 use moim_core::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use moim_core::merkle::Slice;
-use moim_core::object::{Content, Context, Object, Siblings, Version};
+use moim_core::object::{
+    Author, Collection, Content, Contents, Context, Object, Siblings, Stamp, Version,
+};
 use moim_core::quorum::Level;
 use moim_core::ring::{Member, Partition, PartitionCount, Ring, Slot};
 use moim_core::{MachineId, NamespaceId, NodeId};
@@ -23,7 +25,7 @@ use moim_node::api::{
 use moim_node::keyspace::key_hash;
 use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::{Conflict, Namespace, Namespaces};
-use moim_node::program::{Program, Watched, held_of, outcome_of};
+use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::status::{MemberState, PeerState, PeerView};
 use moim_node::{Now, Outcome, Request};
 use tokio::sync::Notify;
@@ -276,8 +278,13 @@ impl Work<'_> {
 
     fn found(&self) -> Found {
         let Some(object) = self.state.objects.get(&self.place()) else { return Found::default() };
-        let versions = object.live(self.wall_ms).cloned().collect();
-        Found { context: Some(object.context()), versions, from_disk: false }
+        let collection = object.collection(self.wall_ms).cloned();
+        let summary = collection.iter().map(|it| Version {
+            content: Content::Value(Bytes::new()),
+            ..it.summary().without_value()
+        });
+        let versions = object.live(self.wall_ms).cloned().chain(summary).collect();
+        Found { context: Some(object.context()), versions, collection, from_disk: false }
     }
 
     /// A fresh version.
@@ -336,6 +343,25 @@ impl Work<'_> {
         Ok(Outcome::Written { context, version: written })
     }
 
+    fn revise(&mut self, contents: &Contents, independent: bool) -> Outcome {
+        let Version { written, dot, .. } = self.version(Content::Deleted, 0);
+        let epoch = Epoch { run: dot.counter, serial: 1 };
+        let author = Author {
+            time: written,
+            wall_ms: self.wall_ms,
+            complete: Hlc::ZERO,
+            floor: Stamp { written: Hlc::ZERO, dot: Dot::LAST },
+            independent,
+            kept: None,
+            fresh: Actor { epoch, ..dot.actor },
+        };
+        let held = self.state.objects.get(&self.place());
+        let object = Object::Collection(Collection::revise(held, contents, &author));
+        let context = object.context();
+        self.state.objects.insert(self.place(), object);
+        Outcome::Written { context, version: written }
+    }
+
     fn with_sibling(
         &self,
         version: Version,
@@ -389,7 +415,9 @@ impl Work<'_> {
 
     /// Does what the owner of a slot does with a request that is alone in its step.
     fn step(&mut self, mut run: impl FnMut(&mut Keys) -> Outcome) -> Outcome {
-        let mut keys = Keys::new(self.namespace.rules(self.namespace.slot_of(&self.request.key)));
+        let mut keys = Keys::new(
+            self.namespace.rules(self.namespace.slot_of(&self.request.key), FeatureLevel::LATEST),
+        );
         let outcome = loop {
             keys.begin(self.wall_ms);
             let outcome = run(&mut keys);
@@ -398,20 +426,21 @@ impl Work<'_> {
                 Err(Unfinished::Refused(refusal)) => return outcome_of(refusal),
                 Err(Unfinished::Unread(unread)) => {
                     for key in unread {
-                        let held = self.on(&key, |work| held_of(&work.found().versions));
+                        let held = self.on(&key, |work| work.found().held());
                         keys.load(key, held);
                     }
                 }
             }
         };
         for edit in keys.into_edits().filter(|edit| edit.changed) {
-            let written = self.on(&edit.key, |work| match edit.value.into_string() {
-                Some(value) => work.write(
+            let written = self.on(&edit.key, |work| match edit.value {
+                NewValue::Collection(contents) => Ok(work.revise(&contents, edit.independent)),
+                NewValue::String(value) => work.write(
                     Content::Value(value.bytes),
                     value.expires_ms,
                     work.found().context.as_ref(),
                 ),
-                None => work.delete(None),
+                NewValue::Deleted => work.delete(None),
             });
             written.unwrap();
         }
@@ -450,7 +479,7 @@ impl Work<'_> {
         let mut held: BTreeMap<Partition, BTreeMap<Slice, u64>> = BTreeMap::new();
         for ((namespace, key), object) in &self.state.objects {
             if *namespace == self.request.namespace {
-                for version in object.live(self.wall_ms) {
+                for version in object.version_headers().filter(|it| it.is_live(self.wall_ms)) {
                     let slices = held.entry(record.ring.partition_of(key)).or_default();
                     *slices.entry(Slice::of(version)).or_default() += 1;
                 }
@@ -473,7 +502,7 @@ impl Work<'_> {
         let held = self.state.objects.iter().filter(|((namespace, key), object)| {
             *namespace == self.request.namespace
                 && record.ring.partition_of(key) == partition
-                && object.live(self.wall_ms).next().is_some()
+                && object.created_ms(self.wall_ms).is_some()
         });
         let mut keys: Vec<_> = held.map(|((_, key), _)| (key_hash(key), key.clone())).collect();
         keys.retain(|(hash, _)| *hash >= from_hash);

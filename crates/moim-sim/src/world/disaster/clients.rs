@@ -86,7 +86,7 @@ impl Disaster<'_> {
                 let values: Vec<_> = held.versions().iter().map(value_of).collect();
                 self.ledger.protect(key, |value, _| values.contains(&value));
             }
-            None => {}
+            Some(Object::Collection(_)) | None => {}
         }
     }
 

@@ -1,0 +1,44 @@
+//! The script commands that look at collections on a node's disk.
+
+use bytes::Bytes;
+use moim_core::object::Object;
+use moim_node::keyspace;
+use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Reclaim, Write};
+
+use crate::World;
+
+impl World {
+    fn objects(&self, node: u64) -> Vec<(Bytes, Bytes)> {
+        let limit = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+        self.machines[&node].disk.scan(Family::Data, b""..&[0xff; 2], limit).unwrap().entries
+    }
+
+    /// `stored NODE KEY` describes the object on a node's disk.
+    pub(crate) fn stored(&self, node: u64, key: &str) -> String {
+        let is_it = |(persisted, _): &(Bytes, Bytes)| {
+            keyspace::split_data_key(persisted).is_some_and(|(.., name)| name == key)
+        };
+        match self.objects(node).into_iter().find(is_it).map(|(_, it)| Object::decode(it).unwrap())
+        {
+            None => "nothing".to_owned(),
+            Some(Object::Collection(it)) if it.is_remnant() => "a remnant".to_owned(),
+            Some(Object::Collection(it)) => {
+                format!("elements: {}, writers: {}", it.contents().len(), it.writers().count())
+            }
+            Some(Object::Lww(it)) if it.value().is_none() => "a tombstone".to_owned(),
+            Some(Object::Lww(_) | Object::Siblings(_)) => "a string".to_owned(),
+        }
+    }
+
+    /// `compact NODE` reclaims the expired values on a node's disk, as a compaction does.
+    pub(crate) fn compact(&mut self, node: u64) {
+        let mut batch = Batch::new();
+        for (key, encoded) in self.objects(node) {
+            let grace_ms = self.options.max_clock_skew_ms;
+            if let Reclaim::Replace(value) = keyspace::reclaim(&encoded, self.time_ms, grace_ms) {
+                batch.push(Write::Put { family: Family::Data, key, value: value.into() });
+            }
+        }
+        self.machines.get_mut(&node).unwrap().disk.apply(&[batch], Durability::Synced).unwrap();
+    }
+}

@@ -1,0 +1,158 @@
+//! Pops and moves of single elements whose keys are in several slots.
+//!
+//! Each part is an ordinary command on one key, so concurrent pushes and pops of other clients are never overwritten. A
+//! move first takes the element from its source, so no two clients get the same one. If the target rejects the element,
+//! it goes back to the source. If this node crashes between the two commands, the element is lost.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use moim_commands::{OwnedArguments, syntax_error, wrong_type};
+use moim_node::Request;
+use moim_node::api::Action;
+
+use super::super::answer::mismatch;
+use super::super::connection::Connection;
+use super::super::encode::Reply;
+use super::program::Plan;
+use super::{Call, Decided, Step};
+
+/// Runs commands on single keys, with the namespace and levels that the connection had when the command arrived.
+struct Runner {
+    connection: Rc<Connection>,
+    template: Request,
+}
+
+impl Runner {
+    fn new(call: &Call<'_>) -> Self {
+        let template = call.connection.request(b"", Action::Get);
+        Self { connection: Rc::clone(call.connection), template }
+    }
+
+    /// Returns the encoded reply, or the error.
+    async fn run(&self, command: OwnedArguments) -> Result<Bytes, Reply> {
+        match Plan::command(&self.connection, &self.template, command).run(&self.connection).await {
+            error if error.is_error() => Err(error),
+            Reply::Encoded(reply) => Ok(reply),
+            _ => Err(mismatch()),
+        }
+    }
+
+    async fn call(&self, words: &[&[u8]]) -> Result<Bytes, Reply> {
+        self.run(OwnedArguments::of(words)).await
+    }
+}
+
+fn is_null(reply: &[u8]) -> bool {
+    matches!(reply, b"_\r\n" | b"$-1\r\n" | b"*-1\r\n")
+}
+
+/// `LMPOP`, `BLPOP` and their relatives, without waiting: tries one key after the other.
+pub(super) fn pop_first(call: &Call<'_>) -> Step {
+    let (runner, command) = (Runner::new(call), OwnedArguments::copy(call.arguments));
+    let places: Vec<usize> = call.command.key_places(call.arguments).collect();
+    let is_counted = call.command.name.ends_with("mpop");
+    Step::Task(Box::pin(async move {
+        let (arguments, mut reply) = (command.borrow(), Reply::NullArray);
+        let (first, end) = (places[0], places[0] + places.len());
+        for at in places {
+            let before = arguments.skip(0).take(first - usize::from(is_counted));
+            let key = is_counted.then_some(&b"1"[..]).into_iter().chain([arguments.get(at)]);
+            let words: Vec<&[u8]> = before.chain(key).chain(arguments.skip(end)).collect();
+            match runner.call(&words).await {
+                Ok(nothing) if is_null(&nothing) => reply = Reply::Encoded(nothing),
+                Ok(popped) => return Reply::Encoded(popped),
+                Err(error) => return error,
+            }
+        }
+        reply
+    }))
+}
+
+/// The commands that move one element from `source` to `target`.
+struct Move {
+    source: Bytes,
+    target: Bytes,
+    /// The member of a set. It is `None` for a list, whose pop returns the item.
+    member: Option<Bytes>,
+    take: &'static [u8],
+    give: &'static [u8],
+    give_back: &'static [u8],
+}
+
+/// `LMOVE`, `RPOPLPUSH` and their blocking forms, without waiting.
+pub(super) fn move_item(call: &Call<'_>) -> Decided {
+    let is_left = |at| match () {
+        () if call.is(at, "LEFT") => Ok(true),
+        () if call.is(at, "RIGHT") => Ok(false),
+        () => Err(syntax_error()),
+    };
+    let has_ends = call.command.name.ends_with("lmove");
+    let (from_left, to_left) = if has_ends { (is_left(3)?, is_left(4)?) } else { (false, true) };
+    if call.command.name.starts_with('b') {
+        call.arguments.timeout_ms(call.len() - 1)?;
+    }
+    let push = |is_left| if is_left { b"lpush" } else { b"rpush" };
+    let take = if from_left { b"lpop" } else { b"rpop" };
+    let (source, target) = (call.arguments.bytes(1), call.arguments.bytes(2));
+    let (give, give_back) = (push(to_left), push(from_left));
+    Ok(Move { source, target, member: None, take, give, give_back }.start(call))
+}
+
+/// `SMOVE`.
+pub(super) fn move_member(call: &Call<'_>) -> Step {
+    let [source, target, member] = [1, 2, 3].map(|at| call.arguments.bytes(at));
+    let (take, give) = (b"srem", b"sadd");
+    Move { source, target, member: Some(member), take, give, give_back: give }.start(call)
+}
+
+impl Move {
+    fn start(self, call: &Call<'_>) -> Step {
+        let runner = Runner::new(call);
+        // The move has a task of its own, so that it ends even if the client disconnects.
+        let moved = async move { self.run(&runner).await.unwrap_or_else(|error| error) };
+        Step::Task(Box::pin(async move {
+            tokio::task::spawn_local(moved).await.unwrap_or_else(|_stopped| mismatch())
+        }))
+    }
+
+    async fn run(&self, runner: &Runner) -> Result<Reply, Reply> {
+        let (count, type_reply, nothing): (&[u8], &[u8], _) = match self.member {
+            Some(_) => (b"scard", b"+set\r\n", Reply::Integer(0)),
+            None => (b"llen", b"+list\r\n", Reply::Null),
+        };
+        // As in Redis, the target's type matters only if the source exists.
+        let target_type = runner.call(&[b"type", &self.target]).await?;
+        if target_type != type_reply && target_type != b"+none\r\n"[..] {
+            let is_missing = runner.call(&[count, &self.source]).await? == b":0\r\n"[..];
+            return if is_missing { Ok(nothing) } else { Err(wrong_type()) };
+        }
+        let take = [self.take, &self.source].into_iter().chain(self.member.as_deref());
+        let taken = runner.call(&take.collect::<Vec<_>>()).await?;
+        if is_null(&taken) || taken == b":0\r\n"[..] {
+            return Ok(nothing);
+        }
+        let element = self.member.as_deref().or_else(|| bulk_of(&taken)).ok_or_else(mismatch)?;
+        if let Err(error) = runner.call(&[self.give, &self.target, element]).await {
+            // If the outcome of the push is unknown, the element may now be in both keys.
+            let returned = runner.call(&[self.give_back, &self.source, element]).await;
+            return Err(if returned.is_ok() { error } else { lost(&error) });
+        }
+        Ok(Reply::Encoded(taken))
+    }
+}
+
+/// The string in an encoded bulk reply.
+fn bulk_of(reply: &[u8]) -> Option<&[u8]> {
+    let start = reply.strip_prefix(b"$")?.iter().position(|&byte| byte == b'\n')? + 2;
+    reply.get(start..)?.strip_suffix(b"\r\n")
+}
+
+fn lost(cause: &Reply) -> Reply {
+    let cause = cause.error_text().unwrap_or_default().trim_ascii_end();
+    Reply::error(format!(
+        "TIMEOUT the element was taken from the source, and may be in neither key now; keep both keys in one slot to \
+         make the move atomic. The target answered: {}",
+        String::from_utf8_lossy(cause)
+    ))
+}
