@@ -21,8 +21,10 @@
 //! | `watch` | checking whether a watched key has changed |
 //! | `wake_ups` | telling other nodes when a key that their clients wait for has received something |
 //! | `commit` | writing the changes of a step |
+//! | `collection` | making the next state of a hash, set, sorted set or list |
 //! | `group` | sending all writes of a step to each replica in one message |
 
+mod collection;
 mod commit;
 mod forward;
 mod group;
