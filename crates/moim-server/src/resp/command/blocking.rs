@@ -6,7 +6,6 @@
 //! the result of an attempt that has started is always returned.
 
 use std::collections::HashSet;
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use moim_node::api::Action;
 use super::super::blocking::{Finding, Wait, WaitedKey, probe};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
+use super::elements::{is_null, with_one_key};
 use super::program::Plan;
 use super::{Call, Command, Decided, Flag, Step, data, finish};
 
@@ -30,8 +30,6 @@ struct Pop {
     command: OwnedArguments,
     /// Has the namespace and the levels.
     template: Request,
-    /// The positions of its keys among the arguments.
-    places: Range<usize>,
     /// The distinct keys to pop from, in order.
     sources: Vec<WaitedKey>,
     is_one_slot: bool,
@@ -63,7 +61,6 @@ pub(super) fn pop(call: &Call<'_>) -> Decided {
         connection: Rc::clone(connection),
         row,
         command: OwnedArguments::copy(arguments),
-        places: first..first + count,
         sources: sources.map(|key| WaitedKey::new(template.namespace, key)).collect(),
         is_one_slot: keys().all(|key| lane(key) == lane(call.get(first))),
         template,
@@ -124,13 +121,7 @@ impl Pop {
     async fn attempt_on(&self, source: &WaitedKey) -> Option<Reply> {
         let arguments = self.command.borrow();
         if !is_move(self.row) {
-            let mut before: Vec<&[u8]> = arguments.skip(0).take(self.places.start).collect();
-            if self.row.has(Flag::MOVABLEKEYS) {
-                before[self.places.start - 1] = b"1";
-            }
-            let words =
-                before.into_iter().chain([&*source.key]).chain(arguments.skip(self.places.end));
-            return self.attempt(OwnedArguments::gather(words)).await;
+            return self.attempt(with_one_key(self.row, arguments, &source.key)).await;
         }
         if self.is_one_slot {
             return self.attempt(self.command.clone()).await;
@@ -163,7 +154,7 @@ impl Pop {
 /// The reply, unless it is a null.
 fn found(reply: Reply) -> Option<Reply> {
     let is_null = match &reply {
-        Reply::Encoded(bytes) => matches!(bytes[..], [b'*' | b'$', b'-', ..] | [b'_', ..]),
+        Reply::Encoded(bytes) => is_null(bytes),
         other => matches!(other, Reply::Null | Reply::NullArray),
     };
     (!is_null).then_some(reply)

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::{OwnedArguments, syntax_error, wrong_type};
+use moim_commands::{Arguments, Flag, OwnedArguments, syntax_error, wrong_type};
 use moim_node::Request;
 use moim_node::api::Action;
 
@@ -15,7 +15,7 @@ use super::super::answer::mismatch;
 use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::program::Plan;
-use super::{Call, Decided, Step};
+use super::{Call, Command, Decided, Step};
 
 /// Runs commands on single keys, with the namespace and levels that the connection had when the command arrived.
 struct Runner {
@@ -43,23 +43,29 @@ impl Runner {
     }
 }
 
-fn is_null(reply: &[u8]) -> bool {
+/// Whether an encoded reply is a null.
+pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"_\r\n" | b"$-1\r\n" | b"*-1\r\n")
+}
+
+/// The same pop with one key in place of all its keys.
+pub(super) fn with_one_key(row: &Command, arguments: Arguments<'_>, key: &[u8]) -> OwnedArguments {
+    let mut places = row.key_places(arguments);
+    let (count, first) = (places.len(), places.next().unwrap_or(1));
+    let is_counted = row.has(Flag::MOVABLEKEYS);
+    let before = arguments.skip(0).take(first - usize::from(is_counted));
+    let key = is_counted.then_some(&b"1"[..]).into_iter().chain([key]);
+    OwnedArguments::gather(before.chain(key).chain(arguments.skip(first + count)))
 }
 
 /// `LMPOP`, `BLPOP` and their relatives, without waiting: tries one key after the other.
 pub(super) fn pop_first(call: &Call<'_>) -> Step {
-    let (runner, command) = (Runner::new(call), OwnedArguments::copy(call.arguments));
-    let places: Vec<usize> = call.command.key_places(call.arguments).collect();
-    let is_counted = call.command.name.ends_with("mpop");
+    let (runner, row, command) =
+        (Runner::new(call), call.command, OwnedArguments::copy(call.arguments));
     Step::Task(Box::pin(async move {
         let (arguments, mut reply) = (command.borrow(), Reply::NullArray);
-        let (first, end) = (places[0], places[0] + places.len());
-        for at in places {
-            let before = arguments.skip(0).take(first - usize::from(is_counted));
-            let key = is_counted.then_some(&b"1"[..]).into_iter().chain([arguments.get(at)]);
-            let words: Vec<&[u8]> = before.chain(key).chain(arguments.skip(end)).collect();
-            match runner.call(&words).await {
+        for at in row.key_places(arguments) {
+            match runner.run(with_one_key(row, arguments, arguments.get(at))).await {
                 Ok(nothing) if is_null(&nothing) => reply = Reply::Encoded(nothing),
                 Ok(popped) => return Reply::Encoded(popped),
                 Err(error) => return error,
