@@ -20,7 +20,7 @@ use std::rc::Rc;
 use moim_core::ring::Slot;
 
 use super::arguments::Arguments;
-use super::command::Command;
+use super::command::{Command, Flag};
 use super::connection::Connection;
 use super::encode::Reply;
 use super::redis_server::RedisServer;

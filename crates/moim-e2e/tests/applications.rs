@@ -1,0 +1,90 @@
+//! Unmodified applications, with the settings that `docs/applications.md` gives for them. Each runs
+//! on three servers, and again while each of the servers is killed. The programs in
+//! `clients/applications` hold the assertions.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use moim_e2e::process::run;
+use moim_e2e::{Cluster, TIMEOUT, needs, step};
+
+/// A database with the default settings, and one whose keys share a slot.
+const DEFAULT: u8 = 0;
+const ONE_SLOT: u8 = 1;
+
+/// Runs the command that `make` returns with all servers, and then without each of them in turn.
+fn run_with_each_server_killed(make: impl Fn(&Cluster) -> Command) -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", format!("{ONE_SLOT}:slots=one"));
+    })?;
+    for killed in [&[][..], &[1], &[2], &[3]] {
+        step!("killed servers: {killed:?}");
+        cluster.kill(killed)?;
+        let running = cluster.running();
+        cluster.await_connected(&running, running.len() as u64)?;
+        let finished = run(&mut make(&cluster), 10 * TIMEOUT)?.successful()?;
+        ensure!(!finished.output().contains("ResponseError"), "{}", finished.output());
+        cluster.call(running[0], &["FLUSHALL"])?;
+        cluster.restart(killed)?;
+        cluster.await_all_up(&[1, 2, 3])?;
+    }
+    Ok(())
+}
+
+/// Runs a program with these arguments, followed by the URL of each running server.
+fn run_python(packages: &[&str], arguments: &[&str], database: u8) -> Result<()> {
+    let (python, directory) = (needs::python(packages)?, needs::client_file("applications"));
+    run_with_each_server_killed(|cluster| {
+        let url = |server| format!("redis://{}/{database}", cluster.addresses(server).redis);
+        let mut command = cluster.command(&python);
+        command.env("PYTHONPATH", &directory).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.arg("-m").args(arguments).args(cluster.running().into_iter().map(url));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn celery_runs_tasks_chains_chords_and_remote_control() -> Result<()> {
+    run_python(&["celery", "redis"], &["with_celery"], ONE_SLOT)
+}
+
+#[test]
+#[ignore = "long"]
+fn huey_runs_tasks_schedules_and_pipelines() -> Result<()> {
+    run_python(&["huey", "redis"], &["with_huey"], DEFAULT)
+}
+
+#[test]
+#[ignore = "long"]
+fn dramatiq_runs_tasks_retries_and_pipelines() -> Result<()> {
+    run_python(&["dramatiq", "redis"], &["with_dramatiq"], ONE_SLOT)
+}
+
+#[test]
+#[ignore = "long"]
+fn django_channels_sends_to_channels_and_groups() -> Result<()> {
+    run_python(&["channels-redis"], &["with_channels", "core"], ONE_SLOT)?;
+    run_python(&["channels-redis"], &["with_channels", "pubsub"], DEFAULT)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_moving_window_of_limits_admits_exactly_its_limit() -> Result<()> {
+    run_python(&["limits", "redis"], &["with_limits"], DEFAULT)
+}
+
+/// The lists of a run grow with its number of requests, so this is a fiftieth of the default.
+#[test]
+#[ignore = "long"]
+fn redis_benchmark_runs_all_its_tests() -> Result<()> {
+    needs::program("redis-benchmark")?;
+    run_with_each_server_killed(|cluster| {
+        let port = cluster.addresses(cluster.running()[0]).redis.port();
+        let mut command = cluster.command("redis-benchmark");
+        // It exits with an error at the first error reply.
+        command.args(["-q", "-n", "2000", "-p", &port.to_string()]);
+        command
+    })
+}
