@@ -64,6 +64,8 @@ impl Servers {
         let address = self.free_address()?;
         let mut command = Command::new(program(binary)?);
         command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
+        // Redis notices the timeouts of blocking commands `hz` times a second. `SORT ALPHA` depends on the locale.
+        command.args(["--hz", "100"]).env("LC_ALL", "C");
         let id = self.spawn(format!("redis-{}", address.port()), command.args(more)).context(
             "install Redis 7.0 (`scripts/bootstrap --checks` does), or set REDIS_SERVER to its path",
         )?;

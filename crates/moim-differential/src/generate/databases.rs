@@ -18,7 +18,7 @@ pub(super) const FAMILY: Family = Family {
         "( RANDOMKEY | RANDOMKEY | FLUSHDB ( SYNC | ASYNC )* | FLUSHALL ( SYNC | ASYNC )* )",
     ],
     sequences: &[
-        "SCAN 0 ( MATCH <pattern> | COUNT ( 7 | 100 | 100000 ) | TYPE ( string | STRING | hash | x ) )*",
+        "SCAN 0 ( MATCH <pattern> | COUNT ( 7 | 100 | 100000 ) | TYPE ( string | STRING | hash | list | set | zset | x ) )*",
         "SCAN 0 MATCH <pattern> COUNT 1000",
         "SCAN ( x | 18446744073709551616 | 0 COUNT ( 0 | -1 | x ) | 0 MATCH | 0 NOTHING 1 )",
         "SWAPDB 0 ( 1 | 2 )",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
-use super::{FAMILIES, Family, Features, ONE_SLOT, template};
+use super::{FAMILIES, Family, Features, ONE_SLOT, SCRIPTS, TRANSACTIONS, template};
 use crate::replies::Command;
 use crate::resp::Bytes;
 
@@ -106,11 +106,26 @@ impl Draw {
                 point -= self.weights[index];
                 index += 1;
             }
-            let templates = list(&FAMILIES[index]);
+            let mut templates = list(&FAMILIES[index]);
+            for (feature, start) in [(SCRIPTS, "EVAL "), (TRANSACTIONS, "MULTI ")] {
+                templates.retain(|it| self.features.has(feature) || !it.starts_with(start));
+            }
             if !templates.is_empty() {
                 return self.pick(&templates);
             }
         }
+    }
+
+    /// Chooses templates that fill keys. A family that the case concentrates on gets more of them.
+    pub(super) fn setup(&mut self) -> Vec<&'static str> {
+        let mut templates = Vec::new();
+        for (family, weight) in FAMILIES.iter().zip(&self.weights) {
+            let count_max = if *weight > family.weight { 3 } else { usize::from(*weight > 0) };
+            for template in family.setup {
+                templates.extend(vec![*template; self.rng.usize(count_max / 3..=count_max)]);
+            }
+        }
+        templates
     }
 
     pub(super) fn expand(&mut self, template: &str) -> Vec<Command> {
@@ -143,6 +158,10 @@ impl Draw {
         // Damage must not leave a `PFCOUNT` of one key, see `hyperloglog`.
         if command.is("PFCOUNT") && command.arguments.len() == 2 {
             command.arguments.truncate(1);
+        }
+        // These commands take a third argument only since Redis 7.2.
+        if command.is("ZRANK") || command.is("ZREVRANK") {
+            command.arguments.truncate(3);
         }
         command
     }

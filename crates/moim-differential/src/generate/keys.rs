@@ -17,7 +17,7 @@ pub(super) const FAMILY: Family = Family {
         "OBJECT ( ENCODING | REFCOUNT | FREQ | NOTHING ) <key>",
     ],
     outside_scripts: &["OBJECT IDLETIME <key>"],
-    sequences: &["( SORT | SORT_RO ) <key> ( ALPHA | DESC | LIMIT 0 1 )*", "OBJECT HELP"],
+    sequences: &["OBJECT HELP"],
     placeholders: &[("key", Draw::key)],
     checks: &[
         // These describe how a server stores a value, which depends on its settings.

@@ -7,17 +7,24 @@
 //! No reply may depend on timing. Every deadline is therefore either in the past or hours away.
 
 mod bits;
+mod collections;
 mod connection;
 mod databases;
 mod draw;
 mod dump;
 mod expiry;
+mod geo;
+mod hashes;
 mod hyperloglog;
 mod keys;
 mod large;
 mod lcs;
+mod lists;
 mod script_calls;
 mod scripts;
+mod sets;
+mod sort;
+mod sorted_sets;
 mod strings;
 mod template;
 mod transactions;
@@ -35,6 +42,13 @@ const FAMILIES: &[Family] = &[
     bits::FAMILY,
     hyperloglog::FAMILY,
     lcs::FAMILY,
+    hashes::FAMILY,
+    sets::FAMILY,
+    lists::FAMILY,
+    sorted_sets::FAMILY,
+    geo::FAMILY,
+    sort::FAMILY,
+    collections::FAMILY,
     dump::FAMILY,
     large::FAMILY,
     connection::FAMILY,
@@ -43,6 +57,7 @@ const FAMILIES: &[Family] = &[
 
 pub(crate) const SCRIPTS: &str = scripts::FAMILY.name;
 pub(crate) const BITS: &str = bits::FAMILY.name;
+pub(crate) const COLLECTIONS: &str = collections::FAMILY.name;
 pub(crate) const TRANSACTIONS: &str = "transactions";
 pub(crate) const ONE_SLOT: &str = "one-slot";
 /// The database that has `slots = "one"` in Moim.
@@ -55,6 +70,8 @@ struct Family {
     name: &'static str,
     /// How often the family is chosen, relative to the others.
     weight: usize,
+    /// Commands that a case may begin with, so that the family's keys have values.
+    setup: &'static [&'static str],
     /// Commands that touch only the keys that they name. They may appear anywhere.
     commands: &'static [&'static str],
     /// Commands that may appear anywhere except among the calls of a generated script.
@@ -73,6 +90,7 @@ impl Family {
     const EMPTY: Self = Self {
         name: "",
         weight: 0,
+        setup: &[],
         commands: &[],
         outside_scripts: &[],
         sequences: &[],
@@ -120,6 +138,9 @@ pub(crate) fn case(seed: u64, features: &Features) -> Case {
     let mut steps = Steps::default();
     for _ in 0..draw.rng.usize(0..5) {
         steps.one_by_one(0, draw.expand("SET <key> <value>"));
+    }
+    for template in draw.setup() {
+        steps.pipeline(0, draw.expand(template));
     }
     for _ in 0..draw.rng.usize(10..50) {
         match draw.rng.usize(0..20) {
@@ -196,7 +217,9 @@ mod tests {
     fn the_first_seeds_use_every_command_in_the_templates() {
         let generated = names(&Features::default());
         for family in FAMILIES {
-            for template in [family.commands, family.outside_scripts, family.sequences].concat() {
+            for template in
+                [family.setup, family.commands, family.outside_scripts, family.sequences].concat()
+            {
                 for seed in 0..5 {
                     for command in Draw::new(seed, &Features::default()).expand(template) {
                         assert!(generated.contains(&command.name()), "{command} from {template}");
@@ -211,7 +234,7 @@ mod tests {
         let all: Vec<_> = optional_features().into_iter().map(str::to_owned).collect();
         let generated = names(&Features::without(&all));
         assert!(generated.contains("GET"));
-        for name in ["SETBIT", "PFADD", "EVAL", "MULTI", "EXPIRE"] {
+        for name in ["SETBIT", "PFADD", "EVAL", "MULTI", "EXPIRE", "ZADD"] {
             assert!(!generated.contains(name), "{name}");
         }
     }

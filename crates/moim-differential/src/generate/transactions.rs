@@ -9,6 +9,16 @@ const INTERFERENCE: &str = "( SET <key:1> <value> ( NX | XX )? | DEL <key:1> | G
     | INCRBY <key:1> 0 | SETRANGE <key:1> 0 <value> | RENAME <key:1> <key> | MSETNX <key:1> 1 <key> 2 \
     | SET <key:1> 1 ; DEL <key:1> )";
 
+/// The same for collections, after a `WATCH` of the key.
+const WATCHED_COLLECTION: &str = "( WATCH <hash:1> ; ( HSET | HSETNX ) <hash:1> <member> 1 \
+    | WATCH <hash:1> ; ( HDEL <hash:1> <member> | HINCRBY <hash:1> <member> 0 | PERSIST <hash:1> ) \
+    | WATCH <set:1> ; ( ( SADD | SREM ) <set:1> <member> | SPOP <set:1> 0 | SMOVE <set> <set:1> <member> \
+    | SINTERSTORE <set:1> <set> | SADD <set:1> new ; SREM <set:1> new ) \
+    | WATCH <list:1> ; ( LTRIM <list:1> 0 ( -1 | 1 ) | LREM <list:1> 0 <member> | LPOP <list:1> ( 0 )? \
+    | LSET <list:1> 0 <member> | RPOPLPUSH <list:1> <list:1> | LPUSHX <list:1> 1 ) \
+    | WATCH <zset:1> ; ( ZADD <zset:1> ( NX | XX | GT )? <score> <member> | ZINCRBY <zset:1> 0 <member> \
+    | ZREM <zset:1> <member> | ZREMRANGEBYSCORE <zset:1> <min> <max> | ZRANGESTORE <zset:1> <zset> 0 -1 ) )";
+
 const MISPLACED: &str = "( MULTI | WATCH <key> | UNWATCH | NOTHING | GET | DISCARD x | WATCH )";
 
 pub(super) fn add(draw: &mut Draw, steps: &mut Steps) {
@@ -43,7 +53,11 @@ pub(super) fn add(draw: &mut Draw, steps: &mut Steps) {
 
 /// Adds `WATCH` and the commands after it. Returns those that are sent together with `MULTI`.
 fn watch(draw: &mut Draw, steps: &mut Steps) -> Vec<Command> {
-    let mut commands = draw.expand(&format!("WATCH <key:1> ( <key> )* ; {INTERFERENCE}"));
+    let mut commands = if draw.features.has(super::COLLECTIONS) && draw.rng.bool() {
+        draw.expand(WATCHED_COLLECTION)
+    } else {
+        draw.expand(&format!("WATCH <key:1> ( <key> )* ; {INTERFERENCE}"))
+    };
     if draw.one_in(4) {
         return commands;
     }

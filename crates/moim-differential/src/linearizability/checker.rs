@@ -131,8 +131,7 @@ fn describe(history: &History, order: &[usize], model: &Model) -> String {
         }
         positions[client] += 1;
     }
-    let values: Vec<_> =
-        KEYS.map(|key| format!("k{key} = {}", Reply::bulk(model.value(key)))).collect();
+    let values: Vec<_> = KEYS.map(|key| format!("k{key} = {}", model.describe(key))).collect();
     lines.push(format!("Then {}, and none of these can come next:", values.join(", ")));
     for (client, operations) in history.iter().enumerate() {
         let next = operations.get(positions[client]);

@@ -82,9 +82,11 @@ fn project(call: &Call, reply: Option<&Reply>, key: Key) -> Option<(Call, Option
     match call {
         Call::MGet(keys) => {
             let index = keys.iter().position(|other| *other == key)?;
-            let item =
-                reply.map(|all| all.as_items().and_then(|items| items.get(index)).unwrap_or(all));
-            Some((Call::Get(key), item.cloned()))
+            let only_item = |all: &Reply| {
+                let item = all.as_items().and_then(|items| items.get(index));
+                item.map_or_else(|| all.clone(), |item| Reply::Aggregate(b'*', vec![item.clone()]))
+            };
+            Some((Call::MGet(vec![key]), reply.map(only_item)))
         }
         Call::MSet(keys, value) => {
             keys.contains(&key).then(|| (Call::MSet(vec![key], *value), reply.cloned()))
@@ -94,13 +96,16 @@ fn project(call: &Call, reply: Option<&Reply>, key: Key) -> Option<(Call, Option
             let error = reply.filter(|reply| reply.as_integer().is_none());
             keys.contains(&key).then(|| (Call::Del(vec![key]), error.cloned()))
         }
-        Call::Get(other) | Call::Strlen(other) => (*other == key).then(whole),
+        Call::Get(other) | Call::Strlen(other) | Call::Change(other, ..) => {
+            (*other == key).then(whole)
+        }
         Call::Exists(keys) if keys.len() == 1 => (keys[0] == key).then(whole),
         Call::Exists(_)
         | Call::MSetNx(..)
         | Call::Rename(..)
         | Call::RenameNx(..)
         | Call::Copy(..)
+        | Call::LMove(..)
         | Call::BitOr(..) => {
             panic!("the effect of {call:?} on one key depends on the others")
         }

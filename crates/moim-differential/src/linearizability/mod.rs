@@ -1,10 +1,11 @@
 //! Runs concurrent clients on a few keys of one slot and checks that the history is linearizable.
 //!
 //! `workload` chooses the requests and `client` sends them. `history` holds the record, `model`
-//! says what each command should do, and `checker` searches for an order that explains the record.
+//! and `collection` say what each command should do, and `checker` searches for an order that explains the record.
 
 mod checker;
 mod client;
+mod collection;
 mod history;
 mod model;
 mod workload;
@@ -54,7 +55,7 @@ pub(crate) fn run_round(nodes: &[SocketAddr], seed: u64, features: &Features) ->
         let client = Client { connection, prefix: &prefix, clock: &clock, operations: Vec::new() };
         clients.push((client, requests));
     }
-    let result = run_clients(&mut clients);
+    let result = run_clients(&mut clients, workload.final_reads());
     let keys: Vec<_> = KEYS.map(|key| format!("{prefix}{key}")).collect();
     let mut cleaner = Connection::open(nodes[0])?;
     cleaner.require(&format!("SELECT {database}"))?;
@@ -81,7 +82,7 @@ pub(crate) fn run_round(nodes: &[SocketAddr], seed: u64, features: &Features) ->
 }
 
 /// Runs all clients at once, and then reads the final values.
-fn run_clients(clients: &mut [(Client<'_>, Vec<Request>)]) -> Result<(), String> {
+fn run_clients(clients: &mut [(Client<'_>, Vec<Request>)], reads: Vec<Call>) -> Result<(), String> {
     let barrier = &Barrier::new(clients.len());
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -93,6 +94,7 @@ fn run_clients(clients: &mut [(Client<'_>, Vec<Request>)]) -> Result<(), String>
         }
         threads.into_iter().try_for_each(|thread| thread.join().expect("a client does not panic"))
     })?;
-    let calls = vec![Call::MGet(KEYS.collect())];
-    clients[0].0.send(&Request { form: Form::Command, watched: Vec::new(), calls })
+    reads.into_iter().try_for_each(|call| {
+        clients[0].0.send(&Request { form: Form::Command, watched: Vec::new(), calls: vec![call] })
+    })
 }

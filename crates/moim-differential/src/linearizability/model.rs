@@ -1,7 +1,8 @@
-//! The sequential specification: what each command does to a few string keys.
+//! The sequential specification: what each command does to a few keys.
 
 use std::ops::Range;
 
+use super::collection::{self, Change, Collection, Kind};
 use crate::resp::{Bytes, Reply, words};
 
 pub(super) const KEYS: Range<Key> = 0..3;
@@ -32,6 +33,10 @@ pub(super) enum Call {
     Copy(Key, Key),
     /// `BITOP OR` with a destination and two sources.
     BitOr(Key, [Key; 2]),
+    /// An operation on a collection of this type.
+    Change(Key, Kind, Change),
+    /// Moves the first item of a list to the end of another one.
+    LMove(Key, Key),
 }
 
 impl Call {
@@ -61,13 +66,19 @@ impl Call {
             Self::RenameNx(from, to) => format!("RENAMENX {prefix}{from} {prefix}{to}"),
             Self::Copy(from, to) => format!("COPY {prefix}{from} {prefix}{to} REPLACE"),
             Self::BitOr(to, from) => format!("BITOP OR {prefix}{to} {}", each(from, "")),
+            Self::Change(key, kind, change) => change.command(*kind, &format!("{prefix}{key}")),
+            Self::LMove(from, to) => format!("LMOVE {prefix}{from} {prefix}{to} LEFT RIGHT"),
         })
     }
 
     /// The keys that the command may change.
     pub(super) fn written_keys(&self) -> Vec<Key> {
         match self {
-            Self::Get(_) | Self::Strlen(_) | Self::Exists(_) | Self::MGet(_) => Vec::new(),
+            Self::Get(_)
+            | Self::Strlen(_)
+            | Self::Exists(_)
+            | Self::MGet(_)
+            | Self::Change(.., Change::Read) => Vec::new(),
             Self::Set(key, _)
             | Self::SetNx(key, _)
             | Self::SetXx(key, _)
@@ -78,16 +89,39 @@ impl Call {
             | Self::Expire(key)
             | Self::Persist(key)
             | Self::Copy(_, key)
+            | Self::Change(key, ..)
             | Self::BitOr(key, _) => vec![*key],
             Self::Del(keys) | Self::MSet(keys, _) | Self::MSetNx(keys, _) => keys.clone(),
-            Self::Rename(from, to) | Self::RenameNx(from, to) => vec![*from, *to],
+            Self::Rename(from, to) | Self::RenameNx(from, to) | Self::LMove(from, to) => {
+                vec![*from, *to]
+            }
+        }
+    }
+
+    /// The keys that must not hold a collection.
+    fn string_keys(&self) -> &[Key] {
+        match self {
+            Self::Get(key)
+            | Self::Strlen(key)
+            | Self::GetSet(key, _)
+            | Self::GetDel(key)
+            | Self::Incr(key)
+            | Self::Append(key, _) => std::slice::from_ref(key),
+            Self::BitOr(_, sources) => sources,
+            _ => &[],
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Value {
+    String(Bytes),
+    Collection(Collection),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Entry {
-    value: Bytes,
+    value: Value,
     expires: bool,
 }
 
@@ -99,8 +133,19 @@ pub(super) struct Model {
 }
 
 impl Model {
+    /// The key's string, if it holds one.
     pub(super) fn value(&self, key: Key) -> Option<Bytes> {
-        self.entries[key].as_ref().map(|entry| entry.value.clone())
+        match &self.entries[key].as_ref()?.value {
+            Value::String(string) => Some(string.clone()),
+            Value::Collection(_) => None,
+        }
+    }
+
+    pub(super) fn describe(&self, key: Key) -> String {
+        match self.entries[key].as_ref().map(|entry| &entry.value) {
+            Some(Value::Collection(collection)) => format!("{collection:?}"),
+            _ => Reply::bulk(self.value(key)).to_string(),
+        }
     }
 
     pub(super) fn watch(&mut self, client: usize, keys: &[Key]) {
@@ -120,6 +165,9 @@ impl Model {
         let ok = Reply::status("OK");
         let flag = |is_set: bool| Reply::integer(u8::from(is_set));
         let exists = self.entries.each_ref().map(Option::is_some);
+        if call.string_keys().iter().any(|&key| exists[key] && self.value(key).is_none()) {
+            return wrong_type();
+        }
         match *call {
             Call::Get(key) => Reply::bulk(self.value(key)),
             Call::Strlen(key) => Reply::integer(self.value(key).unwrap_or_default().len()),
@@ -128,7 +176,11 @@ impl Model {
             Call::Set(key, value) | Call::SetNx(key, value) => self.set(&[key], value, ok),
             Call::SetXx(key, value) => self.update(key, value.to_string().into(), ok),
             Call::GetSet(key, value) => self.set(&[key], value, Reply::bulk(self.value(key))),
-            Call::GetDel(key) => Reply::bulk(self.put(key, None).map(|entry| entry.value)),
+            Call::GetDel(key) => {
+                let value = self.value(key);
+                self.put(key, None);
+                Reply::bulk(value)
+            }
             Call::Incr(key) => self.increment(key),
             Call::Append(key, suffix) => {
                 let value =
@@ -163,6 +215,8 @@ impl Model {
                 flag(true)
             }
             Call::BitOr(to, from) => self.bit_or(to, from),
+            Call::Change(key, kind, change) => self.change(key, kind, |it| it.apply(change)),
+            Call::LMove(from, to) => self.move_item(from, to),
         }
     }
 
@@ -180,19 +234,20 @@ impl Model {
 
     fn set(&mut self, keys: &[Key], value: u32, reply: Reply) -> Reply {
         for &key in keys {
-            self.put(key, Some(Entry { value: value.to_string().into(), expires: false }));
+            let value = Value::String(value.to_string().into());
+            self.put(key, Some(Entry { value, expires: false }));
         }
         reply
     }
 
     /// Changes a value and keeps its expiry.
     fn update(&mut self, key: Key, value: Bytes, reply: Reply) -> Reply {
-        self.put(key, Some(Entry { value, expires: self.expires(key) }));
+        self.put(key, Some(Entry { value: Value::String(value), expires: self.expires(key) }));
         reply
     }
 
     fn set_expiry(&mut self, key: Key, expires: bool) -> bool {
-        self.put(key, self.value(key).map(|value| Entry { value, expires })).is_some()
+        self.put(key, self.entries[key].clone().map(|entry| Entry { expires, ..entry })).is_some()
     }
 
     fn increment(&mut self, key: Key) -> Reply {
@@ -211,15 +266,56 @@ impl Model {
         reply
     }
 
+    /// The key's collection, which is empty if the key is missing. Returns `None` for another type.
+    fn collection(&self, key: Key, kind: Kind) -> Option<Collection> {
+        match self.entries[key].as_ref().map(|entry| &entry.value) {
+            None => Some(Collection { kind, elements: Vec::new() }),
+            Some(Value::Collection(collection)) if collection.kind == kind => {
+                Some(collection.clone())
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Runs an operation on the key's collection, and stores the collection if that has changed it.
+    fn change(
+        &mut self,
+        key: Key,
+        kind: Kind,
+        run: impl FnOnce(&mut Collection) -> Reply,
+    ) -> Reply {
+        let Some(before) = self.collection(key, kind) else { return wrong_type() };
+        let mut after = before.clone();
+        let reply = run(&mut after);
+        if after != before {
+            let (exists, expires) = (!after.elements.is_empty(), self.expires(key));
+            self.put(key, exists.then_some(Entry { value: Value::Collection(after), expires }));
+        }
+        reply
+    }
+
+    fn move_item(&mut self, from: Key, to: Key) -> Reply {
+        let Some(mut source) = self.collection(from, Kind::List) else { return wrong_type() };
+        let Some((item, _)) = source.pop() else { return Reply::bulk(None) };
+        if self.change(to, Kind::List, |list| list.apply(Change::Add(item))) == wrong_type() {
+            return wrong_type();
+        }
+        self.change(from, Kind::List, |list| collection::text(list.pop().map(|(item, _)| item)))
+    }
+
     fn bit_or(&mut self, to: Key, from: [Key; 2]) -> Reply {
         let mut sources = from.map(|key| self.value(key).unwrap_or_default());
         sources.sort_by_key(Vec::len);
         let [shorter, mut value] = sources;
         value.iter_mut().zip(shorter).for_each(|(byte, other)| *byte |= other);
         let length = value.len();
-        self.put(to, (length > 0).then_some(Entry { value, expires: false }));
+        self.put(to, (length > 0).then_some(Entry { value: Value::String(value), expires: false }));
         Reply::integer(length)
     }
+}
+
+fn wrong_type() -> Reply {
+    Reply::Line(b'-', "WRONGTYPE Operation against a key holding the wrong kind of value".into())
 }
 
 fn error(text: &str) -> Reply {

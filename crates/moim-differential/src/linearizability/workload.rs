@@ -2,6 +2,7 @@
 
 use fastrand::Rng;
 
+use super::collection::{Change, Kind};
 use super::history::Form;
 use super::model::{Call, KEYS, Key};
 use crate::generate::{self, Features};
@@ -25,13 +26,23 @@ pub(super) struct Request {
 pub(super) struct Workload<'a> {
     rng: Rng,
     scope: Scope,
+    /// The type of collection that most commands of the round use, if any.
+    kind: Option<Kind>,
     features: &'a Features,
     last_value: u32,
 }
 
 impl<'a> Workload<'a> {
-    pub(super) fn new(rng: Rng, scope: Scope, features: &'a Features) -> Self {
-        Self { rng, scope, features, last_value: 0 }
+    pub(super) fn new(mut rng: Rng, scope: Scope, features: &'a Features) -> Self {
+        let kind =
+            rng.choice(Kind::ALL).filter(|_| rng.bool() && features.has(generate::COLLECTIONS));
+        Self { rng, scope, kind, features, last_value: 0 }
+    }
+
+    /// The commands that read all values at the end of the round.
+    pub(super) fn final_reads(&self) -> Vec<Call> {
+        let read = |key| Some(Call::Change(key, self.kind?, Change::Read));
+        KEYS.filter_map(read).chain([Call::MGet(KEYS.collect())]).collect()
     }
 
     pub(super) fn request(&mut self) -> Request {
@@ -58,6 +69,11 @@ impl<'a> Workload<'a> {
         // Values are unique and far apart, so that a reply identifies the write that it saw.
         self.last_value += 100;
         let value = self.last_value;
+        if let Some(kind) = self.kind
+            && self.rng.usize(0..6) > 0
+        {
+            return self.collection_call(kind, key, keys[1], may_be_plain);
+        }
         if may_be_plain && self.rng.usize(0..5) < 2 {
             return match self.rng.usize(0..8) {
                 0 => Call::Strlen(key),
@@ -88,6 +104,29 @@ impl<'a> Workload<'a> {
             }
             _ => Call::MGet(keys),
         }
+    }
+
+    fn collection_call(&mut self, kind: Kind, key: Key, other: Key, may_be_plain: bool) -> Call {
+        // The remainder of the value selects the name, so it must not follow the order of the requests.
+        let value = self.last_value + self.rng.u32(0..30);
+        let change = match self.rng.usize(0..14) {
+            0 | 1 => return Call::Del(vec![key]),
+            2 | 3 if kind == Kind::List && self.scope == Scope::Slot => {
+                return Call::LMove(key, other);
+            }
+            4 => {
+                return Call::Change(
+                    key,
+                    self.rng.choice(Kind::ALL).unwrap_or(kind),
+                    Change::Add(value),
+                );
+            }
+            2..7 if may_be_plain => Change::Read,
+            5..9 => Change::Remove(value),
+            9 | 10 => Change::Increment(value),
+            _ => Change::Add(value),
+        };
+        Call::Change(key, kind, change)
     }
 
     /// At least `count_min` distinct keys, in random order.

@@ -26,6 +26,12 @@ impl Command {
         Self::new(vec![name.into(), key.into()])
     }
 
+    /// Appends these words.
+    pub(crate) fn and(mut self, text: &str) -> Self {
+        self.arguments.extend(resp::words(text));
+        self
+    }
+
     pub(crate) fn name(&self) -> String {
         self.arguments[0].to_ascii_uppercase().escape_ascii().to_string()
     }

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::elements::{self, scan_entries, scan_page, sorted};
 use super::{Command, intended};
 use crate::generate;
 use crate::resp::{self, Reply};
@@ -23,6 +24,10 @@ pub(crate) enum Check {
     Deadline(u32),
     /// An aggregate whose items come in any order.
     Unordered,
+    /// A map, or an array of names and values, whose pairs come in any order.
+    UnorderedPairs,
+    /// Random elements of a collection. The structure must be equal, and `execute` checks the choice where it can.
+    Random,
     /// A cursor with a page. The client follows the cursor and compares the sets of all items.
     Scan,
     /// The value is random or describes the server. The type must be equal, and errors exact.
@@ -37,6 +42,8 @@ pub(super) struct Comparison {
     pub(super) intended: Vec<&'static str>,
     /// Whether an intended difference may have left different data. Later replies are then not compared.
     pub(super) has_diverged: bool,
+    /// Whether Redis has run no command since its `errno` was cleared.
+    pub(super) is_errno_clear: bool,
     watches: intended::Watches,
 }
 
@@ -86,8 +93,14 @@ impl Comparison {
                 name.is_none().then_some(difference)
             });
         }
+        let is_errno_clear = std::mem::take(&mut self.is_errno_clear) && command.calls.len() < 2;
+        if !is_errno_clear && let Some(name) = intended::after_range_error(reference, subject) {
+            self.intended.push(name);
+            self.has_diverged = true;
+            return None;
+        }
         self.has_diverged = intended::may_change_value(command, reference, subject);
-        if self.agree(generate::check_for(command), reference, subject) {
+        if self.agree(command, reference, subject) {
             return None;
         }
         if let Some(name) = intended::other_reply(command, reference, subject) {
@@ -98,14 +111,17 @@ impl Comparison {
         Some(Difference { command, reference, subject, in_contents: false })
     }
 
-    fn agree(&self, check: Check, reference: &Reply, subject: &Reply) -> bool {
+    fn agree(&self, command: &Command, reference: &Reply, subject: &Reply) -> bool {
         if reference == subject {
             return true;
         }
         if reference.kind() != subject.kind() || reference.as_error().is_some() {
             return false;
         }
-        match check {
+        let is_permutation = |width| {
+            sorted(reference, width).is_some_and(|items| Some(items) == sorted(subject, width))
+        };
+        match generate::check_for(command) {
             Check::Exact => false,
             Check::Duration(unit_ms) => self.are_close(unit_ms, reference, subject),
             Check::Deadline(unit_ms) => {
@@ -113,11 +129,16 @@ impl Comparison {
                 !seconds.is_some_and(|seconds| generate::ABSOLUTE_SECONDS.contains(&seconds))
                     && self.are_close(unit_ms, reference, subject)
             }
-            Check::Unordered => {
-                sorted(reference).is_some_and(|items| Some(items) == sorted(subject))
-            }
+            Check::Unordered => is_permutation(1),
+            Check::UnorderedPairs => is_permutation(2),
+            Check::Random => elements::correspond(reference, subject, &|_, _| true),
             // A cursor is left only where the client could not follow it, as in a transaction.
-            Check::Scan => [reference, subject].iter().all(|reply| scan_page(reply).is_some()),
+            Check::Scan => match (scan_page(reference), scan_page(subject)) {
+                (Some((b"0", expected)), Some((b"0", found))) if !command.is("SCAN") => {
+                    scan_entries(command, expected) == scan_entries(command, found)
+                }
+                (expected, found) => expected.is_some() && found.is_some(),
+            },
             Check::Type => true,
         }
     }
@@ -130,19 +151,6 @@ impl Comparison {
         // The negative values mean "no key" and "no expiry".
         expected >= 0 && found >= 0 && distance_ms <= (self.elapsed + CLOCK_SLACK).as_millis()
     }
-}
-
-fn sorted(reply: &Reply) -> Option<Vec<&[Reply]>> {
-    let Reply::Aggregate(marker, items) = reply else { return None };
-    let mut entries: Vec<_> = items.chunks(if *marker == b'%' { 2 } else { 1 }).collect();
-    entries.sort();
-    Some(entries)
-}
-
-/// Splits a reply of `SCAN` into its cursor and its items.
-pub(super) fn scan_page(reply: &Reply) -> Option<(&[u8], &[Reply])> {
-    let [cursor, page] = reply.as_items()? else { return None };
-    Some((cursor.as_blob()?, page.as_items()?))
 }
 
 impl Difference {
@@ -246,6 +254,17 @@ mod tests {
         assert!(compare("KEYS *", &[], &integers(&[1, 2]), &integers(&[2, 1])).is_none());
         assert!(compare("KEYS *", &[], &integers(&[1, 2]), &integers(&[2, 1, 1])).is_some());
         assert!(compare("MGET a b", &[], &integers(&[1, 2]), &integers(&[2, 1])).is_some());
+    }
+
+    #[test]
+    fn a_field_must_stay_with_its_value() {
+        let (pairs, reordered, mixed) = ([1, 2, 3, 4], [3, 4, 1, 2], [1, 4, 3, 2]);
+        assert!(compare("HGETALL k", &[], &integers(&pairs), &integers(&reordered)).is_none());
+        assert!(compare("HGETALL k", &[], &integers(&pairs), &integers(&mixed)).is_some());
+        let page =
+            |items| Reply::Aggregate(b'*', vec![Reply::bulk(Some("0".into())), integers(items)]);
+        assert!(compare("HSCAN k 0", &[], &page(&pairs), &page(&reordered)).is_none());
+        assert!(compare("HSCAN k 0", &[], &page(&pairs), &page(&mixed)).is_some());
     }
 
     #[test]

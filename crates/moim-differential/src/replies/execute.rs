@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-use super::compare::{Comparison, Difference, scan_page};
+use super::compare::{Comparison, Difference};
+use super::elements::{self, scan_entries, scan_page};
 use super::{Case, Check, Command, intended};
 use crate::generate;
 use crate::resp::{Bytes, Connection, Reply};
@@ -18,6 +19,8 @@ pub(crate) const DATABASES: Range<u8> = 0..4;
 pub(crate) const OTHER_DUMP: &str = "(payload-from-the-other-server)";
 /// Redis gets this in place of `DBSIZE`, which counts expired keys until Redis happens to reclaim them.
 const COUNT_LIVE_KEYS: [&str; 3] = ["EVAL", "return #redis.call('keys', '*')", "0"];
+/// Redis clears C's `errno` when it rejects this command. `SORT` fails if an earlier command has left a range error there.
+const CLEAR_ERRNO: &str = "ZADD key no-number member";
 const SCAN_PAGES_MAX: usize = 100_000;
 /// The connection that reads the final contents. Steps use the connections before it.
 const READER: usize = 2;
@@ -119,6 +122,7 @@ impl Session {
         }
         let expected = self.reference.send(connection, &accepted, &subject_dump);
         self.comparison.elapsed = self.started.elapsed();
+        self.comparison.is_errno_clear = true;
         let last = accepted.len().saturating_sub(1);
         for (index, command) in accepted.into_iter().enumerate() {
             let (expected, found) = (&expected[index], &found[index]);
@@ -130,23 +134,37 @@ impl Session {
             }
             self.difference = self.comparison.compare(command, &parts[index], expected, found);
             self.replies += 1;
-            let is_simple = !command.is("EXEC") && command.calls.is_empty();
-            if self.difference.is_none()
-                && self.comparison.has_diverged
-                && is_simple
-                && index == last
-            {
-                self.align(connection, command, [expected, found]);
+            if self.difference.is_none() && index == last {
+                self.follow_up(connection, command, [expected, found]);
             }
         }
         Ok(expected)
     }
 
+    /// Makes the checks that need further commands. They are possible only after the last command of a pipeline.
+    fn follow_up(&mut self, connection: usize, command: &Command, replies: [&Reply; 2]) {
+        if generate::check_for(command) == Check::Random && replies[0] != replies[1] {
+            self.comparison.has_diverged = false;
+            let redis = &mut self.reference.connections[connection];
+            if !elements::is_valid_choice(redis, command, replies) {
+                let ([reference, subject], command) = (replies.map(Reply::clone), command.clone());
+                self.difference =
+                    Some(Difference { command, reference, subject, in_contents: false });
+            }
+        } else if self.comparison.has_diverged
+            && intended::may_leave_other_value(command, replies[0], replies[1])
+        {
+            self.align(connection, command, replies);
+        }
+    }
+
     /// Checks that a command has left values that differ only as intended, and gives Redis the value of Moim.
     fn align(&mut self, connection: usize, command: &Command, replies: [&Reply; 2]) {
         self.comparison.has_diverged = false;
-        let key = &command.arguments[1];
-        let read = Command::on_key("GET", key);
+        let is_field = command.is("HINCRBYFLOAT");
+        let place = &command.arguments[1..if is_field { 3 } else { 2 }];
+        let at_place = |name: &str| Command::new([&[name.into()], place].concat());
+        let read = at_place(if is_field { "HGET" } else { "GET" });
         let [expected, found] = [&mut self.reference, &mut self.subject]
             .map(|side| side.connections[connection].call(read.arguments.clone()));
         if let (Some(old), Some(new)) = (expected.as_blob(), found.as_blob())
@@ -156,7 +174,9 @@ impl Session {
             if self.comparison.intended.last() != Some(&name) {
                 self.comparison.intended.push(name);
             }
-            let write = vec!["SET".into(), key.clone(), new.to_vec(), "KEEPTTL".into()];
+            let mut write = at_place(if is_field { "HSET" } else { "SET" }).arguments;
+            write.push(new.to_vec());
+            write.extend((!is_field).then(|| "KEEPTTL".into()));
             self.reference.connections[connection].call(write);
         } else {
             self.difference = self.comparison.compare(&read, &[], &expected, &found);
@@ -215,6 +235,9 @@ impl Side {
     }
 
     fn send(&mut self, connection: usize, commands: &[&Command], other_dump: &[u8]) -> Vec<Reply> {
+        if self.is_redis {
+            self.connections[READER].call(Command::parse(CLEAR_ERRNO).arguments);
+        }
         let connection = &mut self.connections[connection];
         let resolve = |argument: &Bytes| {
             if argument == OTHER_DUMP.as_bytes() { other_dump.to_vec() } else { argument.clone() }
@@ -248,7 +271,7 @@ fn finish_scan(connection: &mut Connection, command: &Command, mut reply: Reply)
     let mut items = BTreeSet::new();
     for _ in 0..SCAN_PAGES_MAX {
         let Some((cursor, page)) = scan_page(&reply) else { return reply };
-        items.extend(page.iter().cloned());
+        items.extend(scan_entries(command, page));
         if cursor == b"0" {
             return Reply::Aggregate(b'~', items.into_iter().collect());
         }

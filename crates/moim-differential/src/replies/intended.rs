@@ -2,8 +2,8 @@
 //!
 //! An entry must match the documented case and nothing more. A bug never belongs here.
 
-use super::Command;
 use super::compare::Difference;
+use super::{Command, elements};
 use crate::resp::{Bytes, Reply};
 
 struct Intended {
@@ -24,6 +24,8 @@ enum Rule {
     RunsLater(fn(&Command, is_watched: bool) -> bool),
     /// Moim rejects `EXEC` with this error, and changes nothing. Redis gets `DISCARD` instead.
     Discard(fn(queued: &[Command], error: &str) -> bool),
+    /// An earlier command may have caused Redis's error, so the case ends.
+    AfterRangeError(fn(error: &str) -> bool),
     /// The command may leave different values in its key. Redis then gets Moim's value.
     OtherValue {
         /// Whether that may have happened, judging by the replies.
@@ -103,14 +105,14 @@ const INTENDED: &[Intended] = &[
         section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherReply(|command, reference, subject| {
             let sums = reference.as_blob().zip(subject.as_blob());
-            command.is("INCRBYFLOAT") && sums.is_some_and(|(a, b)| sums_agree(command, a, b))
+            adds_floats(command) && sums.is_some_and(|(a, b)| sums_agree(command, a, b))
         }),
     },
     Intended {
         name: EXACT_SUMS,
         section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherValue {
-            occurs: |command, reference, subject| command.is("INCRBYFLOAT") && reference != subject,
+            occurs: |command, reference, subject| adds_floats(command) && reference != subject,
             allows: sums_agree,
         },
     },
@@ -166,12 +168,25 @@ const INTENDED: &[Intended] = &[
         rule: Rule::Rejection(|command, error| command.is("SWAPDB") && error.starts_with("ERR")),
     },
     Intended {
-        name: "SORT is missing, as are the types that it sorts",
-        section: ("redis-compatibility.md", "Redis compatibility"),
-        rule: Rule::Rejection(|command, error| {
-            (command.is("SORT") || command.is("SORT_RO"))
-                && error.starts_with("ERR unknown command")
+        name: "the text of a score does not depend on the size of its sorted set",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherReply(|command, reference, subject| {
+            (command.name().starts_with('Z') || command.name().starts_with("BZ"))
+                && elements::correspond(reference, subject, &|a, b| scores_agree(command, a, b))
         }),
+    },
+    Intended {
+        name: "SORT ALPHA also compares the bytes after a NUL",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherReply(|command, reference, subject| {
+            command.name().starts_with("SORT")
+                && elements::correspond(reference, subject, &|a, b| before_nul(a) == before_nul(b))
+        }),
+    },
+    Intended {
+        name: "SORT does not fail because an earlier command had a number out of range",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::AfterRangeError(|error| error.contains("can't be converted into double")),
     },
     Intended {
         name: "a database may have a name, so one that is not a number gets another error",
@@ -191,6 +206,24 @@ const INTENDED: &[Intended] = &[
         }),
     },
 ];
+
+fn adds_floats(command: &Command) -> bool {
+    command.is("INCRBYFLOAT") || command.is("HINCRBYFLOAT")
+}
+
+fn before_nul(text: &[u8]) -> Option<&[u8]> {
+    text.split(|byte| *byte == 0).next()
+}
+
+/// Whether two texts of a score differ only as the two encodings of Redis's sorted sets make them differ.
+fn scores_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
+    let whole = str::from_utf8(reference).ok().filter(|text| text.parse::<i64>().is_ok());
+    let bits = |text: &str| text.parse().map(f64::to_bits).ok();
+    matches!((reference, subject), (b"-0", b"0") | (b"0", b"-0"))
+        || (command.is("ZSCAN")
+            && whole
+                .is_some_and(|whole| bits(whole) == str::from_utf8(subject).ok().and_then(bits)))
+}
 
 fn reports_corruption(reply: &Reply) -> bool {
     reply.as_error().is_some_and(|error| error.starts_with("INVALIDOBJ"))
@@ -212,7 +245,7 @@ fn sums_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
     };
     let (Some(expected), Some(found)) = (parse(reference), parse(subject)) else { return false };
     let increment =
-        command.arguments.get(2).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+        command.arguments.last().and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let increment = increment.filter(|_| shift == 0).map_or(0.0, f64::abs);
     // The second term is one unit of the last place that is printed.
     (expected - found).abs() <= expected.abs().max(increment) * 1e-15 + 1.1e-17
@@ -259,15 +292,33 @@ pub(super) fn runs_later(difference: &Difference, is_watched: bool) -> Option<&'
     INTENDED.iter().find(applies).filter(|_| !has_error).map(|entry| entry.name)
 }
 
-/// Whether the command may have left different values in its key.
-pub(super) fn may_change_value(command: &Command, reference: &Reply, subject: &Reply) -> bool {
+/// Returns the name of the entry that allows Redis alone to fail, if it may have read a number out of range before.
+pub(super) fn after_range_error(reference: &Reply, subject: &Reply) -> Option<&'static str> {
+    let applies = |entry: &&Intended| match entry.rule {
+        Rule::AfterRangeError(rule) => {
+            let fails = |reply: &Reply| reply.as_error().is_some_and(|error| rule(&error));
+            fails(reference) && !fails(subject)
+        }
+        _ => false,
+    };
+    INTENDED.iter().find(applies).map(|entry| entry.name)
+}
+
+/// Whether an entry allows this command to leave different values in its key or field.
+pub(super) fn may_leave_other_value(command: &Command, reference: &Reply, subject: &Reply) -> bool {
     let applies = |entry: &Intended| matches!(entry.rule, Rule::OtherValue { occurs, .. } if occurs(command, reference, subject));
+    INTENDED.iter().any(applies)
+}
+
+/// Whether the command or script may have left different data.
+pub(super) fn may_change_value(command: &Command, reference: &Reply, subject: &Reply) -> bool {
     // The error of a script hides the replies of the calls before the one that failed.
     let hides = |(index, call): (usize, &Command)| {
-        (call.is("INCRBYFLOAT") && index + 1 < command.calls.len())
+        ((adds_floats(call) || call.is("SPOP")) && index + 1 < command.calls.len())
             || (call.is("PFADD") && reports_corruption(reference))
     };
-    INTENDED.iter().any(applies)
+    may_leave_other_value(command, reference, subject)
+        || elements::pops_differ(command, reference, subject)
         || (reference.as_error().is_some() && command.calls.iter().enumerate().any(hides))
 }
 

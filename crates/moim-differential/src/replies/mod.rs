@@ -2,6 +2,7 @@
 
 mod case;
 mod compare;
+mod elements;
 mod execute;
 mod intended;
 mod shrink;

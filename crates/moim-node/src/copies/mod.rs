@@ -92,7 +92,8 @@ impl Copies {
 
     /// Whether a refill or a ring change has yet to bring a partition's data to this node.
     pub(crate) fn is_receiving(&self, partition: Partition) -> bool {
-        self.lacks(partition) || self.moving.as_ref().is_some_and(|moving| moving.receives(partition))
+        self.lacks(partition)
+            || self.moving.as_ref().is_some_and(|moving| moving.receives(partition))
     }
 
     fn lacks(&self, partition: Partition) -> bool {
@@ -103,7 +104,6 @@ impl Copies {
     pub(crate) fn complete_until(&self, partition: Partition) -> Hlc {
         self.progress.get(&partition).map_or(Hlc::ZERO, |progress| progress.complete)
     }
-
 
     /// Records how far an owner that is filling a partition of this node is complete.
     pub(crate) fn note_source(&mut self, partition: Partition, complete: Hlc) {
