@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
 use crate::program::Need;
 use crate::table::{Command, Function};
-use crate::{Arguments, Keys, Refusal, Reply, syntax_error, wrong_arity};
+use crate::{Arguments, KeyType, Keys, Refusal, Reply, syntax_error, wrong_arity};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -31,8 +31,17 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
 pub struct Listings {
     /// The number of keys.
     pub count: Option<u64>,
-    /// Patterns, each with the keys that match it.
-    pub patterns: Vec<(Bytes, Arc<[Bytes]>)>,
+    /// Queries, each with the keys that match it.
+    pub patterns: Vec<(KeyQuery, Arc<[Bytes]>)>,
+}
+
+/// The keys that a listing contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyQuery {
+    /// The pattern that their names match.
+    pub pattern: Bytes,
+    /// The type of their values, or `None` for all types.
+    pub only: Option<KeyType>,
 }
 
 impl Listings {
@@ -54,18 +63,29 @@ fn listings(keys: &mut Keys) -> Result<Listings, Reply> {
 }
 
 fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Bytes>, Reply> {
+    matching_of_type(keys, pattern, None)
+}
+
+fn matching_of_type(
+    keys: &mut Keys,
+    pattern: &[u8],
+    only: Option<KeyType>,
+) -> Result<Vec<Bytes>, Reply> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(keys.refuse_with(format!("ERR the pattern exceeds {PATTERN_BYTES_MAX} bytes")));
     }
-    let listings = listings(keys)?;
-    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| known == pattern) else {
-        return Err(keys.refuse(Refusal::Needs(Need::Listing(Bytes::copy_from_slice(pattern)))));
+    let (listings, query) =
+        (listings(keys)?, KeyQuery { pattern: Bytes::copy_from_slice(pattern), only });
+    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| *known == query) else {
+        return Err(keys.refuse(Refusal::Needs(Need::Listing(query))));
     };
     let mut glob = Glob::new(pattern);
     let steps: usize = keys.known().map(|(key, _)| 100 + glob.steps(key.len())).sum();
     keys.spend((steps + 100 * listed.len()) as u64)?;
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
-    exists.extend(keys.known().filter(|(key, _)| glob.matches(key)));
+    let is_wanted = |kind: Option<KeyType>| kind.is_some() && (only.is_none() || kind == only);
+    let known = keys.known().filter(|(key, _)| glob.matches(key));
+    exists.extend(known.map(|(key, kind)| (key, is_wanted(kind))));
     let found = exists.into_iter().filter(|(_, exists)| *exists);
     Ok(found.map(|(key, _)| key.clone()).collect())
 }
@@ -83,19 +103,22 @@ fn scan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let cursor =
         std::str::from_utf8(arguments.get(1)).ok().and_then(|text| text.parse::<i128>().ok());
     cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut wants_strings) = (b"*".as_slice(), true);
+    let (mut pattern, mut type_name) = (b"*".as_slice(), None);
     for at in (2..arguments.len()).step_by(2) {
         if at + 1 == arguments.len() {
             return Err(syntax_error());
         } else if arguments.is(at, "MATCH") {
             pattern = arguments.get(at + 1);
         } else if arguments.is(at, "TYPE") {
-            wants_strings = arguments.is(at + 1, "string");
+            type_name = Some(arguments.get(at + 1));
         } else if !arguments.is(at, "COUNT") || arguments.integer(at + 1)? < 1 {
             return Err(syntax_error());
         }
     }
-    let found = if wants_strings { matching(keys, pattern)? } else { Vec::new() };
+    let found = match type_name.map(KeyType::named) {
+        Some(None) => Vec::new(),
+        only => matching_of_type(keys, pattern, only.flatten())?,
+    };
     Ok(Reply::Array(vec![Reply::word("0"), array(found)]))
 }
 

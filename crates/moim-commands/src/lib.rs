@@ -65,6 +65,6 @@ pub use keys::{
     Collections, Edit, Hash, Held, KEYS_MAX, KeyType, Keys, List, NewValue, Refusal, Rules, Set,
     SortedSet, Value, View, WRITTEN_BYTES_MAX,
 };
-pub use keyspace::{Listings, check_flush};
+pub use keyspace::{KeyQuery, Listings, check_flush};
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply, split_array};

@@ -20,12 +20,7 @@ impl Keys {
 
     /// The type of the key's value.
     pub fn kind(&mut self, key: &[u8]) -> Result<Option<KeyType>, Reply> {
-        Ok(match self.look(key)? {
-            Held::Missing => None,
-            Held::Value(_) | Held::Omitted { .. } | Held::Siblings(_) => Some(KeyType::String),
-            Held::Collection(contents) => Some(KeyType::Collection(contents.kind())),
-            Held::OmittedCollection { kind, .. } => Some(KeyType::Collection(kind)),
-        })
+        Ok(self.look(key)?.key_type())
     }
 
     /// Changes the key's expiry and returns whether it has a value. An expiry in the past deletes the key.

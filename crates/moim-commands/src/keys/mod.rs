@@ -290,9 +290,10 @@ impl Keys {
         self.run.random
     }
 
-    /// Each key that is loaded or written, and whether it has a value now.
-    pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, bool)> {
-        self.entries.iter().map(|(key, entry)| (key, entry.held.is_live(self.now_ms())))
+    /// Each key that is loaded or written, and the type of its value if it has one now.
+    pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, Option<KeyType>)> {
+        let type_of = |held: &Held| held.key_type().filter(|_| held.is_live(self.now_ms()));
+        self.entries.iter().map(move |(key, entry)| (key, type_of(&entry.held)))
     }
 
     /// By how much this run has changed the number of keys.

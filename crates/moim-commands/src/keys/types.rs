@@ -54,6 +54,15 @@ impl Held {
         }
     }
 
+    pub(super) fn key_type(&self) -> Option<KeyType> {
+        match self {
+            Self::Missing => None,
+            Self::Value(_) | Self::Omitted { .. } | Self::Siblings(_) => Some(KeyType::String),
+            Self::Collection(contents) => Some(KeyType::Collection(contents.kind())),
+            Self::OmittedCollection { kind, .. } => Some(KeyType::Collection(*kind)),
+        }
+    }
+
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
@@ -102,6 +111,20 @@ pub enum KeyType {
 }
 
 impl KeyType {
+    /// All types. Their order is part of the peer protocol.
+    pub const ALL: [Self; 5] = [
+        Self::String,
+        Self::Collection(Kind::Hash),
+        Self::Collection(Kind::Set),
+        Self::Collection(Kind::SortedSet),
+        Self::Collection(Kind::List),
+    ];
+
+    /// The type with this name, in any case.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| name.eq_ignore_ascii_case(it.name().as_bytes()))
+    }
+
     /// The name that `TYPE` returns.
     pub fn name(self) -> &'static str {
         match self {
@@ -200,4 +223,12 @@ pub enum NewValue {
     /// A collection, with the record of the elements that were added and removed. An empty collection is not a deletion:
     /// it removes only the elements that were read.
     Collection(Contents),
+}
+
+#[cfg(test)]
+impl NewValue {
+    /// The string, if the value is one.
+    pub(crate) fn into_string(self) -> Option<Value> {
+        if let Self::String(value) = self { Some(value) } else { None }
+    }
 }

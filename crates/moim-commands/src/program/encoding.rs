@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::{Code, Need};
-use crate::{Listings, OwnedArguments, Protocol, TtlPolicy};
+use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
 const LAYOUT: u8 = 1;
 
@@ -34,8 +34,8 @@ impl Code {
         if let Some(listings) = self.listings.as_ref().filter(|listings| !listings.is_empty()) {
             out.put_varint(listings.count.map_or(0, |count| count + 1));
             out.put_varint(listings.patterns.len() as u64);
-            for (pattern, keys) in &listings.patterns {
-                out.put_length_prefixed(pattern);
+            for (query, keys) in &listings.patterns {
+                out.put_length_prefixed(&query.encode());
                 put_list(out, keys.iter().map(|key| &**key));
             }
         }
@@ -82,9 +82,27 @@ fn listings(reader: &mut Reader) -> Result<Listings, DecodeError> {
     }
     listings.count = reader.varint("key count")?.checked_sub(1);
     for _ in 0..reader.count("listings", reader.remaining())? {
-        listings.patterns.push((reader.slice("pattern")?, list(reader)?.into()));
+        let query =
+            KeyQuery::decode(&reader.slice("query")?).ok_or(DecodeError::Invalid("query"))?;
+        listings.patterns.push((query, list(reader)?.into()));
     }
     Ok(listings)
+}
+
+impl KeyQuery {
+    /// One byte for the type, which is 0 for all types, and then the pattern.
+    fn encode(&self) -> Vec<u8> {
+        let numbered = (1..).zip(KeyType::ALL).find(|&(_, it)| Some(it) == self.only);
+        [&[numbered.map_or(0, |(number, _)| number)], &*self.pattern].concat()
+    }
+
+    fn decode(bytes: &Bytes) -> Option<Self> {
+        let only = match usize::from(*bytes.first()?).checked_sub(1) {
+            Some(at) => Some(*KeyType::ALL.get(at)?),
+            None => None,
+        };
+        Some(Self { pattern: bytes.slice(1..), only })
+    }
 }
 
 /// A need is sent in place of the reply. No reply begins with one of these bytes.
@@ -100,7 +118,7 @@ impl Need {
     pub fn encode(&self) -> Bytes {
         let (tag, rest): (u8, &[u8]) = match self {
             Self::Key(key) => (tag::KEY, key),
-            Self::Listing(pattern) => (tag::LISTING, pattern),
+            Self::Listing(query) => (tag::LISTING, &query.encode()),
             Self::Count => (tag::COUNT, &[]),
             Self::ScriptText => (tag::SCRIPT_TEXT, &[]),
         };
@@ -111,7 +129,7 @@ impl Need {
     pub fn decode(reply: &Bytes) -> Option<Self> {
         match *reply.first()? {
             tag::KEY => Some(Self::Key(reply.slice(1..))),
-            tag::LISTING => Some(Self::Listing(reply.slice(1..))),
+            tag::LISTING => KeyQuery::decode(&reply.slice(1..)).map(Self::Listing),
             tag::COUNT => Some(Self::Count),
             tag::SCRIPT_TEXT => Some(Self::ScriptText),
             _ => None,

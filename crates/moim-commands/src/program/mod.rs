@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::table;
 use crate::{
-    Arguments, Flag, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
+    Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
     not_an_integer, number,
 };
 
@@ -58,8 +58,8 @@ pub enum Unfinished {
 pub enum Need {
     /// A key that the program uses but does not name.
     Key(Bytes),
-    /// The keys of the namespace that match this pattern.
-    Listing(Bytes),
+    /// The keys of the namespace that match this query.
+    Listing(KeyQuery),
     /// The number of keys in the namespace.
     Count,
     /// The text of a script that was sent by its SHA-1.

@@ -219,18 +219,22 @@ impl Plan {
                 let count = walk()?.size().await?;
                 self.program.code.listings.get_or_insert_default().count = Some(count);
             }
-            Need::Listing(pattern) => {
+            Need::Listing(query) => {
                 let listings =
                     self.program.code.listings.iter().flat_map(|listings| &listings.patterns);
                 let listed: usize =
                     listings.flat_map(|(_, keys)| keys.iter()).map(Bytes::len).sum();
-                let keys = walk()?.list(&pattern, LISTED_BYTES_MAX.saturating_sub(listed)).await?;
+                let mut keys =
+                    walk()?.list(&query.pattern, LISTED_BYTES_MAX.saturating_sub(listed)).await?;
+                if let Some(only) = query.only {
+                    keys = walk()?.of_type(keys, only).await?;
+                }
                 self.program
                     .code
                     .listings
                     .get_or_insert_default()
                     .patterns
-                    .push((pattern, keys.into()));
+                    .push((query, keys.into()));
             }
         }
         Ok(true)

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::check_flush;
+use moim_commands::{KeyType, check_flush};
 use moim_core::NamespaceId;
 use moim_core::ring::{Partition, Slot};
 use moim_node::api::{Action, KeysPage};
@@ -322,8 +322,8 @@ impl Walk {
 struct ScanOptions {
     sieve: Option<Sieve>,
     count: usize,
-    /// The name of the only type to return, in lower case.
-    only_type: Option<String>,
+    /// The name of the only type to return.
+    type_name: Option<Bytes>,
 }
 
 pub(super) fn scan(call: &Call<'_>) -> Decided {
@@ -338,11 +338,13 @@ pub(super) fn scan(call: &Call<'_>) -> Decided {
         if let Some(sieve) = &mut options.sieve {
             keys = sieve.pick(keys).await;
         }
-        if let Some(name) = &options.only_type {
-            keys = match walk.of_type(keys, name).await {
-                Ok(keys) => keys,
+        match options.type_name.map(|name| KeyType::named(&name)) {
+            None => {}
+            Some(None) => keys.clear(),
+            Some(Some(only)) => match walk.of_type(keys, only).await {
+                Ok(picked) => keys = picked,
                 Err(error) => return error,
-            };
+            },
         }
         let keys = keys.into_iter().map(Reply::Bulk).collect();
         Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)])
@@ -364,7 +366,7 @@ fn cursor(text: &[u8]) -> Option<u64> {
 }
 
 fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
-    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, only_type: None };
+    let mut options = ScanOptions { sieve: None, count: SCAN_COUNT_DEFAULT, type_name: None };
     let mut pattern = None;
     for at in (2..call.len()).step_by(2) {
         if at + 1 == call.len() {
@@ -376,7 +378,7 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
         } else if call.is(at, "MATCH") {
             pattern = Some(at + 1);
         } else if call.is(at, "TYPE") {
-            options.only_type = Some(call.text(at + 1).to_ascii_lowercase());
+            options.type_name = Some(call.arguments.bytes(at + 1));
         } else {
             return Err(syntax_error());
         }
@@ -391,15 +393,19 @@ fn split_cursor(cursor: u64) -> (u64, u32) {
 }
 
 impl Walk {
-    /// The keys whose type has this name. A listing does not contain types, so each key is read.
-    async fn of_type(&self, keys: Vec<Bytes>, name: &str) -> Result<Vec<Bytes>, Reply> {
+    /// The keys whose values have this type. A listing does not contain types, so each key is read.
+    pub(super) async fn of_type(
+        &self,
+        keys: Vec<Bytes>,
+        only: KeyType,
+    ) -> Result<Vec<Bytes>, Reply> {
         let peek =
             |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
         let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
         let mut picked = Vec::new();
         let pick = |outcome| match outcome {
             Outcome::Found(found) => {
-                let is_wanted = found.key_type().is_some_and(|it| it.name() == name);
+                let is_wanted = found.key_type() == Some(only);
                 picked.extend(keys.next().filter(|_| is_wanted));
                 Ok(())
             }
