@@ -23,7 +23,7 @@ use moim_node::api::{
     PartitionValues, Queue, ReplicaCopy, ReplicaError,
 };
 use moim_node::keyspace::key_hash;
-use moim_node::membership::{MemberInfo, Record};
+use moim_node::membership::{FeatureLevel, MemberInfo, Record};
 use moim_node::namespace::{Conflict, Namespace, Namespaces};
 use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::pubsub::{ChannelEvent, ChannelRequest, Subscriptions};
@@ -510,7 +510,7 @@ impl Work<'_> {
             if *namespace == self.request.namespace {
                 for version in object.version_headers().filter(|it| it.is_live(self.wall_ms)) {
                     let slices = held.entry(record.ring.partition_of(key)).or_default();
-                    *slices.entry(Slice::of(version)).or_default() += 1;
+                    *slices.entry(Slice::of(&version)).or_default() += 1;
                 }
             }
         }
