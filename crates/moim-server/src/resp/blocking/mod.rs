@@ -186,8 +186,8 @@ impl<'a> Wait<'a> {
             connection.blocked.set(Blocked::Yes);
             waits.blocked.set(waits.blocked() + 1);
             connection.release_load();
-            // From now on the connection's task watches the socket.
-            connection.wake();
+            // From its next poll on, the connection's task first checks whether the client is still there.
+            tokio::task::yield_now().await;
         }
         let mut timeout = pin!(async {
             match self.deadline {

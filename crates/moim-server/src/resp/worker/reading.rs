@@ -134,7 +134,8 @@ impl Worker {
                 Poll::Ready(Ok(_)) | Poll::Pending => return,
             }
             let room = self.backlog.room(&self.connection.server);
-            match pin!(self.stream.read_buf(room)).poll(context) {
+            let read = pin!(self.stream.read_buf(room)).poll(context);
+            match read {
                 Poll::Ready(Ok(0) | Err(_)) => break,
                 Poll::Ready(Ok(bytes)) => self.heard(bytes),
                 Poll::Pending => return,
