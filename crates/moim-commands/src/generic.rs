@@ -136,7 +136,12 @@ fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     };
     let value = payload::decode(arguments.get(3), RESTORED_BYTES_MAX).map_err(bad_dump)?;
     keys.spend(3 * (value.len() + arguments.get(3).len()) as u64)?;
-    keys.set(arguments.get(1), value.into(), expiry)?;
+    if matches!(expiry, Expiry::At(at_ms) if at_ms <= keys.now_ms()) {
+        // Unlike `SET`, this is no change for `WATCH` if the key was missing.
+        keys.delete(arguments.get(1))?;
+    } else {
+        keys.set(arguments.get(1), value.into(), expiry)?;
+    }
     Ok(Reply::OK)
 }
 

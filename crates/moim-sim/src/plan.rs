@@ -42,6 +42,9 @@ const STARTS_TOGETHER_US: u64 = 300_000;
 /// Runs of a thousand in which the ring changes.
 const RING_CHANGES: u32 = 250;
 
+/// Runs of a thousand that end with a lost majority and a forced recovery.
+const RECOVERIES: u32 = 125;
+
 /// Runs with changes of the ring in which numbers of copies change as well, in a thousand.
 const COPIES_CHANGE: u32 = 400;
 
@@ -129,6 +132,13 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the random numbers for the final forced recovery, if the run ends with one.
+    pub(crate) fn draw_recovery(&self) -> Option<Random> {
+        let mut random = Random::new(self.seed).fork("recovery");
+        let is_drawn = random.chance(RECOVERIES);
+        self.recovery.unwrap_or(is_drawn).then_some(random)
+    }
+
     /// A run of 2,000 requests with everything drawn from the seed.
     pub fn of_seed(seed: u64) -> Self {
         Self {
@@ -157,6 +167,8 @@ pub struct Plan {
     pub nodes: usize,
     /// Machines whose nodes join later, and leave again.
     pub spares: usize,
+    /// Whether the run ends with a lost majority and a forced recovery.
+    pub ends_in_recovery: bool,
     /// Clients.
     pub clients: usize,
     /// Keys with one value.
@@ -303,6 +315,7 @@ impl Plan {
             profile,
             nodes,
             spares,
+            ends_in_recovery: settings.draw_recovery().is_some(),
             clients: usize::from(*random.pick(&[6_u8, 7, 9])),
             registers: usize::from(*random.pick(&[3_u8, 5, 8])),
             carts: usize::from(*random.pick(&[2_u8, 3, 5])),

@@ -13,7 +13,6 @@ use crate::history::Key;
 use crate::nemesis::Fault;
 use crate::plan::Settings;
 use crate::profile::Profile;
-use crate::random::Random;
 use crate::workload::Client;
 use crate::world::World;
 
@@ -30,9 +29,6 @@ const ASKED_US: u64 = 11_000_000;
 pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same where a clock was far off: stamps from the future are refused until it has come. In microseconds.
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
-
-/// Runs of a thousand that end with a lost majority and a forced recovery.
-const RECOVERIES: u32 = 125;
 
 /// How a run ended.
 #[derive(Clone, Debug)]
@@ -179,9 +175,8 @@ impl Stage {
 
     /// Ends some of the runs that have passed so far with a forced recovery.
     fn lose_majority(&mut self, settings: &Settings) {
-        let mut random = Random::new(settings.seed).fork("recovery");
-        let is_drawn = random.chance(RECOVERIES);
-        if !settings.recovery.unwrap_or(is_drawn) || !self.findings.violations.is_empty() {
+        let Some(random) = settings.draw_recovery() else { return };
+        if !self.findings.violations.is_empty() {
             return;
         }
         let played = self.world.play_disaster(random);

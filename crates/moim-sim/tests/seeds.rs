@@ -269,3 +269,21 @@ fn rescues_of_full_disks_that_once_stalled_finish() {
     // With the fix, seed 248 takes another course and ends in a change that does need room.
     assert_eq!(reports[1].faults.get("rescues of full disks"), Some(&1));
 }
+
+/// Runs that once failed, with everything drawn from the seed.
+const FOUND_AS_DRAWN: &[(u64, &str)] = &[
+    (300_414, "half of the disks were lost before the disaster, and the check expected a majority"),
+    (
+        300_509,
+        "a full node counted the partitions of loaded scripts, and saw no rescue in a change",
+    ),
+    (301_066, "a step in a siblings namespace failed because its slot moved while it was reading"),
+];
+
+#[test]
+fn runs_that_once_failed_pass() {
+    for &(seed, found) in FOUND_AS_DRAWN {
+        let report = run(Settings::of_seed(seed));
+        assert_eq!(report.violations, [], "{}\n{found}", report.reproduce());
+    }
+}

@@ -65,12 +65,21 @@ fn new_owners_suffice(placement: &Placement, partition: Partition, policy: &Name
     is_replaced(if ignores_gone { leaving & !gone } else { leaving }, u32::MAX)
 }
 
-/// Whether the ring change takes more partitions away from this node than it brings.
+/// Whether the ring change takes more partitions away from this node than it brings, or brings none.
+///
+/// Only the users' namespaces count. Loaded scripts may be placed differently, and take almost no space.
 pub(super) fn is_shedding(placement: &Placement) -> bool {
     let (mut gained, mut lost) = (0_u32, 0_u32);
     for partition in placement.owned().filter(|&partition| placement.is_moving(partition)) {
-        gained += u32::from(placement.gains(partition));
-        lost += u32::from(!placement.is_due(partition));
+        let (mut gains, mut holds, mut will_hold) = (false, false, false);
+        for policy in placement.namespaces().all() {
+            let before = placement.is_in_force(partition, policy);
+            let after = placement.is_owner_after_change(partition, policy);
+            (gains, holds, will_hold) =
+                (gains || (after && !before), holds || before, will_hold || after);
+        }
+        gained += u32::from(gains);
+        lost += u32::from(holds && !will_hold);
     }
-    lost > gained
+    gained == 0 || lost > gained
 }

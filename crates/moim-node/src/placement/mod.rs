@@ -404,6 +404,17 @@ impl Placement {
         self.tables.iter().any(|table| table.is_in_force(self.own, partition))
     }
 
+    /// Whether this node owns a partition in a namespace once the running ring change has ended.
+    pub(crate) fn is_owner_after_change(&self, partition: Partition, policy: &Namespace) -> bool {
+        self.table(policy).is_some_and(|table| {
+            if table.is_moving(partition) {
+                table.is_next(self.own, partition)
+            } else {
+                table.is_in_force(self.own, partition)
+            }
+        })
+    }
+
     /// Whether the partition is moving and this node is one of its next owners.
     pub(crate) fn is_due(&self, partition: Partition) -> bool {
         self.is_moving(partition)

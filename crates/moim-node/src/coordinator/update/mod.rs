@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
+//! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
 //! | `commit` | writing the changes of a step |
@@ -26,6 +27,7 @@ mod commit;
 mod forward;
 mod group;
 mod handover;
+mod moved;
 mod selection;
 mod step;
 mod watch;

@@ -10,7 +10,7 @@ use moim_core::object::Header;
 use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::AdmittedRequest;
-use crate::api::{Failure, Outcome};
+use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
@@ -86,6 +86,19 @@ impl Waiter {
             Task::Pipeline(_) => Outcome::Pipeline(std::mem::take(&mut self.results)),
             _ => self.results.pop().expect("a request that has run has a result"),
         }
+    }
+
+    /// Turns the waiter back into a request that another node can run from the start.
+    pub(super) fn into_request(self) -> (Job, Request) {
+        let Self { origin, admitted, task, .. } = self;
+        let action = match task {
+            Task::Update(update) => Action::Update(update),
+            Task::Program(program) => Action::Run(program),
+            Task::Pipeline(programs) => Action::Pipeline(programs),
+        };
+        let (namespace, key) = (admitted.target.namespace, admitted.target.shared_key());
+        let (r, w) = (Some(admitted.r), Some(admitted.w));
+        (Job { origin, admitted }, Request { namespace, key, action, r, w, timeout_ms: None })
     }
 
     /// The program to run next; `None` for an update.
@@ -423,6 +436,10 @@ impl Coordinator {
                 match self.run_pending(step, scripts, turn) {
                     Some(Stop::Read) => {}
                     Some(Stop::Pause) => return Progress::Paused,
+                    Some(Stop::Full) | None if step.needs_owner(turn) => {
+                        step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, turn));
+                        return Progress::Ended;
+                    }
                     Some(Stop::Full) | None => self.commit(step, turn),
                 }
             }

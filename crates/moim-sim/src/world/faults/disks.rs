@@ -194,10 +194,12 @@ impl World {
         is_borne
     }
 
-    /// Where the ring changes, a majority of its members has to remember how it voted.
+    /// A majority of the members must keep its votes if the ring changes. The same holds before the final disaster,
+    /// which starts from a cluster that can still decide.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
-        if self.plan.spares == 0 { tolerated } else { tolerated.min((self.plan.nodes - 1) / 2) }
+        let needs_votes = self.plan.spares > 0 || self.plan.ends_in_recovery;
+        if needs_votes { tolerated.min((self.plan.nodes - 1) / 2) } else { tolerated }
     }
 
     /// Copies a disk now and then, to have an old copy of it.

@@ -1,0 +1,41 @@
+//! Passes on the requests of a step whose slot has moved away while the step was reading.
+//!
+//! In a `siblings` namespace only an owner can create a version, because the version's dot needs the
+//! owner's copy. A ring change may take the slot from this node between a step's reads and its
+//! writes. The step has written nothing at that point, so its requests can run again at an owner.
+
+use super::forward::ForwardOp;
+use super::step::{Step, Waiter};
+use crate::admitted::unavailable;
+use crate::api::{Intent, ReplicaError};
+use crate::coordinator::Coordinator;
+use crate::namespace::Conflict;
+use crate::turn::Turn;
+
+impl Step {
+    /// Whether the step has changes that only an owner can write, and this node is not one.
+    pub(super) fn needs_owner(&self, turn: &Turn) -> bool {
+        let admitted = &self.admitted;
+        admitted.conflict == Conflict::Siblings
+            && !admitted.sloppy
+            && !admitted.owners.contains(&turn.own())
+            && admitted.owners.iter().any(|&owner| turn.can_ask(owner))
+            && self.keys.has_edits()
+    }
+}
+
+impl Coordinator {
+    /// Forwards a request to an owner of its slot. The results that it had here are discarded.
+    pub(super) fn pass_on(&mut self, waiter: Waiter, turn: &mut Turn) {
+        self.updates.requests -= 1;
+        let (job, request) = waiter.into_request();
+        let next = self.next_coordinator(&job, &request.action, &[], turn);
+        if let Some(owner) = next.filter(|node| job.admitted.owners.contains(node)) {
+            return self.forward(ForwardOp::new(job, owner, request, turn), turn);
+        }
+        let missing = job.admitted.owners.iter().map(|&owner| (owner, ReplicaError::NotReady));
+        let counts = (job.admitted.needs_w(), 0);
+        let outcome = unavailable(Intent::Write, job.admitted.w, counts, missing);
+        self.finish(job.origin, outcome, turn);
+    }
+}
