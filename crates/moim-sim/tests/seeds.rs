@@ -278,6 +278,11 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
         "a full node counted the partitions of loaded scripts, and saw no rescue in a change",
     ),
     (301_066, "a step in a siblings namespace failed because its slot moved while it was reading"),
+    (
+        301_749,
+        "a ring change dropped the only copy of a failed step, of which one key had been read",
+    ),
+    (301_938, "clocks were expected to shrink in a partition whose only copy may still return"),
 ];
 
 #[test]

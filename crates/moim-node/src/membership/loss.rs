@@ -42,7 +42,7 @@ impl Loss {
 impl Record {
     /// Whether the cluster waits for the only copy of a tree to return.
     #[inline]
-    pub(crate) fn is_lost(&self, place: Place) -> bool {
+    pub fn is_lost(&self, place: Place) -> bool {
         self.losses.iter().any(|loss| loss.covers(place))
     }
 

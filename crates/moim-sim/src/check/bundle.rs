@@ -3,8 +3,9 @@
 //!
 //! An acknowledged program must have written all its keys, and a rejected program none. A missing
 //! write is allowed in one case: the only copy of that key was on a disk that was lost or rolled
-//! back. For an acknowledged program, this applies only if the program asked for no more copies
-//! than the number of disks that may be lost at once.
+//! back, or on an owner that gave up the partition in a ring change. For an acknowledged program,
+//! this applies only if the program asked for no more copies than the number of disks that may be
+//! lost at once.
 
 use super::{Findings, Levels, Property};
 use crate::history::{Answer, Operation};

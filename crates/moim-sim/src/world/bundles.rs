@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::object::Object;
 use moim_node::keyspace;
-use moim_storage::Family;
+use moim_storage::{Family, Write};
 
 use super::World;
 use super::clients::namespace;
@@ -23,6 +23,22 @@ pub(super) type LostKeys = BTreeSet<(NamespaceId, Bytes)>;
 impl World {
     /// Records the keys that are lost with a node's disk. Call it before the disk is replaced.
     pub(super) fn note_lost_keys(&mut self, node: usize) {
+        self.note_only_copies(node, |_| true);
+    }
+
+    /// Records the keys whose only copy a node removes with this batch, because it no longer owns them.
+    pub(super) fn note_dropped_keys(&mut self, node: usize, batch: &[Write]) {
+        let ranges = batch.iter().filter_map(|write| match write {
+            Write::DeleteRange { family: Family::Data, from, to } => Some(from..to),
+            _ => None,
+        });
+        let ranges: Vec<_> = ranges.collect();
+        if !ranges.is_empty() {
+            self.note_only_copies(node, |key| ranges.iter().any(|range| range.contains(&key)));
+        }
+    }
+
+    fn note_only_copies(&mut self, node: usize, is_gone: impl Fn(&Bytes) -> bool) {
         if self.plan.workload != Workload::Steps {
             return;
         }
@@ -31,7 +47,9 @@ impl World {
             other != node && self.servers[other].is_used() && !self.has_unnoticed_disk(other)
         };
         let others: Vec<usize> = (0..self.servers.len()).filter(stays).collect();
-        for (data_key, bytes) in self.servers[node].disk.all(Family::Data) {
+        for (data_key, bytes) in
+            self.servers[node].disk.all(Family::Data).filter(|(key, _)| is_gone(key))
+        {
             let Ok(object) = Object::decode(bytes) else { continue };
             let has_it = |&other: &usize| {
                 let held = self.servers[other].disk.get_synced(Family::Data, &data_key);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use moim_core::merkle::Place;
 use moim_core::object::Object;
 use moim_node::keyspace;
 use moim_storage::Family;
@@ -9,7 +10,10 @@ use moim_storage::Family;
 use super::World;
 
 impl World {
-    /// A clock on some disk that is longer than its bound and than the epochs of which versions are held, in words.
+    /// Describes a stored clock that has more pairs than its limit and than its versions need, if there is one.
+    ///
+    /// While the cluster waits for a removed node to return with the only copy of a partition, that partition's clocks
+    /// must not be pruned: a pruned pair would let the node bring back a replaced version.
     pub(crate) fn long_clock(&self) -> Option<String> {
         let pairs_max = self.common.options.clock_pairs_max;
         self.servers.iter().enumerate().find_map(|(node, server)| {
@@ -18,8 +22,14 @@ impl World {
                 let held: BTreeSet<_> =
                     siblings.versions().iter().map(|held| held.dot.actor).collect();
                 let pairs = siblings.context().len();
-                let (_, _, key) = keyspace::split_data_key(&data_key)?;
-                (pairs > pairs_max.max(held.len())).then(|| {
+                let (namespace, _, key) = keyspace::split_data_key(&data_key)?;
+                let record = self.latest_record()?;
+                let partition = record
+                    .ring
+                    .partitions()
+                    .partition(u16::from_be_bytes(*data_key.first_chunk()?))?;
+                let is_awaited = record.is_lost(Place { partition, namespace });
+                (pairs > pairs_max.max(held.len()) && !is_awaited).then(|| {
                     format!(
                         "n{node} holds {key:?} with {pairs} pairs, {} of them in use",
                         held.len()

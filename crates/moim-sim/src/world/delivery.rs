@@ -94,7 +94,10 @@ impl World {
 
     fn carry_out(&mut self, node: usize, effect: Effect) {
         match effect {
-            Effect::Commit(id, batch) => self.servers[node].disk.commit(id, batch),
+            Effect::Commit(id, batch) => {
+                self.note_dropped_keys(node, &batch);
+                self.servers[node].disk.commit(id, batch);
+            }
             Effect::Load(id, family, key) => self.load(node, id, (family, key)),
             Effect::List { id, family, from, to, limit } => {
                 let failed = self.fails_to_read(node);
