@@ -133,7 +133,13 @@ fn restore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     };
     let decoded = payload::decode(arguments.get(3), RESTORED_BYTES_MAX);
     keys.spend(decoded.work_ns)?;
-    keys.set_content(arguments.get(1), decoded.content.map_err(bad_dump)?, expiry)?;
+    let content = decoded.content.map_err(bad_dump)?;
+    if matches!(expiry, Expiry::At(at_ms) if at_ms <= keys.now_ms()) {
+        // Unlike `SET`, this is no change for `WATCH` if the key was missing.
+        keys.delete(arguments.get(1))?;
+    } else {
+        keys.set_content(arguments.get(1), content, expiry)?;
+    }
     Ok(Reply::OK)
 }
 
