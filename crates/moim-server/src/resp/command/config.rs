@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use moim_commands::encoding::Thresholds;
+
 use super::super::encode::Reply;
 use super::super::glob::Glob;
 use super::super::number;
@@ -31,7 +33,7 @@ const EVENTS: &str = "Moim sends no events when keys change or expire. Use Confi
 const KEPT: &str = "every write is stored before it is acknowledged, as set by node.durability; Moim has no snapshots and no \
                 append-only file";
 const NO_REPLICAS: &str = "all nodes are equal, so there are no replicas to protect from writes";
-const STRINGS: &str = "values are strings, so there is no such encoding to choose";
+const ONE_ENCODING: &str = "Moim has no choice of encodings for this type";
 const NO_EVICTION: &str = "nothing is evicted: give values an expiry, or the nodes more disk";
 const LATENCY: &str =
     "events are not recorded one by one: see LATENCY HISTOGRAM, SLOWLOG and /metrics";
@@ -44,6 +46,10 @@ const OF_CONFIGURATION: &str = "it is set in the node's configuration";
 const OF_MEMORY: &str = "it follows from node.memory_bytes in the node's configuration";
 const OF_PROGRAM: &str = "it is the same for every node";
 
+/// The settings that choose an encoding in Redis change only what `OBJECT ENCODING` reports. Those of lists change
+/// nothing, because every list is reported as a quicklist.
+const THRESHOLD: Kind = Kind::Integer(0, i64::MAX);
+
 /// Settings by name, with what they are until somebody changes them.
 #[rustfmt::skip]
 const SETTINGS: &[(&str, Kind, &str)] = &[
@@ -54,11 +60,11 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("client-output-buffer-limit", Kind::Always(BUFFERS), ""),
     ("client-query-buffer-limit", Kind::Fixed(OF_PROGRAM), ""),
     ("databases", Kind::Fixed(OF_PROGRAM), "16"),
-    ("hash-max-listpack-entries", Kind::Always(STRINGS), "128"),
-    ("hash-max-listpack-value", Kind::Always(STRINGS), "64"),
-    ("hash-max-ziplist-entries", Kind::Always(STRINGS), "128"),
-    ("hash-max-ziplist-value", Kind::Always(STRINGS), "64"),
-    ("hll-sparse-max-bytes", Kind::Always(STRINGS), "3000"),
+    ("hash-max-listpack-entries", THRESHOLD, "512"),
+    ("hash-max-listpack-value", THRESHOLD, "64"),
+    ("hash-max-ziplist-entries", THRESHOLD, "512"),
+    ("hash-max-ziplist-value", THRESHOLD, "64"),
+    ("hll-sparse-max-bytes", Kind::Always(ONE_ENCODING), "3000"),
     ("hz", Kind::Always(NO_TICK), "10"),
     ("latency-monitor-threshold", Kind::Always(LATENCY), "0"),
     // Nothing that is deleted makes others wait, and it is gone when the reply comes.
@@ -67,9 +73,9 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("lazyfree-lazy-server-del", Kind::Either, "no"),
     ("lazyfree-lazy-user-del", Kind::Either, "no"),
     ("lazyfree-lazy-user-flush", Kind::Either, "no"),
-    ("list-compress-depth", Kind::Always(STRINGS), "0"),
-    ("list-max-listpack-size", Kind::Always(STRINGS), "-2"),
-    ("list-max-ziplist-size", Kind::Always(STRINGS), "-2"),
+    ("list-compress-depth", Kind::Integer(0, i32::MAX as i64), "0"),
+    ("list-max-listpack-size", Kind::Integer(i32::MIN as i64, i32::MAX as i64), "-2"),
+    ("list-max-ziplist-size", Kind::Integer(i32::MIN as i64, i32::MAX as i64), "-2"),
     ("lua-time-limit", Kind::Always(SCRIPTS), "5000"),
     ("maxclients", Kind::Fixed(OF_CONFIGURATION), ""),
     // The node's budget, as `shown` has it.
@@ -81,19 +87,19 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("rdbcompression", Kind::Always(KEPT), "yes"),
     ("replica-read-only", Kind::Always(NO_REPLICAS), "yes"),
     ("save", Kind::Always(KEPT), ""),
-    ("set-max-intset-entries", Kind::Always(STRINGS), "512"),
+    ("set-max-intset-entries", THRESHOLD, "512"),
     ("slave-read-only", Kind::Always(NO_REPLICAS), "yes"),
     ("slowlog-log-slower-than", Kind::Integer(-1, i64::MAX), ""),
     ("slowlog-max-len", Kind::Integer(0, ENTRIES_MAX), ""),
     ("stop-writes-on-bgsave-error", Kind::Always(KEPT), "yes"),
-    ("stream-node-max-bytes", Kind::Always(STRINGS), "4096"),
-    ("stream-node-max-entries", Kind::Always(STRINGS), "100"),
+    ("stream-node-max-bytes", Kind::Always(ONE_ENCODING), "4096"),
+    ("stream-node-max-entries", Kind::Always(ONE_ENCODING), "100"),
     ("tcp-keepalive", Kind::Fixed(OF_PROGRAM), ""),
     ("timeout", Kind::Integer(0, i32::MAX as i64), ""),
-    ("zset-max-listpack-entries", Kind::Always(STRINGS), "128"),
-    ("zset-max-listpack-value", Kind::Always(STRINGS), "64"),
-    ("zset-max-ziplist-entries", Kind::Always(STRINGS), "128"),
-    ("zset-max-ziplist-value", Kind::Always(STRINGS), "64"),
+    ("zset-max-listpack-entries", THRESHOLD, "128"),
+    ("zset-max-listpack-value", THRESHOLD, "64"),
+    ("zset-max-ziplist-entries", THRESHOLD, "128"),
+    ("zset-max-ziplist-value", THRESHOLD, "64"),
 ];
 
 /// Settings that exist in Redis and that a client must not touch, as they name files, passwords and programs.
@@ -146,6 +152,18 @@ impl Configuration {
         self.idle_timeout_ms
     }
 
+    /// The thresholds that `OBJECT ENCODING` follows.
+    pub(super) fn thresholds(&self) -> Thresholds {
+        let threshold = |name| self.values[name].parse().unwrap_or(usize::MAX);
+        Thresholds {
+            hash_entries: threshold("hash-max-listpack-entries"),
+            hash_bytes: threshold("hash-max-listpack-value"),
+            intset_entries: threshold("set-max-intset-entries"),
+            sorted_set_entries: threshold("zset-max-listpack-entries"),
+            sorted_set_bytes: threshold("zset-max-listpack-value"),
+        }
+    }
+
     fn set(&mut self, name: &'static str, value: String, slow_log: &SlowLog) {
         let number = value.parse::<i64>().unwrap_or(0);
         let count = || u64::try_from(number).unwrap_or(0);
@@ -157,7 +175,13 @@ impl Configuration {
             }
             _ => {}
         }
-        self.values.insert(name, value);
+        // Redis 7 has renamed the ziplist settings, and keeps their old names as aliases.
+        let canonical = |name: &str| name.replace("ziplist", "listpack");
+        for (_, held) in
+            self.values.iter_mut().filter(|(known, _)| canonical(known) == canonical(name))
+        {
+            held.clone_from(&value);
+        }
     }
 }
 
@@ -276,6 +300,7 @@ mod tests {
     fn settings_are_sorted_and_can_be_set_to_themselves() {
         assert!(SETTINGS.windows(2).all(|pair| pair[0].0 < pair[1].0));
         let configuration = Configuration::new(&RespSettings::default());
+        assert_eq!(configuration.thresholds(), Thresholds::default());
         for (name, kind, _) in SETTINGS {
             let again = configuration.change(name, &configuration.values[name]);
             assert_eq!(again.is_ok(), !matches!(kind, Kind::Fixed(_)), "{name}: {again:?}");

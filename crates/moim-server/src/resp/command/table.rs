@@ -10,8 +10,8 @@ use moim_commands::table::with_full_name;
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, client, cluster, config, conversation, data, idle, info, introspect,
-    memory, moim, moves, refused, script, server, transaction, walk,
+    Call, Decided, Flag, acl, client, cluster, config, conversation, data, info, introspect,
+    memory, moim, moves, object, refused, script, server, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -27,6 +27,7 @@ fn handler_of(name: &str) -> Handler {
         "set" => data::set,
         "setex" | "psetex" => data::set_with_ttl,
         "copy" => moves::copy,
+        "object|encoding" => object::encoding,
         "keys" => walk::keys,
         "scan" => walk::scan,
         "dbsize" => walk::dbsize,
@@ -57,7 +58,7 @@ const OWN: &[Command] = commands! {
     "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
     "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" walk::flushall, "Deletes all keys of all namespaces, one by one.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Subcommands that inspect a value.";
-    "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" idle::idletime, "Returns the seconds since the key was last read or written.";
+    "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" object::idletime, "Returns the seconds since the key was last read or written.";
     "object|help" 2 [LOADING STALE] (0 0 0) Generic "6.2.0" introspect::help, "Lists the subcommands.";
     "memory" -2 [CONTAINER] (0 0 0) Server "4.0.0" refused::subcommand, "Subcommands that report memory use.";
     "memory|stats" 2 [] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "4.0.0" memory::stats, "Returns the memory use of this node.";

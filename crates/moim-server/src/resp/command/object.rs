@@ -1,0 +1,58 @@
+//! The subcommands of `OBJECT` that need more than the key's value.
+
+use std::rc::Rc;
+
+use moim_commands::encoding;
+use moim_node::Outcome;
+use moim_node::api::Action;
+
+use super::super::answer::{mismatch, single};
+use super::super::encode::Reply;
+use super::super::failure;
+use super::{Call, Decided, Step};
+
+/// `OBJECT ENCODING`, by the thresholds that `CONFIG SET` has given this node. Scripts and transactions run on other
+/// nodes, so they use the default thresholds.
+pub(super) fn encoding(call: &Call<'_>) -> Decided {
+    let request = call.connection.request(call.get(2), Action::Peek);
+    let (namespace, server) = (request.namespace, Rc::clone(call.server()));
+    let thresholds = server.configuration.borrow().thresholds();
+    Ok(Step::Task(Box::pin(async move {
+        let failed = |why| failure::reply(&why, namespace, &server.store);
+        let found = match server.store.request(request).await {
+            Outcome::Found(found) => found,
+            Outcome::Failed(why) => return failed(why),
+            _ => return mismatch(),
+        };
+        if let Some(collection) = &found.collection {
+            return Reply::word(thresholds.encoding(&collection.contents()));
+        }
+        single(found).map_or_else(failed, |version| {
+            let string = version.as_ref().and_then(|version| version.value());
+            string.map_or(Reply::Null, |string| Reply::word(encoding::of_string(string)))
+        })
+    })))
+}
+
+/// `OBJECT IDLETIME`: the seconds since a client last read or wrote a key.
+pub(super) fn idletime(call: &Call<'_>) -> Decided {
+    let requests =
+        [Action::Peek, Action::Idle].map(|action| call.connection.request(call.get(2), action));
+    let (namespace, server) = (requests[0].namespace, Rc::clone(call.server()));
+    Ok(Step::Task(Box::pin(async move {
+        match &server.store.all(requests.into()).await[..] {
+            [Outcome::Found(found), Outcome::Idle { seconds: unread_s }] => {
+                let written_ms =
+                    found.versions.iter().map(|version| version.written.millis()).max();
+                let unwritten_s = written_ms
+                    .map(|at_ms| server.store.now().wall_ms.saturating_sub(at_ms) / 1_000);
+                unwritten_s
+                    .map_or(Reply::Null, |seconds| Reply::count(seconds.min((*unread_s).into())))
+            }
+            [Outcome::Failed(why), _] | [_, Outcome::Failed(why)] => {
+                failure::reply(why, namespace, &server.store)
+            }
+            _ => mismatch(),
+        }
+    })))
+}
