@@ -50,8 +50,8 @@ enum Command {
     /// Ctrl-C stops the cluster. Run the command again with the same --data to continue with the
     /// same data.
     Dev(dev::Arguments),
-    /// Read a value. If the key has siblings, print all of them with the context that resolves
-    /// them, and exit with 4.
+    /// Read a value. A hash, list, set or sorted set is printed as JSON. If the key has siblings,
+    /// print all of them with the context that resolves them, and exit with 4.
     Get(client::value::Get),
     /// Write a value.
     Put(client::value::Put),

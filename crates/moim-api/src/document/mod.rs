@@ -5,6 +5,7 @@
 //! strings, because they have 64 bits and JavaScript's numbers have 53.
 
 mod cluster;
+mod collection;
 mod health;
 mod hot;
 mod problem;
@@ -20,6 +21,7 @@ mod value;
 pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
+pub use self::collection::{Collection, ScoredMember};
 pub use self::health::{CopyCounts, Loss, Server};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::problem::{Missing, Problem};

@@ -13,13 +13,13 @@ use hyper::{StatusCode, header};
 use moim_node::api::{Action, Found};
 use tokio::task::JoinSet;
 
-use super::body;
 use super::document::{Batch, BatchResults, Operation, OperationResult, Verb};
 use super::operation::{self, NamespacedKey, Wanted, Written};
 use super::problem::{Kind, Refusal};
 use super::query::{Query, level};
 use super::reply::{self, HttpResult};
 use super::site::Site;
+use super::{body, collection};
 
 /// Operations in a batch at the most.
 const OPERATIONS_MAX: usize = 1_000;
@@ -225,8 +225,11 @@ fn found_result(
         1 => 200,
         _ => 300,
     };
-    let bytes: usize =
-        found.versions.iter().filter_map(|version| version.value()).map(Bytes::len).sum();
+    let contents = operation::contents(found);
+    let bytes = match &contents {
+        Some(contents) => usize::try_from(contents.bytes()).unwrap_or(usize::MAX),
+        None => found.versions.iter().filter_map(|version| version.value()).map(Bytes::len).sum(),
+    };
     let Some(left) = room.get().checked_sub(bytes) else {
         return Err(limit(
             format!(
@@ -237,8 +240,10 @@ fn found_result(
     };
     room.set(left);
     let context = found.context.as_ref().map(|seen| place.context_text(seen));
-    let siblings = operation::siblings(&found.versions);
-    Ok(OperationResult { status, context, siblings, ..OperationResult::default() })
+    let collection = contents.as_ref().map(collection::document);
+    let siblings =
+        if collection.is_some() { Vec::new() } else { operation::siblings(&found.versions) };
+    Ok(OperationResult { status, context, siblings, collection, ..OperationResult::default() })
 }
 
 fn written(written: Written) -> OperationResult {

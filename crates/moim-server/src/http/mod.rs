@@ -24,6 +24,7 @@ mod body;
 mod change_cancel;
 mod change_check;
 mod cluster;
+mod collection;
 mod dashboard;
 mod dispatch;
 mod failure;

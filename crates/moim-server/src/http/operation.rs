@@ -3,9 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use moim_commands::Contents;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::object::{Context, Version};
+use moim_core::object::{Collection, Context, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Intent};
 use moim_node::{Outcome, Request};
@@ -145,6 +146,11 @@ pub(super) fn expiry(site: &Site, ttl: Option<&str>) -> Result<Expiry, Refusal> 
         Ok(ms) => Ok(Expiry::At(site.context.handle.now().wall_ms.saturating_add(ms))),
         Err(error) => Err(Kind::BadRequest.because(format!("ttl: {error}, or 'never'"))),
     }
+}
+
+/// The elements that a read has found, if the key holds a collection.
+pub(super) fn contents(found: &Found) -> Option<Contents> {
+    found.collection.as_ref().map(Collection::contents)
 }
 
 /// Versions as documents, with their values.

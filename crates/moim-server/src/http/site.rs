@@ -107,7 +107,10 @@ impl Site {
 
     /// Room for a list or a batch until it is sent, if there is any.
     pub(super) fn gather(&self) -> Result<GatheringPermit, Refusal> {
-        self.room(&self.gatherings, "key listings and batches are in progress")
+        self.room(
+            &self.gatherings,
+            "key listings, batches and reads of large collections are in progress",
+        )
     }
 
     /// Room for a report while it is made, if there is any.

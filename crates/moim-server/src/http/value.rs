@@ -1,14 +1,15 @@
-//! `/v1/kv/{namespace}/{key}`: reads, writes and deletes one value as raw bytes.
+//! `/v1/kv/{namespace}/{key}`: reads, writes and deletes one key. A string travels as raw bytes, and a collection is
+//! returned as JSON.
 
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use moim_commands::{Contents, KeyType};
 use moim_core::object::Version;
 use moim_node::api::{Action, Found};
 
-use super::body;
 use super::document::Siblings;
 use super::operation::{self, NamespacedKey, Wanted, Written, deadline};
 use super::percent::{self, Plus};
@@ -16,12 +17,18 @@ use super::problem::{Kind, Refusal, respond};
 use super::query::Query;
 use super::reply::{self, HttpReply, HttpResult};
 use super::site::Site;
+use super::{body, collection};
 
 const CONTEXT: HeaderName = HeaderName::from_static("x-moim-context");
+const TYPE: HeaderName = HeaderName::from_static("x-moim-type");
 const VERSION: HeaderName = HeaderName::from_static("x-moim-version");
 const CREATED: HeaderName = HeaderName::from_static("x-moim-created");
 const WRITTEN: HeaderName = HeaderName::from_static("x-moim-written");
 const EXPIRES: HeaderName = HeaderName::from_static("x-moim-expires");
+
+/// The document of a collection can be several times as large as its elements. Above this size of the elements, it counts
+/// against the limit on large responses in progress.
+const SMALL_COLLECTION_BYTES_MAX: u64 = 64 << 10;
 
 /// Answers a request for a value.
 pub(super) async fn answer(
@@ -58,7 +65,7 @@ async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult 
     let found = operation::read(site, place, wanted).await?;
     let mut reply = match found.versions.as_slice() {
         [] => respond(&absent(&found)),
-        [version] => one(request, version),
+        [version] => one(site, request, version, operation::contents(&found).as_ref())?,
         several => reply::json_in(
             site.gather()?,
             StatusCode::MULTIPLE_CHOICES,
@@ -86,17 +93,24 @@ fn absent(found: &Found) -> Refusal {
     })
 }
 
-fn one(request: &Parts, version: &Version) -> HttpReply {
+fn one(site: &Site, request: &Parts, version: &Version, contents: Option<&Contents>) -> HttpResult {
     // The time alone does not name a version: two nodes may have stamped alike.
     let tag = format!("\"{:x}-{}\"", version.written.as_u64(), version.dot);
     let known = request.headers.get_all(header::IF_NONE_MATCH).iter();
     let unchanged = known.filter_map(|tags| tags.to_str().ok()).any(|tags| names(tags, &tag));
-    let mut reply = if unchanged {
-        reply::empty(StatusCode::NOT_MODIFIED)
-    } else {
-        let value = version.value().cloned().unwrap_or_default();
-        reply::body(StatusCode::OK, "application/octet-stream", value)
+    let mut reply = match contents {
+        _ if unchanged => reply::empty(StatusCode::NOT_MODIFIED),
+        Some(contents) if contents.bytes() > SMALL_COLLECTION_BYTES_MAX => {
+            reply::json_in(site.gather()?, StatusCode::OK, &collection::document(contents))
+        }
+        Some(contents) => reply::json(&collection::document(contents)),
+        None => {
+            let value = version.value().cloned().unwrap_or_default();
+            reply::body(StatusCode::OK, "application/octet-stream", value)
+        }
     };
+    let kind = contents.map_or(KeyType::String, |contents| KeyType::Collection(contents.kind()));
+    reply::set(&mut reply, TYPE, kind.name());
     reply::set(&mut reply, header::ETAG, tag);
     reply::set(&mut reply, VERSION, version.written.as_u64().to_string());
     reply::set(&mut reply, CREATED, version.created_ms.to_string());
@@ -104,7 +118,7 @@ fn one(request: &Parts, version: &Version) -> HttpReply {
     if let Some(expires_ms) = deadline(version) {
         reply::set(&mut reply, EXPIRES, expires_ms.to_string());
     }
-    reply
+    Ok(reply)
 }
 
 /// Whether a list of entity tags names this one. Weak tags count: to read is to compare weakly (RFC 9110, 13.1.2).

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use moim_api::client::Method;
-use moim_api::document::{Sibling, Siblings};
+use moim_api::document::{Collection, Sibling, Siblings};
 use serde::Serialize;
 
 use super::node::{Call, Node, Reply};
@@ -98,6 +98,14 @@ struct Found<'a> {
     siblings: Vec<Sibling>,
 }
 
+/// What `get --json` prints for a collection.
+#[derive(Serialize)]
+struct FoundCollection<'a> {
+    key: String,
+    context: Option<&'a str>,
+    collection: Collection,
+}
+
 /// What `put --json` and `del --json` print.
 #[derive(Serialize)]
 struct Written<'a> {
@@ -112,7 +120,10 @@ impl Get {
         let parameters = [("r", self.r.as_deref()), ("timeout", self.patience.timeout.as_deref())];
         let path = place(&self.namespace, &self.key, &parameters);
         let reply = node.call_again(Call { path, ..Call::default() })?;
+        // A node of release 2 has only strings, and does not name the type.
+        let is_collection = reply.header("x-moim-type").is_some_and(|kind| kind != "string");
         match reply.status {
+            200 if is_collection => collection(&node, &self.key, &reply),
             200 if node.json() => {
                 let siblings = vec![single(&reply)];
                 let context = reply.header("x-moim-context");
@@ -145,6 +156,19 @@ fn single(reply: &Reply) -> Sibling {
         written_ms: ms("x-moim-written").unwrap_or(0),
         expires_ms: ms("x-moim-expires"),
     }
+}
+
+fn collection(node: &Node, key: &OsString, reply: &Reply) -> Ended {
+    let collection: Collection = serde_json::from_slice(&reply.body).map_err(|error| {
+        Trouble::failed(format!("{} returned an invalid collection: {error}", node.address()))
+    })?;
+    if node.json() {
+        let context = reply.header("x-moim-context");
+        print::json(&FoundCollection { key: shown(key), context, collection })?;
+    } else {
+        print::json(&collection)?;
+    }
+    Ok(Ending::Done)
 }
 
 fn several(node: &Node, key: &OsString, reply: &Reply) -> Ended {

@@ -2,6 +2,7 @@
 
 mod abuse;
 mod cluster;
+mod collections;
 mod harness;
 mod values;
 

@@ -1,0 +1,43 @@
+//! The document for a hash, list, set or sorted set.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// A hash, list, set or sorted set with all its elements. Its type says which one of `fields`,
+/// `items`, `members` and `scored_members` is present.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Collection {
+    /// The type, as `TYPE` names it: `hash`, `list`, `set` or `zset`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Whether all names, values, items and members are in base64. They are if any of them is not
+    /// UTF-8.
+    pub base64: bool,
+    /// When the key expires, in Unix milliseconds.
+    pub expires_ms: Option<u64>,
+    /// The fields of a hash, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fields: BTreeMap<String, String>,
+    /// The items of a list, from left to right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub items: Vec<String>,
+    /// The members of a set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
+    /// The members of a sorted set, from the lowest score to the highest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scored_members: Vec<ScoredMember>,
+}
+
+/// One member of a sorted set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ScoredMember {
+    /// The member.
+    pub member: String,
+    /// Its score as `ZSCORE` returns it. It is a string because JSON has no numbers for `inf` and
+    /// `-inf`.
+    pub score: String,
+}
