@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::work::Work;
-use crate::{Contents, Expiry, KeyType, Keys, Kind, Reply};
+use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply};
 
 /// A value of any type. A collection has at least one element.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,14 +21,15 @@ pub enum Content {
 }
 
 impl Content {
-    /// The elements of a collection. Those of a sorted set are in the order of their scores.
+    /// The elements of a collection, in the order in which commands list them.
     pub fn of(contents: &Contents) -> Self {
         let elements = contents.range(0..contents.len());
         match contents.kind() {
             Kind::List => Self::List(elements.map(|item| item.value().clone()).collect()),
             Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
             Kind::Hash => {
-                Self::Hash(elements.map(|it| (it.name().clone(), it.value().clone())).collect())
+                let hash = Hash::of(contents);
+                Self::Hash(hash.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
             }
             Kind::SortedSet => {
                 let members = contents.range_by_score(0..contents.len());

@@ -36,7 +36,7 @@ fn restore_checks_its_options_as_redis_does() {
 fn collections() -> [(&'static str, Content); 4] {
     let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"\xff\0"));
     [
-        ("hash", Content::Hash(vec![(a.clone(), b.clone()), (b.clone(), Bytes::new())])),
+        ("hash", Content::Hash(vec![(b.clone(), Bytes::new()), (a.clone(), b.clone())])),
         ("list", Content::List(vec![b.clone(), a.clone(), b.clone()])),
         ("set", Content::Set(vec![a.clone(), b.clone()])),
         ("zset", Content::SortedSet(vec![(b, f64::NEG_INFINITY), (a, 0.1)])),

@@ -1,4 +1,4 @@
-//! Hash commands. Replies list fields in the order of their names.
+//! Hash commands.
 
 use bytes::Bytes;
 use moim_core::object::Amount;

@@ -18,6 +18,11 @@ fn pair(field: &Element) -> (&Bytes, &Bytes) {
 }
 
 impl Hash {
+    /// Returns the view of contents that are a hash.
+    pub(crate) fn of(contents: &crate::Contents) -> Self {
+        Self(contents.clone())
+    }
+
     /// Returns the value of a field.
     pub fn get(&self, name: &[u8]) -> Option<&Bytes> {
         self.0.get(name).map(Element::value)
