@@ -52,6 +52,10 @@ pub(super) fn pop_first(call: &Call<'_>) -> Step {
     let (runner, command) = (Runner::new(call), OwnedArguments::copy(call.arguments));
     let places: Vec<usize> = call.command.key_places(call.arguments).collect();
     let is_counted = call.command.name.ends_with("mpop");
+    // The command for one key would be too short without the word that names an end, and get another error.
+    if is_counted && places.last() == Some(&(call.len() - 1)) {
+        return Step::Done(syntax_error());
+    }
     Step::Task(Box::pin(async move {
         let (arguments, mut reply) = (command.borrow(), Reply::NullArray);
         let (first, end) = (places[0], places[0] + places.len());
