@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 struct Server {
     child: Child,
     address: String,
+    redis: String,
     _data: tempfile::TempDir,
 }
 
@@ -81,7 +82,7 @@ fn serve_with(settings: &[&str], login: &[&str]) -> Server {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let server = Server { child, address: http, _data: data };
+    let server = Server { child, address: http, redis, _data: data };
     let began = Instant::now();
     let status = [&["status", "--addr", &server.address], login].concat();
     while !run(&status).stdout.starts_with(b"state    serving") {
@@ -140,6 +141,19 @@ fn a_password_may_have_any_letters() {
     assert_eq!(done(&[&["get", "k"], &at[..]].concat()), "v");
     let without = run(&["get", "k", "--addr", &server.address]);
     assert!(err(&without).contains("--password-file"), "{}", err(&without));
+}
+
+#[test]
+fn get_prints_a_collection_as_json() {
+    let server = serve();
+    let mut client = TcpStream::connect(&server.redis).unwrap();
+    client.write_all(b"RPUSH jobs b a\r\n").unwrap();
+    assert_eq!(BufReader::new(client).lines().next().unwrap().unwrap(), ":2");
+
+    let list = r#"{"type":"list","base64":false,"expires_ms":null,"items":["b","a"]}"#;
+    assert_eq!(done(&["get", "jobs", "--addr", &server.address]).trim_end(), list);
+    let found = done(&["get", "jobs", "--json", "--addr", &server.address]);
+    assert!(found.contains(&format!(r#""collection":{list}"#)), "{found}");
 }
 
 #[test]
