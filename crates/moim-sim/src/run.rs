@@ -31,9 +31,6 @@ pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// The same where a clock was far off: stamps from the future are refused until it has come. In microseconds.
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 
-/// Runs of a thousand that end with a lost majority and a forced recovery.
-const RECOVERIES: u32 = 125;
-
 /// Runs of a thousand that end with pub/sub, among those without a forced recovery.
 const PUBSUB_RUNS: u32 = 200;
 
@@ -183,14 +180,12 @@ impl Stage {
 
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub.
     fn play_last_act(&mut self, settings: &Settings) {
-        let mut random = Random::new(settings.seed).fork("recovery");
-        let is_drawn = random.chance(RECOVERIES);
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
-        let played = match settings.recovery.unwrap_or(is_drawn) {
+        let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
-            true => self.world.play_disaster(random),
-            false if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
-            false => return,
+            Some(random) => self.world.play_disaster(random),
+            None if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
+            None => return,
         };
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
         if let Some((property, what)) = broken.or_else(|| played.err()) {

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `selection`, `forward` | choosing the node that serves a slot, and forwarding requests to it |
 //! | `handover` | returning slots to a node that has restarted |
+//! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
 //! | `wake_ups` | telling other nodes when a key that their clients wait for has received something |
@@ -29,6 +30,7 @@ mod commit;
 mod forward;
 mod group;
 mod handover;
+mod moved;
 mod selection;
 mod step;
 mod wake_ups;

@@ -16,9 +16,9 @@ use moim_node::api::Action;
 use super::super::blocking::{Finding, Wait, WaitedKey, probe};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
-use super::elements::{is_null, with_one_key};
+use super::elements::{is_null, lacks_end, with_one_key};
 use super::program::Plan;
-use super::{Call, Command, Decided, Flag, Step, data, finish};
+use super::{Call, Command, Decided, Flag, Step, data, finish, syntax_error};
 
 /// The most keys of one blocking command.
 const KEYS_MAX: usize = 10_000;
@@ -45,6 +45,9 @@ pub(super) fn pop(call: &Call<'_>) -> Decided {
     else {
         return data::run(call);
     };
+    if lacks_end(call) {
+        return Err(syntax_error());
+    }
     if count > KEYS_MAX {
         return Err(Reply::error(format!(
             "TOOLARGE a blocking command may name {KEYS_MAX} keys, and this one names {count}; wait for the others on \

@@ -48,6 +48,13 @@ pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"_\r\n" | b"$-1\r\n" | b"*-1\r\n")
 }
 
+/// Whether nothing follows the keys of `LMPOP` or a relative. The command for one key would then be too short, and get
+/// another error.
+pub(super) fn lacks_end(call: &Call<'_>) -> bool {
+    call.command.has(Flag::MOVABLEKEYS)
+        && call.command.key_places(call.arguments).last() == Some(call.len() - 1)
+}
+
 /// The same pop with one key in place of all its keys.
 pub(super) fn with_one_key(row: &Command, arguments: Arguments<'_>, key: &[u8]) -> OwnedArguments {
     let mut places = row.key_places(arguments);
@@ -60,6 +67,9 @@ pub(super) fn with_one_key(row: &Command, arguments: Arguments<'_>, key: &[u8]) 
 
 /// `LMPOP`, `BLPOP` and their relatives, without waiting: tries one key after the other.
 pub(super) fn pop_first(call: &Call<'_>) -> Step {
+    if lacks_end(call) {
+        return Step::Done(syntax_error());
+    }
     let (runner, row, command) =
         (Runner::new(call), call.command, OwnedArguments::copy(call.arguments));
     Step::Task(Box::pin(async move {
