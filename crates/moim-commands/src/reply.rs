@@ -171,7 +171,7 @@ impl Reply {
             Self::Double(number) if new => put_line(out, b',', double(*number).as_bytes()),
             Self::Double(number) => put_bulk(out, b'$', double(*number).as_bytes()),
             Self::Coordinate(number) if new => {
-                put_line(out, b',', decimal::fixed(*number).as_bytes())
+                put_line(out, b',', decimal::fixed(*number).as_bytes());
             }
             Self::Coordinate(number) => put_bulk(out, b'$', decimal::fixed(*number).as_bytes()),
             Self::Boolean(truth) if new => put_line(out, b'#', if *truth { b"t" } else { b"f" }),

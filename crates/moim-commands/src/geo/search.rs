@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::area::{Area, Shape};
-use super::grid::Position;
+use super::grid::{Cell, Position};
 use super::{POSITION_NS, PRINT_NS, distance_reply, parse_position, parse_unit, position_reply};
 use crate::{Arguments, Keys, Reply, SortedSet, double, sorted_sets, syntax_error};
 
@@ -180,7 +180,7 @@ impl<'a> Search<'a> {
         let area = Area { centre: self.centre, shape, meters_per_unit };
         let count = self.count.unwrap_or(usize::MAX);
         let rank_of = |bound: f64| set.partition_point(|_, score| score < bound);
-        let cells = area.cells().into_iter().map(|cell| cell.scores());
+        let cells = area.cells().into_iter().map(Cell::scores);
         let mut hits = Vec::new();
         for (name, score) in cells.flat_map(|it| set.range(rank_of(it.start)..rank_of(it.end))) {
             keys.spend(POSITION_NS)?;
@@ -191,7 +191,7 @@ impl<'a> Search<'a> {
             }
         }
         let wants_nearest = self.count.is_some() && !self.takes_any;
-        match self.sort.or(wants_nearest.then_some(Sort::NearestFirst)) {
+        match self.sort.or_else(|| wants_nearest.then_some(Sort::NearestFirst)) {
             Some(Sort::NearestFirst) => hits.sort_by(|a, b| a.meters.total_cmp(&b.meters)),
             Some(Sort::FarthestFirst) => hits.sort_by(|a, b| b.meters.total_cmp(&a.meters)),
             None => {}

@@ -199,7 +199,9 @@ fn keys_of(call: &Call<'_>) -> Result<(&'static Command, Vec<usize>), Reply> {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
     let places: Vec<usize> = command.key_places(call.arguments.tail(2)).collect();
-    if places.is_empty() && !command.has(Flag::NO_MANDATORY_KEYS) {
+    let is_count_invalid = matches!(command.more_keys, MoreKeys::Counted(_))
+        && places.len() == usize::from(command.keys.0 != 0);
+    if is_count_invalid && !command.has(Flag::NO_MANDATORY_KEYS) {
         return Err(Reply::error("ERR Invalid arguments specified for command"));
     }
     Ok((command, places))
