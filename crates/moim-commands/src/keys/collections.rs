@@ -108,6 +108,11 @@ impl Keys {
         self.put_collection(key, contents)
     }
 
+    /// Writes the key's collection without changing an element, so that `WATCH` sees a write. A missing key stays missing.
+    pub(crate) fn rewrite(&mut self, key: &[u8]) -> Result<(), Reply> {
+        self.collection(key)?.map_or(Ok(()), |contents| self.put_collection(key, contents))
+    }
+
     /// Replaces the key's value, of whatever type, with the elements of any view. An empty view or an expiry in the past
     /// deletes the key.
     pub fn store(&mut self, key: &[u8], view: impl View, expiry: Expiry) -> Result<(), Reply> {

@@ -75,6 +75,10 @@ fn ltrim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (key, start, stop) = (arguments.get(1), arguments.integer(2)?, arguments.integer(3)?);
     let mut list = keys.list(key)?;
     let kept = range::resolve(start, stop, list.len());
+    if kept.len() == list.len() {
+        // As in Redis, the command aborts a transaction that watches the list, even if it removes nothing.
+        return keys.rewrite(key).map(|()| Reply::OK);
+    }
     Work::Change.charge(keys, list.len() - kept.len())?;
     list.remove_range(kept.end..list.len());
     list.remove_range(0..kept.start);

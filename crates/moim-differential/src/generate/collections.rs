@@ -19,6 +19,8 @@ pub(super) const FAMILY: Family = Family {
     outside_scripts: &["MOVE <collection> <database>"],
     sequences: &[
         "DUMP <collection> ; RESTORE <key> <restore-lifetime> <other-dump> REPLACE",
+        "( LMPOP 2 <list> LEFT | ZMPOP 2 <zset> MIN | BLMPOP 0.001 2 <list> LEFT | SINTERCARD 3 <set> LIMIT 1 \
+         | ZUNION 2 <zset> WITHSCORES )",
         // A key that is emptied loses its expiry, and its next life starts with no elements.
         "EXPIRE <set:1> <seconds> ; SPOP <set:1> 100000 ; SADD <set:1> <member> ; TTL <set:1>",
         "MULTI ; EXPIRE <list:1> <seconds> ; ( DEL <list:1> | LTRIM <list:1> 1 0 | EXPIRE <list:1> 0 ) ; \
@@ -28,6 +30,8 @@ pub(super) const FAMILY: Family = Family {
         ("collection", collection),
         ("member", member),
         ("count", count),
+        // A count that is only a little too high would turn an option into a key, which may be in any slot.
+        ("bad-key-count", |draw| draw.word(&["0", "-1", "99", "9223372036854775807"])),
         ("member-pattern", |draw| draw.word(&["*", "m*", "?", "[1-3]*", "e1*", "", "nothing"])),
         // A command that waits for this time does not hold up the test.
         ("timeout", |draw| draw.word(&["0.001", "0.001", "1e-4", "0.002", "-1", "x", "", "inf"])),

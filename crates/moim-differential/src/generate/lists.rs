@@ -12,7 +12,7 @@ pub(super) const FAMILY: Family = Family {
         "( LPUSH | RPUSH ) <list> ( <member> )+",
         "( LPUSH | RPUSH | LPUSHX | RPUSHX ) <list> ( <member> )+",
         "( LPOP | RPOP ) <list> ( <count> )?",
-        "LMPOP ( 1 <list> | 2 <list> <list> | <count> <list> ) <side> ( COUNT <count> )*",
+        "LMPOP ( 1 <list> | 2 <list> <list> | <bad-key-count> <list> ) <side> ( COUNT <count> )*",
         "( LMOVE <list> <list> <side> <side> | RPOPLPUSH <list> <list> )",
         "( LLEN <list> | LINDEX <list> <index> )",
         "LRANGE <list> <index> <index>",

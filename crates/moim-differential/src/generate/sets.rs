@@ -24,7 +24,7 @@ pub(super) const FAMILY: Family = Family {
         "SSCAN <set> 0 ( MATCH <member-pattern> | COUNT <count> )*",
         "( SINTER | SUNION | SDIFF ) ( <set> )+",
         "( SINTERSTORE | SUNIONSTORE | SDIFFSTORE ) <set> ( <set> )+",
-        "SINTERCARD ( 1 <set> | 2 <set> <set> | 3 <set> <set> <set> | <count> <set> ) ( LIMIT <count> )*",
+        "SINTERCARD ( 1 <set> | 2 <set> <set> | 3 <set> <set> <set> | <bad-key-count> <set> ) ( LIMIT <count> )*",
     ],
     sequences: &[
         "SPOP <set> ( <count> )?",

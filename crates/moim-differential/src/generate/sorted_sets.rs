@@ -37,14 +37,14 @@ pub(super) const FAMILY: Family = Family {
         "( ZREMRANGEBYRANK <zset> <index> <index> | ZREMRANGEBYSCORE <zset> <min> <max> \
          | ZREMRANGEBYLEX <lex-set> <lex> <lex> )",
         "( ZPOPMIN | ZPOPMAX ) <zset> ( <count> )?",
-        "ZMPOP ( 1 <zset> | 2 <zset> <zset> | <count> <zset> ) ( MIN | MAX ) ( COUNT <count> )*",
+        "ZMPOP ( 1 <zset> | 2 <zset> <zset> | <bad-key-count> <zset> ) ( MIN | MAX ) ( COUNT <count> )*",
         "( ZUNION | ZINTER | ZUNIONSTORE <zset> | ZINTERSTORE <zset> ) \
          ( 1 <source> ( WEIGHTS <score> )? | 2 <source> <source> ( WEIGHTS <score> <score> )? \
          | 3 <source> <source> <source> ( WEIGHTS <score> <score> <score> )? ) \
          ( AGGREGATE ( SUM | MIN | MAX ) )?",
         "( ZUNION | ZINTER ) 2 <source> <source> ( WEIGHTS <score> <score> | AGGREGATE ( MIN | MAX ) )* WITHSCORES",
         "( ZDIFF | ZDIFFSTORE <zset> | ZINTERCARD ) \
-         ( 2 <source> <source> | 3 <source> <source> <source> | <count> <source> ) ( WITHSCORES | LIMIT <count> )?",
+         ( 2 <source> <source> | 3 <source> <source> <source> | <bad-key-count> <source> ) ( WITHSCORES | LIMIT <count> )?",
     ],
     sequences: &[
         "ZADD <lex-set> ( 0 <member> )+ ( 0 <member> )+",
