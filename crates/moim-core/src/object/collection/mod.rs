@@ -35,6 +35,8 @@ mod tree;
 #[cfg(test)]
 mod laws;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 
 pub use contents::Contents;

@@ -118,7 +118,9 @@ mod tests {
         for write in 1..=2_000 {
             let at = position(places.len());
             insert(&mut places, at);
-            places[at].assign(write);
+            for place in &mut places {
+                place.assign(write);
+            }
         }
         assert!(places.is_sorted_by(|a, b| a < b));
         places.iter().map(Place::depth).max().unwrap()

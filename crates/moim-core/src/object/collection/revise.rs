@@ -119,11 +119,7 @@ impl Revision {
         let id = WriteId { time, actor: writer.actor };
         let writer = match head.position(id.actor) {
             Ok(at) => {
-                assert_eq!(
-                    head.writers[at].first, writer.first,
-                    "the fresh actor has written before"
-                );
-                head.writers[at] = writer;
+                head.writers[at] = Writer { elements: head.writers[at].elements, ..writer };
                 at
             }
             Err(at) => {

@@ -1,0 +1,257 @@
+//! Replicas of one key, for the tests of collections.
+
+use bytes::Bytes;
+
+use super::{Amount, Author, Collection, Contents, Kind};
+use crate::NodeId;
+use crate::clock::{Actor, Dot, Epoch, Hlc, HlcClock};
+use crate::object::{Content, JoinResult, Object, Reclaim, Stamp, Version};
+
+/// A write. Positions in a list wrap around.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Write {
+    Set,
+    Del,
+    HSet(&'static str, &'static str),
+    HIncr(&'static str, i64),
+    HDel(&'static str),
+    /// `DEL` and `HSET` in one step.
+    Replace(&'static str),
+    SAdd(&'static str),
+    ZIncr(&'static str, f64),
+    Push(&'static str),
+    Insert(usize, &'static str),
+    LSet(usize, &'static str),
+    Pop,
+    /// Sets the deadline, in Unix milliseconds.
+    Expire(u64),
+}
+
+impl Write {
+    /// Applies the write to contents. Returns `None` if it has no effect on them.
+    fn apply(self, held: Option<Contents>) -> Option<Contents> {
+        let kind = match self {
+            Self::Set | Self::Del => return None,
+            Self::HSet(..) | Self::HIncr(..) | Self::HDel(_) | Self::Replace(_) => Kind::Hash,
+            Self::SAdd(_) => Kind::Set,
+            Self::ZIncr(..) => Kind::SortedSet,
+            Self::Push(_) | Self::Insert(..) | Self::LSet(..) | Self::Pop => Kind::List,
+            Self::Expire(_) => held.as_ref()?.kind(),
+        };
+        let mut it = held.unwrap_or_else(|| Contents::new(kind));
+        (it.kind() == kind).then_some(())?;
+        match self {
+            Self::Set | Self::Del => {}
+            Self::HSet(name, value) => _ = it.put_field(name.into(), value.into(), None),
+            Self::Replace(name) => _ = it.put_field(name.into(), "0".into(), None),
+            Self::HIncr(name, amount) => {
+                let old =
+                    it.get(name.as_bytes()).map_or(Ok(0), |old| text(old.value()).parse::<i64>());
+                let sum = (old.ok()? + amount).to_string();
+                it.put_field(name.into(), sum.into(), Some(Amount::Integer(amount)));
+            }
+            Self::HDel(name) => _ = it.remove(name.as_bytes()),
+            Self::SAdd(name) => _ = it.put_member(name.into()),
+            Self::ZIncr(name, amount) => {
+                let old = it.get(name.as_bytes()).map_or(0.0, super::Element::score);
+                it.put_score(name.into(), old + amount, Some(amount));
+            }
+            Self::Push(item) => it.insert_item(it.len(), item.into()),
+            Self::Insert(at, item) => it.insert_item(at % (it.len() + 1), item.into()),
+            Self::LSet(at, item) => _ = it.replace_item(at % it.len().max(1), item.into()),
+            Self::Pop => _ = it.remove_at(0),
+            Self::Expire(at_ms) => it.set_expires_ms(at_ms),
+        }
+        (it.changes() > 0).then_some(it)
+    }
+}
+
+fn text(bytes: &Bytes) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Returns the join of two objects.
+pub(super) fn join(held: &Object, incoming: &Object) -> Object {
+    match held.join(incoming).unwrap() {
+        JoinResult::Unchanged => held.clone(),
+        JoinResult::Incoming => incoming.clone(),
+        JoinResult::Merged(merged) => merged,
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Replica {
+    pub(super) object: Option<Object>,
+    clock: HlcClock,
+    actor: Actor,
+    complete: Hlc,
+}
+
+/// Three owners. Each write takes a millisecond.
+#[derive(Clone, Debug)]
+pub(super) struct Cluster {
+    pub(super) replicas: [Replica; 3],
+    pub(super) now_ms: u64,
+    serial: u32,
+}
+
+impl Cluster {
+    pub(super) fn new() -> Self {
+        let replica = |node| {
+            let actor = Actor { node: NodeId(node), epoch: Epoch { run: 1, serial: 0 } };
+            let clock = HlcClock::starting_above(Hlc::ZERO);
+            Replica { object: None, clock, actor, complete: Hlc::ZERO }
+        };
+        Self { replicas: [1, 2, 3].map(replica), now_ms: 1, serial: 0 }
+    }
+
+    /// Makes a write at one replica, and checks that the new object shows exactly what the command left.
+    pub(super) fn write(&mut self, at: usize, write: Write) {
+        let held = self.replicas[at].object.clone();
+        let Some((contents, new)) = self.write_unchecked(at, write) else { return };
+        let object = Object::Collection(new);
+        let Ok(Object::Collection(decoded)) = Object::decode(object.encode()) else {
+            panic!("{object:?} does not decode");
+        };
+        assert!(if contents.is_empty() {
+            decoded.kind().is_none()
+        } else {
+            decoded.contents() == contents
+        });
+        assert_eq!(Object::Collection(decoded), object);
+        assert!(held.is_none_or(|held| join(&held, &object) == object && object.covers(&held)));
+    }
+
+    /// Makes a write at one replica. If it writes a collection, returns the changed contents and the collection.
+    pub(super) fn write_unchecked(
+        &mut self,
+        at: usize,
+        write: Write,
+    ) -> Option<(Contents, Collection)> {
+        self.now_ms += 1;
+        if let Write::Set | Write::Del = write {
+            let content = if let Write::Set = write {
+                Content::Value("string".into())
+            } else {
+                Content::Deleted
+            };
+            let dot = Dot { actor: self.fresh_actor(at), counter: 1 };
+            let written = self.replicas[at].clock.tick(self.now_ms);
+            let version =
+                Version { written, dot, created_ms: 0, expires_ms: 0, content, base: None };
+            self.take(at, &Object::Lww(version));
+            return None;
+        }
+        let independent = matches!(write, Write::Replace(_));
+        let held = self.replicas[at].object.as_ref().filter(|_| !independent);
+        if held.is_some_and(|held| held.live(self.now_ms).next().is_some()) {
+            return None;
+        }
+        let live = held.and_then(|held| held.collection(self.now_ms));
+        let contents = write.apply(live.map(Collection::contents))?;
+        let new = self.store(at, &contents, independent);
+        Some((contents, new))
+    }
+
+    /// Writes contents at one replica.
+    pub(super) fn store(
+        &mut self,
+        at: usize,
+        contents: &Contents,
+        independent: bool,
+    ) -> Collection {
+        let (fresh, wall_ms) = (self.fresh_actor(at), self.now_ms);
+        let replica = &mut self.replicas[at];
+        let (time, complete) = (replica.clock.tick(wall_ms), replica.complete);
+        let floor = Stamp { written: complete, dot: Dot::LAST };
+        let author = Author {
+            time,
+            wall_ms,
+            complete,
+            floor,
+            independent,
+            kept: Some(replica.actor),
+            fresh,
+        };
+        let new = Collection::revise(replica.object.as_ref(), contents, &author);
+        replica.actor = new.writers().max_by_key(|&(_, newest)| newest).unwrap().0;
+        replica.object = Some(Object::Collection(new.clone()));
+        new
+    }
+
+    fn fresh_actor(&mut self, at: usize) -> Actor {
+        self.serial += 1;
+        Actor { epoch: Epoch { run: 1, serial: self.serial }, ..self.replicas[at].actor }
+    }
+
+    /// Ends the epoch of a replica.
+    pub(super) fn restart(&mut self, at: usize) {
+        self.replicas[at].actor = self.fresh_actor(at);
+    }
+
+    /// Joins an object into a replica, unless the replica may have forgotten it.
+    pub(super) fn take(&mut self, at: usize, incoming: &Object) {
+        let incoming = Object::decode(incoming.encode()).unwrap();
+        let replica = &mut self.replicas[at];
+        replica.clock.observe(incoming.written());
+        replica.object = match &replica.object {
+            Some(held) => Some(join(held, &incoming)),
+            None => Some(incoming).filter(|incoming| incoming.written() > replica.complete),
+        };
+    }
+
+    pub(super) fn send(&mut self, from: usize, to: usize) {
+        if let Some(object) = self.replicas[from].object.clone() {
+            self.take(to, &object);
+        }
+    }
+
+    /// Lets all replicas exchange their objects.
+    pub(super) fn heal(&mut self) {
+        for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)] {
+            self.send(from, to);
+        }
+    }
+
+    /// Heals, and tells these replicas that they are complete. They forget a dead object.
+    pub(super) fn settle(&mut self, informed: &[usize]) {
+        self.heal();
+        self.now_ms += 1;
+        for &at in informed {
+            let replica = &mut self.replicas[at];
+            replica.complete = Hlc::from_millis(self.now_ms);
+            replica
+                .object
+                .take_if(|held| !held.version_headers().any(|it| it.is_live(self.now_ms)));
+        }
+    }
+
+    pub(super) fn reclaim(&mut self, at: usize) {
+        let object = &mut self.replicas[at].object;
+        if let Some(Reclaim::Shrink(remnant)) = object.as_ref().map(|it| it.reclaim(self.now_ms)) {
+            *object = Some(remnant);
+        }
+    }
+
+    /// Returns what a reader sees at one replica, with spaces between the elements.
+    pub(super) fn shown(&self, at: usize) -> String {
+        let Some(object) = &self.replicas[at].object else { return String::new() };
+        let Some(contents) = object.collection(self.now_ms).map(Collection::contents) else {
+            return object.live(self.now_ms).filter_map(Version::value).map(text).collect();
+        };
+        let shown = contents.range(0..contents.len()).map(|element| match contents.kind() {
+            Kind::Hash => format!("{}={}", text(element.name()), text(element.value())),
+            Kind::Set => text(element.name()),
+            Kind::SortedSet => format!("{}={}", text(element.name()), element.score()),
+            Kind::List => text(element.value()),
+        });
+        shown.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Heals, and returns what all replicas show.
+    pub(super) fn healed(&mut self) -> String {
+        self.heal();
+        assert!((1..3).all(|at| self.shown(at) == self.shown(0)), "the replicas differ: {self:?}");
+        self.shown(0)
+    }
+}
