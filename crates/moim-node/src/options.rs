@@ -331,10 +331,22 @@ pub enum Mutation {
     LateReadersJoin,
     /// The writes of a step travel key by key, so a crash can leave some of them unwritten.
     StepsKeyByKey,
+    /// An element is ordered by its own time instead of its base, so it outlives a `DEL` that it has not seen.
+    ElementsRankedByTime,
+    /// A new collection replaces one that another node has started concurrently.
+    CollectionsOutrank,
+    /// Removing the last element of a collection writes a deletion.
+    EmptiedIsDeleted,
+    /// A collection does not record how complete its writer was, so an earlier life of the key can come back.
+    CompleteUnrecorded,
+    /// A node continues its epoch in a collection that lacks its latest write.
+    EpochAlwaysContinued,
+    /// The remnant of an expired collection replaces a collection that was refreshed later.
+    RemnantsPrevail,
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 27] = [
+pub const MUTATIONS: [Mutation; 33] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -362,4 +374,10 @@ pub const MUTATIONS: [Mutation; 27] = [
     Mutation::MovedAtOnce,
     Mutation::LateReadersJoin,
     Mutation::StepsKeyByKey,
+    Mutation::ElementsRankedByTime,
+    Mutation::CollectionsOutrank,
+    Mutation::EmptiedIsDeleted,
+    Mutation::CompleteUnrecorded,
+    Mutation::EpochAlwaysContinued,
+    Mutation::RemnantsPrevail,
 ];

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use moim_core::object::Object;
 use moim_core::quorum::Level;
 use moim_node::api::{Inspection, ReplicaCopy};
 
 use crate::abilities;
 use crate::check::{Property, bundle, by_key};
+use crate::collection::Change;
 use crate::history::{Answer, Call, Key, Operation, Use, Value};
 use crate::run::Stage;
 use crate::workload::Intention;
@@ -51,10 +53,46 @@ impl Stage {
         self.audit_from = self.world.made() as u64;
         self.read_everything()?;
         self.read_everything()?;
+        self.read_collections()?;
         self.converge()?;
         self.agree()?;
         self.check_bundles();
+        self.compare_collections();
         self.keep_clocks_small()
+    }
+
+    /// Reads the elements of every collection from all copies, so that the checkers see its final state.
+    fn read_collections(&mut self) -> Option<()> {
+        let used = by_key(&self.world.history).into_keys();
+        let keys: Vec<Key> = used.filter(|key| key.usage.layout().is_some()).cloned().collect();
+        let r = Some(Level::Count(self.world.plan.shape.n));
+        for (key, node) in keys.into_iter().zip(self.world.members().into_iter().cycle()) {
+            self.must_succeed(&Intention {
+                r,
+                ..Intention::new(key, node, Call::Change(Change::Get))
+            })?;
+        }
+        Some(())
+    }
+
+    /// Owners compare only the heads of collections. This checks that copies with equal heads have equal elements.
+    fn compare_collections(&mut self) {
+        for key in self.keys.clone().into_iter().filter(|key| key.usage.layout().is_some()) {
+            let copies = self.world.copies_of(&key, &key.name).into_iter();
+            let held: Vec<Object> = copies
+                .filter_map(|(_, held)| held)
+                .filter(|held| held.collection(0).is_some())
+                .collect();
+            if held
+                .windows(2)
+                .any(|pair| pair[0].digest() == pair[1].digest() && pair[0] != pair[1])
+            {
+                self.fail(
+                    Property::CopiesConverge,
+                    format!("the owners of {key} hold different elements: {held:?}"),
+                );
+            }
+        }
     }
 
     /// The keys that a program wrote are all there, or none is.

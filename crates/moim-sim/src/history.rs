@@ -13,6 +13,7 @@ use moim_core::clock::{Dot, Hlc, VersionVector};
 use moim_node::program::Watched;
 use moim_node::update::{Reply, Update, UpdateError};
 
+use crate::collection::{Change, Layout};
 use crate::step::{Form, Task};
 
 /// A point of the run: true time, and the number of the event, which orders what happens in one microsecond.
@@ -89,6 +90,21 @@ pub enum Use {
     SiblingBundle,
     /// Accounts of one slot whose sum stays zero (`lww`).
     Bank,
+    /// A hash, set, sorted set or list that several clients change (`lww`). See [`crate::collection`].
+    Collection(Layout),
+    /// A hash with a deadline that only one client uses (`lww`).
+    Visit,
+}
+
+impl Use {
+    /// Returns how the key stores its elements, if it is a collection.
+    pub fn layout(self) -> Option<Layout> {
+        match self {
+            Self::Collection(layout) => Some(layout),
+            Self::Visit => Some(Layout::Hash),
+            _ => None,
+        }
+    }
 }
 
 /// A key, and by which rules its namespace keeps it.
@@ -158,6 +174,8 @@ pub enum Call {
     },
     /// To run programs on the keys of a bundle or bank; as a pipeline if there are several. Answers [`Answer::Ran`].
     Run(Vec<(Task, Form)>),
+    /// To read a collection and then change it. Answers [`Answer::Elements`].
+    Change(Change),
 }
 
 /// A live version as a client saw it.
@@ -217,6 +235,8 @@ pub enum Answer {
     /// The replies to the first programs of a [`Call::Run`]; the others were not run. A reply is a list of texts, with an
     /// empty text for a null. `None` stands for a program that was refused.
     Ran(Vec<Option<Vec<String>>>),
+    /// The elements that a [`Call::Change`] read before its change.
+    Elements(Vec<u64>),
     /// It was not done, and never will be.
     Refused(String),
     /// It may have been done, or may yet be.
@@ -315,7 +335,12 @@ impl Operation {
                 Some(value)
             }
             Call::Edit(Update::Set { ref value, .. }) => Value::of_digits(value),
-            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) | Call::Run(_) => None,
+            Call::Read
+            | Call::Delete { .. }
+            | Call::Add(_)
+            | Call::Edit(_)
+            | Call::Run(_)
+            | Call::Change(_) => None,
         }
     }
 
@@ -329,6 +354,7 @@ impl Operation {
             | Call::Add(_)
             | Call::Edit(_)
             | Call::Run(_)
+            | Call::Change(_)
             | Call::Exec { .. } => 0,
         }
     }
@@ -340,7 +366,17 @@ impl Operation {
             Answer::Edited(ref reply) => reply.is_ok(),
             Answer::Set { applied, .. } => applied,
             Answer::Ran(_) => self.replies().any(|(task, it)| task != Task::Audit && it.is_some()),
+            Answer::Elements(_) => !self.is_void(),
             Answer::None | Answer::Read { .. } | Answer::Refused(_) | Answer::Unknown(_) => false,
+        }
+    }
+
+    /// The elements that it has read from a collection, if it has read any collection.
+    pub fn elements(&self) -> Option<&[u64]> {
+        match (&self.call, &self.answer) {
+            (Call::Change(Change::Replace(_)), _) => None,
+            (_, Answer::Elements(elements)) => Some(elements),
+            _ => None,
         }
     }
 
@@ -377,9 +413,21 @@ impl Operation {
             Answer::Edited(Ok(Reply::Integer(0))) => {
                 matches!(self.call, Call::Edit(Update::Expire { .. }))
             }
+            Answer::Elements(read) => match self.call {
+                Call::Change(Change::Remove(element)) => !read.contains(&element),
+                Call::Change(Change::Pop | Change::Refresh(_)) => read.is_empty(),
+                _ => false,
+            },
             _ => false,
         };
-        self.call == Call::Read || changes_nothing || matches!(self.answer, Answer::Refused(_))
+        self.call.is_read() || changes_nothing || matches!(self.answer, Answer::Refused(_))
+    }
+}
+
+impl Call {
+    /// Whether it only reads one key.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Read | Self::Change(Change::Get | Change::Read))
     }
 }
 
@@ -402,6 +450,7 @@ impl fmt::Display for Call {
             Self::PutIfMissing { value } => write!(f, "put {value} if missing"),
             Self::Add(delta) => write!(f, "add {delta}"),
             Self::Edit(update) => write!(f, "{update:?}"),
+            Self::Change(change) => write!(f, "{change:?}"),
             Self::Run(programs) => write!(f, "run {programs:?}"),
             Self::Exec { value, read: Some((text, _)), .. } => {
                 write!(f, "put {value} if still \"{}\"", text.escape_ascii())
@@ -440,6 +489,7 @@ impl fmt::Display for Answer {
             Self::Sum(sum) => write!(f, "came to {sum}"),
             Self::Edited(Ok(reply)) => write!(f, "{reply:?}"),
             Self::Edited(Err(error)) => write!(f, "does not fit: {error}"),
+            Self::Elements(elements) => write!(f, "saw {elements:?}"),
             Self::Ran(replies) => write!(f, "{replies:?}"),
             Self::Refused(why) => write!(f, "refused ({why})"),
             Self::Unknown(why) => write!(f, "outcome unknown ({why})"),

@@ -12,6 +12,7 @@
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
 //! | [`step`] | programs on several keys of one slot |
+//! | [`collection`] | requests on hashes, sets, sorted sets and lists |
 //! | [`history`] | the requests and replies of a run |
 //! | [`check`] | the guarantees and their checkers |
 //! | [`freshness`] | measuring how often reads find siblings |
@@ -31,6 +32,7 @@
 mod abilities;
 mod audit;
 pub mod check;
+pub mod collection;
 pub mod freshness;
 pub mod gossip;
 pub mod history;

@@ -27,7 +27,7 @@ const RIVALS: u32 = 300;
 /// Runs of a thousand in which clients run programs on several keys.
 const STEPS: u32 = 200;
 
-/// Runs of rivals of a thousand in which they rest for a while.
+/// Runs of a thousand, of those with rivals or collections, in which clients rest for a while.
 const LULLS: u32 = 300;
 
 /// How long they rest, in microseconds: until one owner after the other forgets what was deleted, so that those who come back
@@ -81,6 +81,9 @@ pub enum Workload {
     Rivals,
     /// They run programs on several keys of one slot.
     Steps,
+    /// They change hashes, sets, sorted sets and lists. A seed never draws this workload, so that the kept seeds
+    /// repeat their runs. Sweeps ask for it.
+    Collections,
 }
 
 impl Workload {
@@ -90,6 +93,7 @@ impl Workload {
             Self::Usual => "usual",
             Self::Rivals => "rivals",
             Self::Steps => "steps",
+            Self::Collections => "collections",
         }
     }
 }
@@ -104,9 +108,12 @@ impl FromStr for Workload {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found =
-            [Self::Usual, Self::Rivals, Self::Steps].into_iter().find(|of| of.name() == name);
-        found.ok_or_else(|| format!("unknown workload '{name}': use usual, rivals or steps"))
+        let found = [Self::Usual, Self::Rivals, Self::Steps, Self::Collections]
+            .into_iter()
+            .find(|of| of.name() == name);
+        found.ok_or_else(|| {
+            format!("unknown workload '{name}': use usual, rivals, steps or collections")
+        })
     }
 }
 
@@ -181,6 +188,8 @@ pub struct Plan {
     pub texts: usize,
     /// Requests that rivals make for each.
     pub requests_per_text: usize,
+    /// The number of the first collection that clients share. It decides the types of a run with few keys.
+    pub first_collection: usize,
     /// When rivals all rest for a while, if they do.
     pub lull: Option<Lull>,
     /// How long after the first node the last one starts at the most, in microseconds.
@@ -235,6 +244,7 @@ fn draw_workload(
     let drawn = if rivals.chance(RIVALS) { Workload::Rivals } else { Workload::Usual };
     let drawn = if random.fork("steps").chance(STEPS) { Workload::Steps } else { drawn };
     match profile {
+        Profile::Contention if wanted == Some(Workload::Collections) => Workload::Collections,
         Profile::Contention => Workload::Rivals,
         // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
         Profile::Namespaces | Profile::HourOff => Workload::Usual,
@@ -254,7 +264,7 @@ fn draw_shape(
             Shape { n: 3, r: 2, w: 2, ..shape }
         }
         (_, Workload::Rivals) => shape.at_other_levels(rivals),
-        (_, Workload::Usual | Workload::Steps) => shape,
+        (_, Workload::Usual | Workload::Steps | Workload::Collections) => shape,
     }
 }
 
@@ -269,7 +279,8 @@ fn draw_centres(shape: &Shape, random: &Random) -> [u8; CENTRES] {
 
 /// Where clients rest for a while, if they do.
 fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> Option<Lull> {
-    let rests = workload == Workload::Rivals && rivals.chance(LULLS);
+    let rests =
+        matches!(workload, Workload::Rivals | Workload::Collections) && rivals.chance(LULLS);
     rests.then(|| Lull { made: operations / 2, lasts_us: rivals.between(LULL_US.0, LULL_US.1) })
 }
 
@@ -322,6 +333,7 @@ impl Plan {
             workload,
             texts,
             requests_per_text,
+            first_collection: random.fork("first collection").index(12),
             lull,
             starts_us: if lull.is_some() { STARTS_APART_US } else { STARTS_TOGETHER_US },
             spaces,

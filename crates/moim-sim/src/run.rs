@@ -110,6 +110,12 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::MovedAtOnce => "moved-at-once",
         Mutation::LateReadersJoin => "late-readers-join",
         Mutation::StepsKeyByKey => "steps-key-by-key",
+        Mutation::ElementsRankedByTime => "elements-ranked-by-time",
+        Mutation::CollectionsOutrank => "collections-outrank",
+        Mutation::EmptiedIsDeleted => "emptied-is-deleted",
+        Mutation::CompleteUnrecorded => "complete-unrecorded",
+        Mutation::EpochAlwaysContinued => "epoch-always-continued",
+        Mutation::RemnantsPrevail => "remnants-prevail",
     }
 }
 

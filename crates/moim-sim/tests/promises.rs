@@ -135,8 +135,8 @@ fn every_rule_that_is_switched_off_is_noticed() {
         });
         assert!(caught, "{mutation:?} went unnoticed");
     }
-    let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len();
-    assert_eq!(MUTATIONS.len(), 14 + elsewhere, "a mutation without a test");
+    let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len() + COLLECTIONS.len();
+    assert_eq!(MUTATIONS.len(), 14 + elsewhere + IN_SCENARIOS.len(), "a mutation without a test");
 }
 
 #[test]
@@ -174,6 +174,38 @@ const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::DisplacedForgotten, 6),
     (Mutation::ReadsContent, 30),
 ];
+
+/// Rules of collections, and a profile and seed from which to look for a run that misses each.
+const COLLECTIONS: [(Mutation, Profile, u64); 4] = [
+    (Mutation::ElementsRankedByTime, Profile::StandIns, 2),
+    (Mutation::CollectionsOutrank, Profile::StandIns, 4),
+    (Mutation::EmptiedIsDeleted, Profile::StandIns, 4),
+    (Mutation::RemnantsPrevail, Profile::TwoAway, 1),
+];
+
+/// Rules whose absence the scenarios in `src/world/scenarios/collections.rs` notice.
+const IN_SCENARIOS: [Mutation; 2] = [Mutation::CompleteUnrecorded, Mutation::EpochAlwaysContinued];
+
+#[test]
+fn collections_need_their_rules() {
+    let merging = (Mutation::DropConcurrentSibling, Profile::StandIns, 2);
+    for (mutation, profile, first) in COLLECTIONS.into_iter().chain([merging]) {
+        let (workload, recovery) = (Some(Workload::Collections), Some(false));
+        let settings =
+            |seed| Settings { operations: 600, workload, recovery, ..short(seed, profile) };
+        let is_caught = |&seed: &u64| {
+            !run(Settings { mutation: Some(mutation), ..settings(seed) }).violations.is_empty()
+        };
+        let seed = (first..first + 100)
+            .find(is_caught)
+            .unwrap_or_else(|| panic!("{mutation:?} went unnoticed"));
+        assert_eq!(
+            run(settings(seed)).violations,
+            [],
+            "seed {seed} fails without {mutation:?} too"
+        );
+    }
+}
 
 /// Rules whose absence shows too seldom for a test.
 const SELDOM: [Mutation; 6] = [

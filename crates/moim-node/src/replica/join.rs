@@ -80,7 +80,11 @@ impl Replica {
     ) -> Result<JoinResult, ReplicaError> {
         let Some(held) = held else { return Ok(JoinResult::Incoming) };
         let joined = held.join(incoming).map_err(|_differ| ReplicaError::Namespace)?;
+        let is_remnant = matches!(held, Header::Collection(held) if held.is_remnant());
         Ok(match joined {
+            _ if is_remnant && turn.options.mutation == Some(Mutation::RemnantsPrevail) => {
+                JoinResult::Unchanged
+            }
             JoinResult::Merged(both)
                 if turn.options.mutation == Some(Mutation::DropConcurrentSibling) =>
             {

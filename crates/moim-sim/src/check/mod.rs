@@ -12,6 +12,8 @@
 //! | [`lineage`] | the same keys: no acknowledged blind write is undone |
 //! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
+//! | [`elements`] | collections: added elements stay, removed ones stay away, and increments add up |
+//! | [`visits`] | hashes with deadlines: a refreshed key keeps its fields |
 //!
 //! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
 //! read and a write do not overlap, nothing is promised about them. An exception to a property that
@@ -22,12 +24,14 @@ pub mod bundle;
 pub mod cart;
 pub mod counter;
 pub mod deadline;
+pub mod elements;
 pub mod grants;
 mod levels;
 pub mod lineage;
 mod order;
 pub mod register;
 pub mod text;
+pub mod visits;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,7 +62,7 @@ pub enum Property {
     SiblingsAreKept,
     /// A sibling that an acknowledged write or delete knew of is gone, and none is there twice.
     NoFalseSiblings,
-    /// Without failures a counter is the sum of what was added.
+    /// Without failures a counter is the sum of what was added. Fields and scores are, whatever fails.
     SumsAreRight,
     /// Without failures a write on condition that there is no value succeeds once, until the value is removed.
     GrantsExclude,
@@ -75,6 +79,16 @@ pub enum Property {
     PipelinesKeepOrder,
     /// A program that is refused changes nothing.
     RefusedLeavesNothing,
+    /// An acknowledged element is there until a request removes it or deletes its key.
+    ElementsAreKept,
+    /// An element that was removed, deleted with its key or left behind by an expired key does not come back.
+    RemovedStaysAway,
+    /// A deletion that removes an element also removes those that were added by requests which still saw it.
+    DeletionsLeaveNoFragment,
+    /// An item comes after the items that were in the list when it was pushed.
+    PushesKeepOrder,
+    /// A collection keeps all its elements until its latest deadline.
+    RefreshedKeysStayWhole,
     /// Without failures every request succeeds, and so it does when all have noticed who is away, if enough owners are left; after
     /// healing every request succeeds again.
     RequestsSucceed,
@@ -129,6 +143,11 @@ impl Property {
             Self::ProgramsAreIsolated => "programs are isolated",
             Self::PipelinesKeepOrder => "pipelines keep their order",
             Self::RefusedLeavesNothing => "refused programs leave nothing",
+            Self::ElementsAreKept => "elements are kept",
+            Self::RemovedStaysAway => "removed elements stay away",
+            Self::DeletionsLeaveNoFragment => "deletions leave no fragment",
+            Self::PushesKeepOrder => "pushes keep their order",
+            Self::RefreshedKeysStayWhole => "refreshed keys stay whole",
             Self::RequestsSucceed => "requests succeed",
             Self::CopiesConverge => "copies converge",
             Self::TreesAgree => "trees agree",
@@ -263,6 +282,13 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
             Use::Bank => {
                 bank::check(&operations, conditions.orders_answers(&operations), &mut findings);
             }
+            Use::Collection(layout) => {
+                elements::check(&operations, layout, conditions.levels, &mut findings);
+                if conditions.orders_answers(&operations) {
+                    elements::check_linearizable(&operations, layout, &mut findings);
+                }
+            }
+            Use::Visit => visits::check(&operations, conditions.levels, &mut findings),
             // The audit judges them by what the disks hold.
             Use::Bundle | Use::SiblingBundle => {}
         }

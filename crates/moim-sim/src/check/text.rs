@@ -78,7 +78,7 @@ fn take_place(held: &Held, of: &Operation) -> Option<Held> {
             let is_same = *held == Held { value: text, expires_ms: expires_ms.unwrap_or(0) };
             return is_same.then(|| Held { value: Some(value.digits()), expires_ms: 0 });
         }
-        Call::PutIfMissing { .. } | Call::Add(_) | Call::Run(_) => return None,
+        Call::PutIfMissing { .. } | Call::Add(_) | Call::Run(_) | Call::Change(_) => return None,
     };
     match &of.answer {
         Answer::Edited(given) => (*given == reply).then_some(next),

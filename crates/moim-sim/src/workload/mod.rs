@@ -4,6 +4,7 @@
 //! checker can tell which write a read returned.
 
 mod cart;
+mod collections;
 mod counter;
 mod register;
 mod rival;
@@ -51,6 +52,8 @@ enum Habit {
     Rival(rival::Rival),
     Bundler(Box<steps::Bundler>),
     Banker,
+    Collector(collections::Collector),
+    Visitor(collections::Visitor),
 }
 
 /// What a client knows of the cluster.
@@ -84,10 +87,7 @@ impl Intention {
 
     /// At another level than is usual.
     fn ask_at(&mut self, level: Level) {
-        match self.call {
-            Call::Read => self.r = Some(level),
-            _ => self.w = Some(level),
-        }
+        *(if self.call.is_read() { &mut self.r } else { &mut self.w }) = Some(level);
     }
 
     /// Puts a value where it is to write one of its own.
@@ -97,7 +97,12 @@ impl Intention {
                 *value = next();
             }
             Call::Edit(Update::Set { value, .. }) => *value = next().digits(),
-            Call::Read | Call::Delete { .. } | Call::Add(_) | Call::Edit(_) | Call::Run(_) => {}
+            Call::Read
+            | Call::Delete { .. }
+            | Call::Add(_)
+            | Call::Edit(_)
+            | Call::Run(_)
+            | Call::Change(_) => {}
         }
     }
 }
@@ -149,6 +154,12 @@ impl Client {
     fn new(plan: &Plan, random: &Random, (index, sloppy): (usize, bool)) -> Self {
         let habit = match index % 9 {
             _ if plan.workload == Workload::Rivals => Habit::Rival(rival::Rival::new(plan)),
+            1 | 4 if plan.workload == Workload::Collections => {
+                Habit::Visitor(collections::Visitor::new(index))
+            }
+            _ if plan.workload == Workload::Collections => {
+                Habit::Collector(collections::Collector::new(plan))
+            }
             1 | 4 | 7 if plan.workload == Workload::Steps => Habit::Banker,
             at if plan.workload == Workload::Steps => {
                 let usage = if at % 3 == 0 { Use::Bundle } else { Use::SiblingBundle };
@@ -166,9 +177,16 @@ impl Client {
         };
         let space = if sloppy { "sloppy client" } else { "client" };
         let random = random.fork(&format!("{space} {index}"));
-        let (n, own_levels) = (plan.shape.n, plan.shape.own_levels);
+        // These profiles check that collections are linearizable, which weaker levels do not promise.
+        let is_linearizable = plan.workload == Workload::Collections
+            && matches!(
+                plan.profile,
+                Profile::Calm | Profile::Restarts | Profile::Lossy | Profile::Contention
+            );
+        let (n, own_levels) =
+            (plan.shape.n, if is_linearizable { 0 } else { plan.shape.own_levels });
         let own_timeouts = if plan.profile == Profile::Calm { 0 } else { 50 };
-        let is_local = plan.has_local_levels() && index % 2 == 0;
+        let is_local = plan.has_local_levels() && index % 2 == 0 && !is_linearizable;
         let local_levels = is_local.then(|| random.fork("local levels"));
         Self { habit, random, sloppy, waits_for: None, n, own_levels, local_levels, own_timeouts }
     }
@@ -178,6 +196,10 @@ impl Client {
         let names = match plan.workload {
             Workload::Usual => Self::usual_names(plan),
             Workload::Rivals => (0..plan.texts).map(|at| (Use::Text, rival::key(at))).collect(),
+            Workload::Collections => collections::shared_keys(plan)
+                .into_iter()
+                .map(|(key, _)| (key.usage, key.name))
+                .collect(),
             // Bundles are too many to read through every node. They are looked up on the disks.
             Workload::Steps => ACCOUNTS.map(|part| (Use::Bank, key_of(steps::BANK, part))).into(),
         };
@@ -220,7 +242,11 @@ impl Client {
         intention.key.sloppy = self.sloppy;
         if matches!(
             self.habit,
-            Habit::Sequence(_) | Habit::Counter(_) | Habit::Shopper(_) | Habit::Banker
+            Habit::Sequence(_)
+                | Habit::Counter(_)
+                | Habit::Shopper(_)
+                | Habit::Banker
+                | Habit::Visitor(_)
         ) {
             return intention;
         }
@@ -249,6 +275,8 @@ impl Client {
             Habit::Shopper(shopper) => shopper.next(view, random),
             Habit::Rival(rival) => rival.next(view, random),
             Habit::Bundler(bundler) => bundler.next(view, random),
+            Habit::Collector(collector) => collector.next(view, random),
+            Habit::Visitor(visitor) => visitor.next(view, random),
             Habit::Banker => steps::banker(view, random),
             Habit::Counter(_) => counter::Counter::next(view, random),
         }
@@ -268,6 +296,8 @@ impl Client {
             Habit::Shopper(shopper) => shopper.learns(operation),
             Habit::Rival(rival) => rival.learns(operation),
             Habit::Bundler(bundler) => bundler.learns(operation),
+            Habit::Collector(collector) => collector.learns(operation),
+            Habit::Visitor(visitor) => visitor.learns(operation),
             Habit::Session(_) | Habit::Counter(_) | Habit::Banker => {}
         }
     }

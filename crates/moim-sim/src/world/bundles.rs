@@ -11,7 +11,6 @@ use moim_storage::{Family, Write};
 
 use super::World;
 use super::clients::namespace;
-use super::server::Server;
 use crate::check::bundle::Left;
 use crate::history::Key;
 use crate::plan::Workload;
@@ -66,19 +65,25 @@ impl World {
 
     /// What is left of one key of a bundle. All owners must hold the same by now.
     pub(crate) fn left_of(&self, bundle: &Key, part: &str) -> Left {
-        let (namespace, key) = (namespace(bundle), Bytes::from(key_of(&bundle.name, part)));
-        let record = self.latest_record().expect("the cluster has healed");
+        let name = key_of(&bundle.name, part);
+        let mut held = self.copies_of(bundle, &name).into_iter().filter_map(|(_, held)| held);
+        let exists = held.any(|held| held.live(0).next().is_some());
+        Left { exists, was_lost: self.lost_keys.contains(&(namespace(bundle), name.into())) }
+    }
+
+    /// Returns the owners of the key `name` in the namespace of `like`, each with the object on its disk.
+    pub(crate) fn copies_of(&self, like: &Key, name: &str) -> Vec<(usize, Option<Object>)> {
+        let (namespace, key) = (namespace(like), name.as_bytes());
+        let record = self.latest_record().expect("the cluster has been founded");
         let policy = self.nodes().find_map(|node| node.namespaces().get(namespace));
-        let copies = &policy.expect("no namespace is deleted beside bundles").n;
-        let partition = record.partition_of(namespace, &key);
-        let data_key = keyspace::data_key(partition, namespace, &key);
-        let has_value = |server: &Server| {
-            let held = server.disk.get(Family::Data, &data_key);
-            let held = held.and_then(|held| Object::decode(held).ok());
-            held.is_some_and(|held| held.live(0).next().is_some())
+        let copies = &policy.expect("these workloads delete no namespace").n;
+        let partition = record.partition_of(namespace, key);
+        let data_key = keyspace::data_key(partition, namespace, key);
+        let copy = |node: usize| {
+            let held = self.servers[node].disk.get(Family::Data, &data_key);
+            (node, held.and_then(|held| Object::decode(held).ok()))
         };
-        let is_owner = |server: &&Server| record.ring.holds(server.id(), partition, copies);
-        let exists = self.servers.iter().filter(is_owner).any(has_value);
-        Left { exists, was_lost: self.lost_keys.contains(&(namespace, key)) }
+        let owners = record.ring.holders_of(partition, copies);
+        owners.filter_map(|owner| self.index_of(owner)).map(copy).collect()
     }
 }

@@ -19,8 +19,8 @@ use super::{CARTS, Event, SLOPPY, SLOPPY_CARTS, World, commands, request_id};
 use crate::history::{AUDITOR, Answer, Call, Clocks, Key, Operation, Seen, Use, Value};
 use crate::nemesis::Fault;
 use crate::plan::Lull;
-use crate::step;
 use crate::workload::{Intention, View};
+use crate::{collection, step};
 
 /// A client that has no answer after this long, in microseconds, goes on without one. Well above the time that nodes
 /// allow themselves, so that it happens only with a coordinator that hangs.
@@ -208,7 +208,7 @@ impl World {
         if operation >= LOOKS_FROM {
             self.looked = Some((operation, outcome));
         } else if let Some(entry) = self.entry(operation) {
-            let answer = answer_to(&entry.call, outcome);
+            let answer = answer_to(entry, outcome);
             self.conclude(operation, answer);
         }
     }
@@ -407,6 +407,10 @@ fn action(call: &Call, context: Option<Context>, key: &Key, operation: u64) -> A
         Call::Run(programs) => {
             Action::Pipeline(programs.iter().map(|&it| step::program(&key.name, it)).collect())
         }
+        Call::Change(change) => {
+            let layout = key.usage.layout().expect("the key of a change is a collection");
+            collection::action(&key.name, layout, *change, operation)
+        }
         Call::Exec { value, watched, .. } => {
             let name = Bytes::from(key.name.clone());
             let code =
@@ -427,11 +431,15 @@ fn update_of(call: &Call) -> Option<Update> {
         }),
         Call::Add(delta) => Some(Update::Add(*delta)),
         Call::Edit(update) => Some(update.clone()),
-        Call::Read | Call::Put { .. } | Call::Exec { .. } | Call::Run(_) => None,
+        Call::Read | Call::Put { .. } | Call::Exec { .. } | Call::Run(_) | Call::Change(_) => None,
     }
 }
 
-fn answer_to(call: &Call, outcome: Outcome) -> Answer {
+fn answer_to(Operation { call, key, .. }: &Operation, outcome: Outcome) -> Answer {
+    if let (Call::Change(_), Some(layout)) = (call, key.usage.layout()) {
+        return collection::elements_of(layout, &outcome)
+            .map_or_else(|| answer_of(outcome), Answer::Elements);
+    }
     let outcome = match update_of(call) {
         Some(update) => commands::outcome_of(&update, outcome),
         None => outcome,

@@ -47,7 +47,7 @@ impl World {
                     let is_old = cart::are_old(earlier.clone(), self.now_us);
                     held.descends(&cart::without_pruned(written, &held, pairs_max, &is_old))
                 }
-                _ => matches!(&object, Object::Lww(held) if held.base().written >= *version),
+                _ => object.base().is_some_and(|base| base.written >= *version),
             })
         };
         let policy = self.nodes().filter(|node| node.record() == Some(latest));

@@ -4,10 +4,11 @@
 //! therefore never restamped, and its step never runs again because of it.
 
 use moim_core::clock::{Actor, Dot, Hlc};
-use moim_core::object::{Author, Collection, Contents, Header, Object, Stamp};
+use moim_core::object::{Author, Collection, Contents, Header, JoinResult, Object, Stamp};
 
 use super::commit::floor_of;
 use super::step::Part;
+use crate::options::Mutation;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
 
@@ -32,7 +33,39 @@ pub(super) fn revised(
         kept: kept.map(|epoch| Actor { node, epoch }),
         fresh: Actor { node, epoch: turn.epochs.unused() },
     };
-    let collection = Collection::revise(held, contents, &author);
+    let collection = match turn.options.mutation {
+        None => Collection::revise(held, contents, &author),
+        Some(mutation) => revised_wrongly(mutation, held, contents, author),
+    };
     turn.epochs.note_write((key, node), &collection);
     StoredObject::new(Object::Collection(collection))
+}
+
+/// Like [`Collection::revise`], but with a deliberate bug that the simulator must notice.
+fn revised_wrongly(
+    mutation: Mutation,
+    held: Option<&Header>,
+    contents: &Contents,
+    mut author: Author,
+) -> Collection {
+    match (mutation, held) {
+        (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
+        (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
+        (Mutation::EpochAlwaysContinued, Some(Header::Collection(held))) => {
+            let own = held.writers().filter(|(actor, _)| actor.node == author.fresh.node);
+            author.kept = own.max_by_key(|&(_, newest)| newest).map(|(actor, _)| actor);
+        }
+        (Mutation::ElementsRankedByTime, Some(held)) => {
+            // A write without elements raises the base to the present, and the real write inherits that base.
+            let floor = Stamp { written: author.time, dot: Dot::LAST };
+            let raise = Author { floor, complete: Hlc::ZERO, independent: false, ..author };
+            let empty =
+                Collection::revise(None::<&Header>, &Contents::new(contents.kind()), &raise);
+            if let Ok(JoinResult::Merged(raised)) = held.join(&Header::Collection(empty)) {
+                return Collection::revise(Some(&raised), contents, &author);
+            }
+        }
+        _ => {}
+    }
+    Collection::revise(held, contents, &author)
 }

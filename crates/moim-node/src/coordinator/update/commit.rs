@@ -158,6 +158,12 @@ impl Coordinator {
             let mut new = match edit.value {
                 NewValue::Deleted => NewVersion::deletion(),
                 NewValue::String(value) => NewVersion::value(value.bytes, value.expires_ms),
+                NewValue::Collection(contents)
+                    if contents.is_empty()
+                        && turn.options.mutation == Some(Mutation::EmptiedIsDeleted) =>
+                {
+                    NewVersion::deletion()
+                }
                 NewValue::Collection(contents) => {
                     let part =
                         step.part(&edit.key).expect("a collection is read before it is written");

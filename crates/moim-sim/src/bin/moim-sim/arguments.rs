@@ -31,8 +31,10 @@ Options:
   --nodes N,N,…     The cluster sizes that gossip measures [default: 3,30,100].
   --operations N    The number of client requests in a run [default: 2000].
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
-  --workload NAME   What clients do: usual, rivals (all change the same key at once) or steps
-                    (programs on several keys) [default: chosen by the seed].
+  --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
+                    (programs on several keys) or collections (hashes, sets, sorted sets and lists)
+                    [default: one of the first three, chosen by the seed; a sweep uses collections
+                    for every eighth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --mutation NAME   A deliberate bug to enable in the nodes.
@@ -152,6 +154,12 @@ impl Arguments {
         let Self { operations, profile, workload, ring_changes, recovery, mutation, trace, .. } =
             *self;
         Settings { seed, operations, profile, workload, ring_changes, recovery, mutation, trace }
+    }
+
+    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections.
+    pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
+        let collections = seed.is_multiple_of(8).then_some(Workload::Collections);
+        Settings { workload: self.workload.or(collections), ..self.settings(seed) }
     }
 }
 

@@ -106,7 +106,8 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     // Judged in the order of seeds, whichever ends first.
     let (mut waiting, mut next) = (BTreeMap::new(), arguments.from);
     let (mut on_disk, mut caught) = (None, false);
-    let settings = |seed| Settings { mutation: Some(mutation), ..arguments.settings(seed) };
+    let settings =
+        |seed| Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
     let range = arguments.from..arguments.from.saturating_add(seeds);
     each(arguments.jobs, settings, range, |report| {
         waiting.insert(report.settings.seed, report);

@@ -34,7 +34,7 @@ pub(crate) fn sweep(arguments: &Arguments) -> bool {
     let mut progress = Progress::new(seeds);
     each(
         arguments.jobs,
-        |seed| arguments.settings(seed),
+        |seed| arguments.settings_in_sweep(seed),
         sums.next..end,
         |report| {
             sums.add(&report);

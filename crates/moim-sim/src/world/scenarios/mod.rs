@@ -1,7 +1,10 @@
 //! Tests that drive the simulated world through a fixed sequence of faults instead of random ones.
 
 mod away;
+mod collections;
 mod named;
+
+use moim_node::options::Mutation;
 
 use super::World;
 use super::clock::Clock;
@@ -19,9 +22,15 @@ fn founded(seed: u64) -> World {
 
 /// The same with the nodes and levels of a profile.
 fn founded_as(seed: u64, profile: Profile) -> World {
+    founded_with(seed, profile, None)
+}
+
+/// The same with a rule of the nodes switched off.
+fn founded_with(seed: u64, profile: Profile, mutation: Option<Mutation>) -> World {
     let (profile, workload) = (Some(profile), Some(Workload::Usual));
     let ring_changes = Some(false);
-    let settings = Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) };
+    let settings =
+        Settings { profile, workload, ring_changes, mutation, ..Settings::of_seed(seed) };
     let mut world = World::new(&settings);
     for server in &mut world.servers {
         server.clock = Clock::new(0, 0);
