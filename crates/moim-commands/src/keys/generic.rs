@@ -46,7 +46,7 @@ impl Keys {
         match self.look(source)? {
             Held::Missing => return Ok(false),
             Held::Value(value) => {
-                self.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?
+                self.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?;
             }
             Held::Collection(contents) => {
                 let expiry = Expiry::of_deadline(contents.expires_ms());

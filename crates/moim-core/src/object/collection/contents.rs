@@ -188,7 +188,8 @@ impl Contents {
 
     /// Sets a field, and returns whether it is new. If the value results from an increment, `added` is its amount.
     pub fn put_field(&mut self, name: Bytes, value: Bytes, added: Option<Amount>) -> bool {
-        let ordinal = self.get(&name).map_or(self.ordinal.saturating_add(1), Element::ordinal);
+        let next = self.ordinal.saturating_add(1);
+        let ordinal = self.get(&name).map_or(next, Element::ordinal);
         self.ordinal = self.ordinal.max(ordinal);
         self.put(Body::Field { name, value, ordinal }, added).is_none()
     }

@@ -79,7 +79,10 @@ impl Collection {
             let kept = match order {
                 Ordering::Less => ours.next().filter(|element| !they_saw(element.id)),
                 Ordering::Greater => theirs.next().filter(|element| !we_saw(element.id)),
-                Ordering::Equal => ours.next().and(theirs.next()),
+                Ordering::Equal => {
+                    theirs.next();
+                    ours.next()
+                }
             };
             elements.extend(kept.cloned());
         }

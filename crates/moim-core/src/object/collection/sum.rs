@@ -170,7 +170,7 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     let mut body = winner.body.clone();
     match &mut body {
         Body::Field { value, .. } => {
-            *value = add_to_text(value, &gain).unwrap_or_else(|| value.clone())
+            *value = add_to_text(value, &gain).unwrap_or_else(|| value.clone());
         }
         Body::Scored { score, .. } if gain.float.0 != 0.0 => score.0 += gain.float.0,
         Body::Scored { .. } | Body::Member { .. } | Body::Item { .. } | Body::Deadline { .. } => {}
