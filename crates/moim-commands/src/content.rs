@@ -5,6 +5,9 @@ use bytes::Bytes;
 use crate::work::Work;
 use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply};
 
+/// Each element of a collection counts at least this many bytes against the pair limit, in addition to its own.
+const ELEMENT_BYTES_MIN: usize = 12;
+
 /// A value of any type. A collection has at least one element.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
@@ -82,6 +85,9 @@ impl Keys {
         expiry: Expiry,
     ) -> Result<(), Reply> {
         if !matches!(content, Content::String(_)) {
+            // A short payload can hold a million elements. They are rejected before time and memory go into their tree.
+            let bytes = key.len() + content.bytes() + ELEMENT_BYTES_MIN * content.elements();
+            self.check_pair(bytes as u64)?;
             Work::Change.charge(self, content.elements())?;
         }
         let contents = match content {

@@ -50,7 +50,7 @@ impl Keys {
         Ok(is_known)
     }
 
-    fn check_pair(&mut self, pair_bytes: u64) -> Result<(), Reply> {
+    pub(crate) fn check_pair(&mut self, pair_bytes: u64) -> Result<(), Reply> {
         let limit_bytes = self.rules.pair_bytes_max;
         if pair_bytes <= limit_bytes {
             return Ok(());

@@ -109,15 +109,15 @@ fn pop(keys: &mut Keys, arguments: Arguments<'_>, end: End, command: &str) -> An
 }
 
 /// Pops from the first list that exists. Returns its key and the items.
-fn take_from_first<'a>(
+fn take_from_first(
     keys: &mut Keys,
-    arguments: Arguments<'a>,
+    arguments: Arguments<'_>,
     pop: MultiPop<End>,
-) -> Result<Option<(&'a [u8], Vec<Reply>)>, Reply> {
+) -> Result<Option<(Reply, Vec<Reply>)>, Reply> {
     for key in pop.keys.map(|at| arguments.get(at)) {
         Work::Lookup.charge(keys, 1)?;
         if let Some(items) = take(keys, key, pop.end, pop.count)? {
-            return Ok(Some((key, items)));
+            return Ok(Some((Reply::copy(key), items)));
         }
     }
     Ok(None)
@@ -136,7 +136,7 @@ fn blocking_pop(keys: &mut Keys, arguments: Arguments<'_>, end: End) -> Answer {
     arguments.timeout_ms(timeout_at)?;
     let popped = take_from_first(keys, arguments, MultiPop { keys: 1..timeout_at, end, count: 1 })?;
     Ok(popped.map_or(Reply::NullArray, |(key, items)| {
-        Reply::Array(std::iter::once(Reply::copy(key)).chain(items).collect())
+        Reply::Array(std::iter::once(key).chain(items).collect())
     }))
 }
 
@@ -151,9 +151,8 @@ pub(super) fn blmpop(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn multi_pop(keys: &mut Keys, arguments: Arguments<'_>, pop: MultiPop<End>) -> Answer {
-    Ok(take_from_first(keys, arguments, pop)?.map_or(Reply::NullArray, |(key, items)| {
-        Reply::Array(vec![Reply::copy(key), Reply::Array(items)])
-    }))
+    Ok(take_from_first(keys, arguments, pop)?
+        .map_or(Reply::NullArray, |(key, items)| Reply::Array(vec![key, Reply::Array(items)])))
 }
 
 pub(super) fn lmove(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
