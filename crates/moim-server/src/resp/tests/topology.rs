@@ -66,7 +66,10 @@ fn no_command_with_keys_is_executed_for_a_redirected_slot() {
     on_loop(async {
         let (_fake, _ports, mut client) = after_a_change().await;
         assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
-        for command in crate::resp::command::all().filter(|command| command.keys.0 != 0) {
+        // A shard channel has the position of a key, but is none.
+        assert_eq!(client.ask(&["SPUBLISH a m"]).await, [":0"]);
+        let with_keys = crate::resp::command::all().filter(|command| command.keys.0 != 0);
+        for command in with_keys.filter(|command| !command.has(moim_commands::Flag::PUBSUB)) {
             let mut words: Vec<&str> = command.name.split('|').collect();
             words.resize(usize::from(command.arity.unsigned_abs()), "{a}x");
             assert_eq!(client.ask(&[&words.join(" ")]).await, [MOVED], "{}", command.name);
