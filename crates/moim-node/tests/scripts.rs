@@ -671,6 +671,7 @@ impl World {
             "slots" => return self.slots(node, words[2]),
             "hints" => return self.hints(node),
             "stored" => return self.stored(node, words[2]),
+            "base" => return self.base(node, words[2]),
             "compact" => self.compact(node),
             "recover" => return self.recover(node, &words[2..]),
             "removal" => return self.removal(node),

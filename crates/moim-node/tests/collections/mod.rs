@@ -13,13 +13,22 @@ impl World {
         self.machines[&node].disk.scan(Family::Data, b""..&[0xff; 2], limit).unwrap().entries
     }
 
-    /// `stored NODE KEY` describes the object on a node's disk.
-    pub(crate) fn stored(&self, node: u64, key: &str) -> String {
+    fn object(&self, node: u64, key: &str) -> Option<Object> {
         let is_it = |(persisted, _): &(Bytes, Bytes)| {
             keyspace::split_data_key(persisted).is_some_and(|(.., name)| name == key)
         };
-        match self.objects(node).into_iter().find(is_it).map(|(_, it)| Object::decode(it).unwrap())
-        {
+        self.objects(node).into_iter().find(is_it).map(|(_, it)| Object::decode(it).unwrap())
+    }
+
+    /// `base NODE KEY` says whether the object on a node's disk outranks a deletion from the start of the script.
+    pub(crate) fn base(&self, node: u64, key: &str) -> String {
+        let base_ms = self.object(node, key).unwrap().base().unwrap().written.millis();
+        format!("{} old deletions", if base_ms > crate::START_MS { "above" } else { "below" })
+    }
+
+    /// `stored NODE KEY` describes the object on a node's disk.
+    pub(crate) fn stored(&self, node: u64, key: &str) -> String {
+        match self.object(node, key) {
             None => "nothing".to_owned(),
             Some(Object::Collection(it)) if it.is_remnant() => "a remnant".to_owned(),
             Some(Object::Collection(it)) => {
