@@ -18,7 +18,6 @@ use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
 use crate::program::Program;
-use crate::stored::StoredObject;
 use crate::update::{Reply, Update, UpdateError};
 
 /// The time of a turn, supplied by the server or the simulator.
@@ -198,18 +197,6 @@ pub struct Found {
     /// Whether a replica that the result depended on had to read its disk, or was so slow that
     /// another replica was asked instead.
     pub from_disk: bool,
-}
-
-impl Found {
-    /// The result of a read that returned this object at `wall_ms`, from memory.
-    pub(crate) fn of(object: Option<&StoredObject>, wall_ms: u64) -> Self {
-        object.map_or_else(Self::default, |object| Self {
-            context: Some(object.header.context()),
-            versions: object.live(wall_ms),
-            collection: object.header.collection(wall_ms).cloned(),
-            from_disk: false,
-        })
-    }
 }
 
 /// A page of keys.

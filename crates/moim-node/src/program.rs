@@ -19,7 +19,7 @@ pub const BASE_KEYS_MAX: usize = 1_024;
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// The approximate memory that a decoded element takes in addition to its bytes.
-const DECODED_ELEMENT_BYTES: u64 = 160;
+pub(crate) const DECODED_ELEMENT_BYTES: u64 = 160;
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]

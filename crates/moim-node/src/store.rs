@@ -19,8 +19,8 @@ use moim_core::merkle::{Place, Slice, Trees};
 use moim_core::object::Header;
 use moim_storage::{Batch, Family, Write};
 
-use crate::api::{BatchId, Effect, ReadId};
-use crate::cache::{Cache, CacheEntry, CachePosition, CachedObject};
+use crate::api::{BatchId, Effect, Found, ReadId};
+use crate::cache::{Cache, CacheEntry, CachePosition, CachedObject, IndexedCollections};
 use crate::keyspace::{self, META_BATCH};
 use crate::options::Options;
 use crate::status::NodeStats;
@@ -29,6 +29,9 @@ use crate::target::PrefetchedKey;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
+
+/// Decoded collections take at most one part in this many of the cache.
+const INDEXED_SHARE: u64 = 4;
 
 /// The resolution of a key's last-read time, in milliseconds. At this resolution, 32 bits last for
 /// 13 years.
@@ -67,6 +70,8 @@ const PURGED_PER_TURN: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Store {
     cache: Cache,
+    /// The decoded forms of large collections. They count towards `bytes_max`.
+    pub(crate) indexed: IndexedCollections,
     bytes_max: u64,
     next_read: u64,
     written: u64,
@@ -96,6 +101,7 @@ impl Store {
     pub(crate) fn new(seed: u64, options: &Options, stored: BatchId) -> Self {
         Self {
             cache: Cache::new(seed, options.cached_value_large_bytes),
+            indexed: IndexedCollections::new(options.cache_bytes / INDEXED_SHARE),
             bytes_max: options.cache_bytes,
             next_read: 1,
             written: 0,
@@ -196,6 +202,18 @@ impl Store {
         self.peek_at(key).and_then(|entry| entry.object.header())
     }
 
+    /// The result of a read that returned this object at `wall_ms`.
+    pub(crate) fn found(&mut self, object: Option<&StoredObject>, wall_ms: u64) -> Found {
+        let Some(object) = object else { return Found::default() };
+        let collection = object.header.collection(wall_ms).map(|live| {
+            let indexed = self.indexed.get(live, object.encoded.len());
+            self.evict();
+            indexed
+        });
+        let (context, versions) = (Some(object.header.context()), object.live(wall_ms));
+        Found { context, versions, collection, from_disk: false }
+    }
+
     /// Records that a client has read `key`, which was just looked up.
     pub(crate) fn note_read(&mut self, key: &Bytes, uptime_ms: u64) {
         if let Some(at) = self.find_again(key) {
@@ -259,7 +277,7 @@ impl Store {
     /// has run.
     pub(crate) fn end_load(&mut self, key: &Bytes) {
         if let Some(at) = self.find_again(key) {
-            self.cache.admit(at, self.oldest_unsynced(), self.cache.bytes() > self.bytes_max);
+            self.cache.admit(at, self.oldest_unsynced(), self.bytes() > self.bytes_max);
         }
     }
 
@@ -422,7 +440,7 @@ impl Store {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.bytes()
+        self.cache.bytes() + self.indexed.bytes()
     }
 
     pub(crate) fn objects(&self) -> u64 {
@@ -438,7 +456,7 @@ impl Store {
         let durable = self.oldest_unsynced();
         for _ in 0..EVICTION_STEPS_MAX {
             let is_pinned = |key: &[u8]| self.pinned.contains_key(key);
-            if self.cache.bytes() <= self.bytes_max || !self.cache.step(durable, is_pinned) {
+            if self.bytes() <= self.bytes_max || !self.cache.step(durable, is_pinned) {
                 return;
             }
         }

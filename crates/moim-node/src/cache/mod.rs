@@ -13,6 +13,7 @@
 //! Entries never move. When the cache grows, only its index is copied.
 
 mod index;
+mod indexed;
 mod object;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use moim_storage::heap::{SHARED_BYTES, block_bytes};
 
 use self::index::Index;
 pub(crate) use self::index::Tag;
+pub(crate) use self::indexed::IndexedCollections;
 pub(crate) use self::object::CachedObject;
 use crate::api::BatchId;
 use std::hash::{BuildHasher as _, Hasher as _};

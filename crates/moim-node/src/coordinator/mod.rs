@@ -353,7 +353,7 @@ impl Coordinator {
                 }
             }
             origin => {
-                let found = Found { from_disk, ..Found::of(object, turn.now.wall_ms) };
+                let found = Found { from_disk, ..turn.store.found(object, turn.now.wall_ms) };
                 self.finish(origin, Outcome::Found(found), turn);
             }
         }

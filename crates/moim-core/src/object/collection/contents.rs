@@ -42,6 +42,12 @@ pub(super) struct Delta {
     pub(super) sets_deadline: bool,
 }
 
+impl Delta {
+    fn of(stored: Elements) -> Self {
+        Self { stored, touched: Elements::default(), adds_elements: false, sets_deadline: false }
+    }
+}
+
 impl Contents {
     /// Returns empty contents without a deadline.
     pub fn new(kind: Kind) -> Self {
@@ -65,13 +71,32 @@ impl Contents {
 
     /// Returns the contents of a collection whose elements are `stored`.
     pub(super) fn read(kind: Kind, visible: Elements, expires_ms: u64, stored: Elements) -> Self {
-        let delta = Delta {
-            stored,
-            touched: Elements::default(),
-            adds_elements: false,
-            sets_deadline: false,
+        Self { delta: Some(Delta::of(stored)), ..Self::of(kind, visible, expires_ms) }
+    }
+
+    /// Returns the elements of the collection that the contents were read from.
+    pub(super) fn stored(&self) -> Elements {
+        self.delta.as_ref().map(|delta| delta.stored.clone()).unwrap_or_default()
+    }
+
+    /// Returns the contents as they are read after they were written, and have resulted in the elements `stored`.
+    /// Returns `None` if the contents are new, or if some of those elements are hidden.
+    pub(super) fn once_stored(mut self, stored: Elements) -> Option<Self> {
+        let touched = self.delta.take()?.touched;
+        if stored.partition_point(|element| element.kind().is_some()) != self.len() {
+            return None;
+        }
+        // A written item has a final place, so all ranks are looked up before any item is replaced.
+        let rank_of = |element: &Arc<Element>| {
+            let (rank, found) = find(&self.elements, element.key());
+            found.map(|_| rank)
         };
-        Self { delta: Some(delta), ..Self::of(kind, visible, expires_ms) }
+        for rank in touched.iter().filter_map(rank_of).collect::<Vec<_>>() {
+            let written = stored.get(rank)?;
+            let pending = self.elements.replace(rank, Arc::clone(written));
+            self.record(Some(&pending), Some(written));
+        }
+        Some(Self { delta: Some(Delta::of(stored)), changes: 0, ..self })
     }
 
     /// Returns the same values as new contents, for another key. This takes O(n), unless the contents are new already.

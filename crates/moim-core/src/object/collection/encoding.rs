@@ -51,9 +51,9 @@ impl Collection {
         bytes.put_u64(self.expires_ms());
         bytes.put_u64(self.written().as_u64());
         match &self.0.storage {
-            Storage::Decoded(elements) => {
+            Storage::Decoded(_) | Storage::Indexed(_) => {
                 put_head(&mut bytes, head);
-                elements.iter().for_each(|element| put_element(&mut bytes, head, element));
+                self.elements().iter().for_each(|element| put_element(&mut bytes, head, element));
             }
             Storage::Encoded(elements) => {
                 put_head(&mut bytes, head);

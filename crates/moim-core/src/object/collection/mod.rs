@@ -19,6 +19,7 @@
 //! | `head`, `element`, `place`, `sum` | the parts of a collection |
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
+//! | `indexed` | keeping the contents between commands |
 //! | `revise` | turning changed contents into the next collection |
 //! | `encoding` | the binary format |
 
@@ -26,6 +27,7 @@ mod contents;
 mod element;
 mod encoding;
 mod head;
+mod indexed;
 mod join;
 mod place;
 mod revise;
@@ -77,6 +79,8 @@ enum Storage {
     Decoded(Elements),
     /// The same, validated but still encoded. A replica that only stores and forwards them never decodes them.
     Encoded(Bytes),
+    /// The same, within the contents that commands read.
+    Indexed(Box<Contents>),
     /// The elements were reclaimed.
     Remnant,
 }
@@ -183,8 +187,12 @@ impl Collection {
         Self(Arc::new(State { head, rank, digest, outline, storage: Storage::Remnant }))
     }
 
-    /// Returns the elements that readers see, even if they have expired. This takes O(n).
+    /// Returns the elements that readers see, even if they have expired. This takes O(n), unless the collection is
+    /// [indexed](Self::indexed).
     pub fn contents(&self) -> Contents {
+        if let Storage::Indexed(contents) = &self.0.storage {
+            return Contents::clone(contents);
+        }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
         let stored = self.elements();
         let of_kind: Vec<_> =
@@ -202,6 +210,7 @@ impl Collection {
         match &self.0.storage {
             Storage::Decoded(elements) => elements.clone(),
             Storage::Encoded(bytes) => encoding::decode_elements(&self.0.head, bytes.clone()),
+            Storage::Indexed(contents) => contents.stored(),
             Storage::Remnant => Elements::default(),
         }
     }

@@ -38,6 +38,9 @@ pub(super) fn revised(
         Some(mutation) => revised_wrongly(mutation, held, contents, author),
     };
     turn.epochs.note_write((key, node), &collection);
+    if let Some(Header::Collection(read)) = held {
+        turn.store.indexed.note_write(read, &collection, contents.clone());
+    }
     StoredObject::new(Object::Collection(collection))
 }
 

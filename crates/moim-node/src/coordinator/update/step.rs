@@ -11,7 +11,7 @@ use moim_core::object::Header;
 use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::AdmittedRequest;
-use crate::api::{Action, Failure, Found, Outcome, Request};
+use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
@@ -276,7 +276,7 @@ impl Step {
     }
 
     /// Records the end of one read or write.
-    pub(super) fn take_event(&mut self, at: usize, event: Event, turn: &Turn) {
+    pub(super) fn take_event(&mut self, at: usize, event: Event, turn: &mut Turn) {
         match event {
             Event::Wake => return,
             Event::Read(stored, complete) => {
@@ -293,10 +293,10 @@ impl Step {
         self.awaited -= 1;
     }
 
-    fn load(&mut self, at: usize, stored: Option<StoredObject>, turn: &Turn) {
+    fn load(&mut self, at: usize, stored: Option<StoredObject>, turn: &mut Turn) {
         let part = &mut self.parts[at];
         let key = part.target.shared_key();
-        let found = Found::of(stored.as_ref(), turn.now.wall_ms);
+        let found = turn.store.found(stored.as_ref(), turn.now.wall_ms);
         let held = found.held_within(&mut self.kept_bytes);
         if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
