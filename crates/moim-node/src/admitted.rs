@@ -18,6 +18,7 @@ use crate::target::Target;
 
 /// An admitted request: its key, owners, policy, levels and deadline.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct AdmittedRequest {
     pub(crate) target: Target,
     /// The version of the cluster record that the owners were taken from.

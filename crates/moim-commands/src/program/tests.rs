@@ -114,7 +114,7 @@ fn listings_show_the_writes_of_their_program() {
     let mut code = transaction(&["DEL a", "SET b 1", "KEYS *", "DBSIZE"]);
     code.listings = Some(Listings::default());
     let needs = |need| Err(Unfinished::Refused(Refusal::Needs(need)));
-    let query = crate::KeyQuery { pattern: "*".into(), only: None };
+    let query = KeyQuery { pattern: "*".into(), only: None };
     assert_eq!(run(&code, &mut keys), needs(Need::Listing(query.clone())));
     let patterns = vec![(query, ["a".into(), "c".into()].into())];
     code.listings = Some(Listings { count: None, patterns: patterns.clone() });

@@ -343,7 +343,7 @@ impl Coordinator {
     ) {
         match origin {
             Origin::Step(part) => {
-                self.updates.note(part, Event::Read(object.cloned(), part.complete))
+                self.updates.note(part, Event::Read(object.cloned(), part.complete));
             }
             Origin::DeleteOfRead(job) => self.delete_what_was_read(*job, object, turn),
             Origin::Readers(readers) => {

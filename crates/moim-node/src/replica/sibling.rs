@@ -103,7 +103,7 @@ impl Replica {
         };
         let survivors = survivors(&siblings, &seen, &new.content).map_err(Outcome::Failed)?;
         Self::check_clock(&siblings, &seen, turn).map_err(Outcome::Failed)?;
-        let (siblings, mut context) = self.with_version(&admitted, siblings, (new, seen), turn);
+        let (siblings, mut context) = Self::with_version(&admitted, siblings, (new, seen), turn);
         let Some(mut stored) = StoredObject::readable(&Object::Siblings(siblings)) else {
             return Err(Outcome::Failed(Failure::Conflict { siblings: survivors }));
         };
@@ -120,7 +120,6 @@ impl Replica {
     /// Adds a new version that replaces the versions its writer has seen. Returns the siblings and
     /// the new version's context.
     fn with_version(
-        &mut self,
         admitted: &AdmittedRequest,
         mut siblings: Siblings,
         (new, seen): (NewVersion, VersionVector),

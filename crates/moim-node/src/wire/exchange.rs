@@ -141,7 +141,9 @@ pub(super) fn put_answer(out: &mut Vec<u8>, answer: &Answer) {
         Answer::Spans(differ, filled, complete) => {
             put_list(out, 1, differ, |out, &at| out.put_u16(at));
             out.put_u8(u8::from(*filled));
-            complete.iter().for_each(|until| out.put_u64(until.as_u64()));
+            for until in complete {
+                out.put_u64(until.as_u64());
+            }
         }
         Answer::Slices(slices) => put_list(out, 2, slices, |out, own| {
             put_slice(out, own.namespace, own.slice);

@@ -182,7 +182,7 @@ impl Connection {
         };
         match (shape, &reply) {
             (Shape::Value | Shape::StringOrNull, Reply::Null | Reply::Bulk(_)) => {
-                self.count_read(reply != Reply::Null)
+                self.count_read(reply != Reply::Null);
             }
             (Shape::Value | Shape::StringOrNull, Reply::Encoded(value)) if !reply.is_error() => {
                 self.count_read(is_bulk(value));

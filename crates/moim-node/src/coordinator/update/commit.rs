@@ -128,10 +128,7 @@ impl Coordinator {
         let edits: Vec<Edit> =
             std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
         step.is_writing = true;
-        let adds = edits.iter().any(adds_data);
-        step.failed = step
-            .ahead_of_clock(&edits, turn)
-            .or_else(|| adds.then(|| Self::lack_of_room(&step.admitted, turn)).flatten());
+        step.failed = Self::rejection(step, &edits, turn);
         if step.failed.is_some() {
             return;
         }
@@ -142,7 +139,7 @@ impl Coordinator {
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
         // A collection is stored whole, so even a write that removes elements needs room.
-        let frees_room = !adds && turn.is_any_full() && edits.iter().any(is_collection);
+        let frees_room = turn.is_any_full() && only_shrinks_collections(&edits);
         step.awaited = edits.len();
         let is_alone = edits.len() == 1;
         let mut siblings = Vec::new();
@@ -182,14 +179,11 @@ impl Coordinator {
                     self.begin_sibling_write(job, new, held.map(Header::context), turn);
                 }
                 Conflict::Lww => {
-                    let (partition, complete) =
-                        (job.admitted.target.partition, step.complete(&edit.key));
+                    let complete = step.complete(&edit.key);
                     turn.clock.observe(complete);
-                    new.base =
-                        base_of(partition, held, complete, turn).filter(|_| !edit.independent);
-                    if !edit.changed && turn.feature_level() >= FeatureLevel::STEPS {
-                        new.unchanged_since = Some(held.map_or(Hlc::ZERO, Header::last_change));
-                    }
+                    let base = base_of(job.admitted.target.partition, held, complete, turn);
+                    new.base = base.filter(|_| !edit.independent);
+                    new.unchanged_since = unchanged_since(held, turn).filter(|_| !edit.changed);
                     let dot = self.next_lww_dot(turn);
                     step.written = runs_again.then(|| SingleWrite::new(edit.key, dot));
                     self.begin_lww(job, new, turn);
@@ -199,6 +193,13 @@ impl Coordinator {
         if !siblings.is_empty() {
             turn.tasks.push_back(Task::MakeSiblings(siblings));
         }
+    }
+
+    /// The failure for edits that cannot be written now.
+    fn rejection(step: &Step, edits: &[Edit], turn: &mut Turn) -> Option<Outcome> {
+        let adds = edits.iter().any(adds_data);
+        step.ahead_of_clock(edits, turn)
+            .or_else(|| adds.then(|| Self::lack_of_room(&step.admitted, turn)).flatten())
     }
 
     /// Writes the previous attempt's version again with a new timestamp. It is the current version,
@@ -246,6 +247,16 @@ pub(super) fn floor_of(partition: Partition, complete: Hlc, turn: &Turn) -> Opti
     let lost_ms = turn.record().and_then(|record| record.lost_since_ms(partition));
     let is_below = |lost_ms: u64| written.millis() <= lost_ms + turn.options.max_clock_skew_ms;
     (!lost_ms.is_some_and(is_below)).then_some(Stamp { written, dot: Dot::LAST })
+}
+
+/// The mark of a deletion that finds nothing: the time of the last write that changed the key.
+fn unchanged_since(held: Option<&Header>, turn: &Turn) -> Option<Hlc> {
+    (turn.feature_level() >= FeatureLevel::STEPS)
+        .then(|| held.map_or(Hlc::ZERO, Header::last_change))
+}
+
+fn only_shrinks_collections(edits: &[Edit]) -> bool {
+    edits.iter().any(is_collection) && !edits.iter().any(adds_data)
 }
 
 /// Whether an edit does more than delete a key or remove elements.
