@@ -175,7 +175,7 @@ pub(super) fn getkeysandflags(call: &Call<'_>) -> Decided {
             }
             // The last list describes all remaining keys, or the destination of a command that may store.
             [.., last] if number > 0 && command.more_keys.is_destination() => *last,
-            each => each.get(number).or(each.last()).copied().unwrap_or_default(),
+            each => each.get(number).or_else(|| each.last()).copied().unwrap_or_default(),
         };
         let uses = Reply::Set(uses.iter().map(|word| simple(word)).collect());
         Reply::Array(vec![Reply::copy(call.get(place + 2)), uses])
