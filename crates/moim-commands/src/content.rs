@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use crate::work::Work;
-use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply};
+use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply, Stream};
 
 /// Each element of a collection counts at least this many bytes against the pair limit, in addition to its own.
 const ELEMENT_BYTES_MIN: usize = 12;
 
-/// A value of any type. A collection has at least one element.
+/// A value of any type. A collection other than a stream has at least one element.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
     /// A string.
@@ -21,6 +21,8 @@ pub enum Content {
     SortedSet(Vec<(Bytes, f64)>),
     /// The fields of a hash, each with its value.
     Hash(Vec<(Bytes, Bytes)>),
+    /// A stream with its groups.
+    Stream(Stream),
 }
 
 impl Content {
@@ -30,6 +32,7 @@ impl Content {
         match contents.kind() {
             Kind::List => Self::List(elements.map(|item| item.value().clone()).collect()),
             Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
+            Kind::Stream => Self::Stream(Stream::of(contents.clone()).unwrap_or_default()),
             Kind::Hash => {
                 let hash = Hash::of(contents);
                 Self::Hash(hash.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
@@ -48,6 +51,7 @@ impl Content {
             Self::List(items) | Self::Set(items) => items.len(),
             Self::SortedSet(members) => members.len(),
             Self::Hash(fields) => fields.len(),
+            Self::Stream(stream) => stream.contents().len(),
         }
     }
 
@@ -58,6 +62,10 @@ impl Content {
             Self::List(items) | Self::Set(items) => items.iter().map(Bytes::len).sum(),
             Self::SortedSet(members) => {
                 members.iter().map(|(member, _)| member.len() + size_of::<f64>()).sum()
+            }
+            Self::Stream(stream) => {
+                let records = stream.contents().range(0..self.elements());
+                records.map(|record| record.name().len() + record.value().len()).sum()
             }
             Self::Hash(fields) => {
                 fields.iter().map(|(field, value)| field.len() + value.len()).sum()
@@ -95,6 +103,7 @@ impl Keys {
             Content::List(items) => {
                 filled(Kind::List, items, |list, item| list.insert_item(list.len(), item))
             }
+            Content::Stream(stream) => stream.into_contents(),
             Content::Set(members) => filled(Kind::Set, members, Contents::put_member),
             Content::Hash(fields) => {
                 filled(Kind::Hash, fields, |hash, (name, value)| hash.put_field(name, value, None))

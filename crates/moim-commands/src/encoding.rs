@@ -50,6 +50,7 @@ impl Thresholds {
         };
         match contents.kind() {
             Kind::List => "quicklist",
+            Kind::Stream => "stream",
             Kind::Hash if fits(self.hash_entries, self.hash_bytes) => "listpack",
             Kind::Set if is_intset() => "intset",
             Kind::Hash | Kind::Set => "hashtable",

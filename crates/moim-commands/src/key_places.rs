@@ -21,6 +21,8 @@ pub enum MoreKeys {
     Patterns,
     /// `SORT` has such patterns too, and a destination may follow `STORE`.
     SortStore,
+    /// The keys are the first half of the arguments after `STREAMS`, which is at this position or later.
+    Streams(u8),
 }
 
 impl MoreKeys {
@@ -37,6 +39,7 @@ impl MoreKeys {
             }
             Self::GeoStore(from) => destination(arguments, from.into(), &["STORE", "STOREDIST"]),
             Self::SortStore => destination(arguments, 2, &["STORE"]),
+            Self::Streams(_) => crate::streams::key_places(arguments),
         }
     }
 
@@ -122,6 +125,9 @@ mod tests {
             (one, MoreKeys::SortStore, "SORT a STORE b STORE c", &[1, 5]),
             (one, MoreKeys::SortStore, "SORT a STORE store ALPHA", &[1, 3]),
             (one, MoreKeys::SortStore, "SORT a BY store GET store ALPHA STORE", &[1]),
+            (none, MoreKeys::Streams(1), "XREAD COUNT 1 STREAMS a b 0 0", &[4, 5]),
+            (none, MoreKeys::Streams(1), "XREAD STREAMS a b 0", &[]),
+            (none, MoreKeys::Streams(4), "XREADGROUP GROUP streams c STREAMS a >", &[5]),
             (one, MoreKeys::GeoStore(5), "GEORADIUSBYMEMBER a store 1 m STOREDIST b", &[1, 6]),
         ] {
             let places = KeyPlaces::new(fixed, more, command(line).borrow());

@@ -10,7 +10,7 @@
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`publish`] | messages that scripts publish |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`sort`] | the commands, one module for each group |
+//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`] | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
@@ -47,6 +47,7 @@ mod scan;
 mod sets;
 pub mod sort;
 mod sorted_sets;
+pub mod streams;
 pub mod strings;
 mod sum;
 pub mod table;
@@ -68,5 +69,6 @@ pub use keys::{
     SortedSet, Value, View, WRITTEN_BYTES_MAX,
 };
 pub use keyspace::{KeyQuery, Listings, check_flush};
+pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply, split_array};

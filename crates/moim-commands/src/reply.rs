@@ -58,6 +58,8 @@ pub enum Reply {
     Map(Vec<(Self, Self)>),
     /// A list of pairs: one flat array in RESP2, and an array of two-element arrays in RESP3.
     Pairs(Vec<(Self, Self)>),
+    /// Names and values: an array of two-element arrays in RESP2, and a map in RESP3.
+    Sections(Vec<(Self, Self)>),
     /// Something the client did not ask for. RESP2 has no place for it but an array.
     Push(Vec<Self>),
     /// A whole number of any length, as digits.
@@ -134,7 +136,7 @@ impl Reply {
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                 items.iter().map(Self::weight).sum()
             }
-            Self::Map(pairs) | Self::Pairs(pairs) => {
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Sections(pairs) => {
                 pairs.iter().map(|(name, value)| name.weight() + value.weight()).sum()
             }
             Self::Integer(_)
@@ -182,8 +184,11 @@ impl Reply {
             Self::Array(items) => put_items(out, protocol, b'*', items),
             Self::Set(items) => put_items(out, protocol, if new { b'~' } else { b'*' }, items),
             Self::Push(items) => put_items(out, protocol, if new { b'>' } else { b'*' }, items),
-            Self::Pairs(pairs) if new => put_nested_pairs(out, pairs),
-            Self::Map(pairs) | Self::Pairs(pairs) => put_pairs(out, protocol, pairs),
+            Self::Pairs(pairs) if new => put_nested_pairs(out, protocol, pairs),
+            Self::Sections(pairs) if !new => put_nested_pairs(out, protocol, pairs),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Sections(pairs) => {
+                put_pairs(out, protocol, pairs);
+            }
             Self::BigNumber(digits) if new => put_line(out, b'(', digits.as_bytes()),
             Self::BigNumber(digits) => put_bulk(out, b'$', digits.as_bytes()),
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
@@ -272,12 +277,12 @@ fn put_pairs(out: &mut Vec<u8>, protocol: Protocol, pairs: &[(Reply, Reply)]) {
     }
 }
 
-fn put_nested_pairs(out: &mut Vec<u8>, pairs: &[(Reply, Reply)]) {
+fn put_nested_pairs(out: &mut Vec<u8>, protocol: Protocol, pairs: &[(Reply, Reply)]) {
     put_header(out, b'*', length(pairs.len()));
     for (first, second) in pairs {
         put_header(out, b'*', 2);
-        first.encode(Protocol::Resp3, out);
-        second.encode(Protocol::Resp3, out);
+        first.encode(protocol, out);
+        second.encode(protocol, out);
     }
 }
 

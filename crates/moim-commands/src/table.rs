@@ -31,6 +31,7 @@ const GROUPS: &[&[Command<Function>]] = &[
     geo::COMMANDS,
     sort::COMMANDS,
     crate::publish::COMMANDS,
+    crate::streams::COMMANDS,
 ];
 
 /// The group of a command in `COMMAND DOCS`.
@@ -46,6 +47,7 @@ pub enum Group {
     Set,
     SortedSet,
     Geo,
+    Stream,
     Connection,
     Server,
     Transactions,
@@ -68,6 +70,7 @@ impl Group {
             Self::Set => "set",
             Self::SortedSet => "sorted-set",
             Self::Geo => "geo",
+            Self::Stream => "stream",
             Self::Connection => "connection",
             Self::Server => "server",
             Self::Transactions => "transactions",
@@ -161,6 +164,7 @@ impl<F> Command<F> {
         add("hyperloglog", self.group == Group::HyperLogLog);
         add("geo", self.group == Group::Geo);
         add("pubsub", self.has(Flag::PUBSUB));
+        add("stream", within(Group::Stream));
         add("admin", self.has(Flag::ADMIN.and(Flag::ON_ADMIN)));
         add("fast", self.has(Flag::FAST));
         add("slow", !self.has(Flag::FAST));

@@ -44,7 +44,7 @@ pub(crate) fn check(steps: &[(&str, &str)]) {
     }
 }
 
-fn show(reply: &Reply) -> String {
+pub(crate) fn show(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Error(text) | Reply::Bulk(text) => {
             String::from_utf8_lossy(text).into_owned()
@@ -54,7 +54,7 @@ fn show(reply: &Reply) -> String {
         Reply::Array(items) | Reply::Set(items) => {
             format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(", "))
         }
-        Reply::Pairs(pairs) | Reply::Map(pairs) => {
+        Reply::Pairs(pairs) | Reply::Map(pairs) | Reply::Sections(pairs) => {
             let pair =
                 |(first, second): &(Reply, Reply)| format!("{}={}", show(first), show(second));
             format!("[{}]", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))

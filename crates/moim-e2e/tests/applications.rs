@@ -64,6 +64,25 @@ fn dramatiq_runs_tasks_retries_and_pipelines() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn rq_runs_jobs_dependencies_and_retries() -> Result<()> {
+    run_python(&["rq"], &["with_rq"], ONE_SLOT)
+}
+
+#[test]
+#[ignore = "long"]
+fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
+    let modules = needs::node_modules(&["bullmq", "ioredis"])?;
+    run_with_each_server_killed(|cluster| {
+        let url = |server| format!("redis://{}/{ONE_SLOT}", cluster.addresses(server).redis);
+        let mut command = cluster.command("node");
+        command.env("NODE_PATH", &modules).arg(needs::client_file("applications/with_bullmq.js"));
+        command.args(cluster.running().into_iter().map(url));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
 fn django_channels_sends_to_channels_and_groups() -> Result<()> {
     run_python(&["channels-redis"], &["with_channels", "core"], ONE_SLOT)?;
     run_python(&["channels-redis"], &["with_channels", "pubsub"], DEFAULT)

@@ -52,20 +52,23 @@ pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
             list(host, lua, items.into_iter())
         }
-        Reply::Map(pairs) if resp3 => {
+        Reply::Map(pairs) | Reply::Sections(pairs) if resp3 => {
             let map = lua.create_table()?;
             for (name, value) in pairs {
                 map.raw_set(to_lua(host, lua, name)?, to_lua(host, lua, value)?)?;
             }
             field(lua, "map", Value::Table(map))
         }
-        Reply::Pairs(pairs) if resp3 => {
-            list(host, lua, pairs.into_iter().map(|pair| Reply::Array(<[_; 2]>::from(pair).into())))
-        }
+        Reply::Pairs(pairs) if resp3 => nested(host, lua, pairs),
+        Reply::Sections(pairs) => nested(host, lua, pairs),
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             list(host, lua, pairs.into_iter().flat_map(|(name, value)| [name, value]))
         }
     }
+}
+
+fn nested(host: &Host, lua: &Lua, pairs: Vec<(Reply, Reply)>) -> mlua::Result<Value> {
+    list(host, lua, pairs.into_iter().map(|pair| Reply::Array(<[_; 2]>::from(pair).into())))
 }
 
 fn list(host: &Host, lua: &Lua, items: impl Iterator<Item = Reply>) -> mlua::Result<Value> {

@@ -1,15 +1,15 @@
-//! The document for a hash, list, set or sorted set.
+//! The document for a hash, list, set, sorted set or stream.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A hash, list, set or sorted set with all its elements. Its type says which one of `fields`,
-/// `items`, `members` and `scored_members` is present.
+/// A hash, list, set, sorted set or stream with all its elements. Its type says which one of
+/// `fields`, `items`, `members`, `scored_members` and `entries` is present.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Collection {
-    /// The type, as `TYPE` names it: `hash`, `list`, `set` or `zset`.
+    /// The type, as `TYPE` names it: `hash`, `list`, `set`, `zset` or `stream`.
     #[serde(rename = "type")]
     pub kind: String,
     /// Whether all names, values, items and members are in base64. They are if any of them is not
@@ -29,6 +29,19 @@ pub struct Collection {
     /// The members of a sorted set, from the lowest score to the highest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scored_members: Vec<ScoredMember>,
+    /// The entries of a stream, from the oldest to the newest. A stream may have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entries: Option<Vec<StreamEntry>>,
+}
+
+/// One entry of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StreamEntry {
+    /// Its id, such as `1700000000000-0`.
+    pub id: String,
+    /// Its fields in their order, each as a name and a value. A name may occur twice.
+    pub fields: Vec<[String; 2]>,
 }
 
 /// One member of a sorted set.

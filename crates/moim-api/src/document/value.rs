@@ -133,7 +133,7 @@ pub struct OperationResult {
     /// The versions of a string that a get found: one with status 200, several with 300.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub siblings: Vec<Sibling>,
-    /// The hash, list, set or sorted set that a get found. There are no siblings then.
+    /// The hash, list, set, sorted set or stream that a get found. There are no siblings then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collection: Option<Collection>,
     /// Why it failed.

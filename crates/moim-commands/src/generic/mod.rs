@@ -148,7 +148,7 @@ fn bad_dump(error: DumpError) -> Reply {
         DumpError::Checksum => Reply::error("ERR DUMP payload version or checksum are wrong"),
         DumpError::Content => Reply::error("ERR Bad data format"),
         DumpError::Type => Reply::error(
-            "ERR Bad data format: only strings, hashes, lists, sets and sorted sets can be restored",
+            "ERR Bad data format: only strings, hashes, lists, sets, sorted sets and streams can be restored",
         ),
         DumpError::FieldExpiry => Reply::error(
             "ERR Bad data format: a field of the hash has an expiry, which Moim does not support. Remove it with \

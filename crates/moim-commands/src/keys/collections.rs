@@ -159,7 +159,7 @@ impl Keys {
             }
             Collections::Siblings => {
                 "ERR a namespace with conflict = \"siblings\" stores only strings; nothing was changed. Use a namespace \
-                 with conflict = \"lww\" for hashes, lists, sets and sorted sets"
+                 with conflict = \"lww\" for hashes, lists, sets, sorted sets and streams"
             }
         };
         Err(self.refuse_with(text))

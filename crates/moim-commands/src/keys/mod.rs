@@ -11,7 +11,7 @@
 //! | `types` | stored states, rules, edits and refusals |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
-//! | `hash`, `set`, `sorted_set`, `list` | the view of each type of collection |
+//! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
 mod access;
 mod collections;
@@ -20,6 +20,7 @@ mod hash;
 mod list;
 mod set;
 mod sorted_set;
+mod stream;
 mod strings;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Valu
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_core::object::stream::IdLane;
 use moim_core::ring::Slot;
 
 use crate::keyspace::Listings;
@@ -74,6 +76,7 @@ pub struct Keys {
     /// Bytes of the keys and values that finished runs have written.
     written_bytes: u64,
     has_edits: bool,
+    id_lane: IdLane,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
 }
@@ -97,6 +100,7 @@ struct Run {
     rewritten_bytes: u64,
     work_ns: u64,
     script_ns: u64,
+    wants_wake_up: bool,
 }
 
 /// Methods for the caller that loads the keys and stores the edits.

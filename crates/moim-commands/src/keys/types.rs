@@ -112,12 +112,13 @@ pub enum KeyType {
 
 impl KeyType {
     /// All types. Their order is part of the peer protocol.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::String,
         Self::Collection(Kind::Hash),
         Self::Collection(Kind::Set),
         Self::Collection(Kind::SortedSet),
         Self::Collection(Kind::List),
+        Self::Collection(Kind::Stream),
     ];
 
     /// The type with this name, in any case.
@@ -133,6 +134,7 @@ impl KeyType {
             Self::Collection(Kind::Set) => "set",
             Self::Collection(Kind::SortedSet) => "zset",
             Self::Collection(Kind::List) => "list",
+            Self::Collection(Kind::Stream) => "stream",
         }
     }
 }

@@ -3,17 +3,20 @@
 //!
 //! A payload consists of a type byte, the value, the version of the format and a checksum of all that. Moim writes only
 //! the plain, uncompressed types, which every Redis since version 5 reads. It reads every type that Redis 6.2 to 8 and
-//! Valkey write for strings, lists, sets, sorted sets and hashes.
+//! Valkey write for strings, lists, sets, sorted sets and hashes. A stream is written as Redis 7.0 writes it, and read
+//! in the formats of Redis 5 to 8.2.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `reader` | the value of each type; lengths and strings |
 //! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
+//! | `stream` | the value of a stream |
 //! | `lzf` | the compression of strings |
 
 mod lzf;
 mod packed;
 mod reader;
+mod stream;
 
 use bytes::{BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
@@ -23,6 +26,9 @@ use reader::Reader;
 
 /// The format of Redis 5 to 6.2. Each Redis reads the versions up to its own.
 const VERSION: u16 = 9;
+
+/// The format of Redis 7.0, which is the first to have the counters of a stream.
+const STREAM_VERSION: u16 = 10;
 
 /// The newest version that is read. It leaves room for later releases of Redis and of Valkey, which continues at 80.
 const VERSION_MAX: u16 = 255;
@@ -40,10 +46,13 @@ mod kind {
     pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
     pub(super) const HASH_ZIPLIST: u8 = 13;
     pub(super) const LIST_OF_ZIPLISTS: u8 = 14;
+    pub(super) const STREAM: u8 = 15;
     pub(super) const HASH_LISTPACK: u8 = 16;
     pub(super) const SORTED_SET_LISTPACK: u8 = 17;
     pub(super) const LIST_OF_LISTPACKS: u8 = 18;
+    pub(super) const STREAM_WITH_COUNTERS: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
+    pub(super) const STREAM_WITH_ACTIVITY: u8 = 21;
     pub(super) const VALKEY_HASH_WITH_EXPIRY: u8 = 22;
     pub(super) const HASH_WITH_EXPIRY: u8 = 24;
     pub(super) const HASH_LISTPACK_WITH_EXPIRY: u8 = 25;
@@ -56,7 +65,7 @@ static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 pub enum DumpError {
     /// It was cut or changed on its way, or no server has its version.
     Checksum,
-    /// It has a type that Moim does not store, such as a stream.
+    /// It has a type that Moim does not store, such as that of a module.
     Type,
     /// It is a hash in which a field has an expiry of its own.
     FieldExpiry,
@@ -76,9 +85,11 @@ pub fn encode(content: &Content) -> Bytes {
         Content::Set(_) => kind::SET,
         Content::SortedSet(_) => kind::SORTED_SET,
         Content::Hash(_) => kind::HASH,
+        Content::Stream(_) => kind::STREAM_WITH_COUNTERS,
     });
     match content {
         Content::String(string) => put_string(&mut out, string),
+        Content::Stream(stream) => stream::put(&mut out, stream),
         Content::List(items) | Content::Set(items) => {
             put_length(&mut out, items.len());
             for item in items {
@@ -100,7 +111,7 @@ pub fn encode(content: &Content) -> Bytes {
             }
         }
     }
-    out.put_u16_le(VERSION);
+    out.put_u16_le(if let Content::Stream(_) = content { STREAM_VERSION } else { VERSION });
     out.put_u64_le(CHECKSUM.checksum(&out));
     out.into()
 }
@@ -111,6 +122,10 @@ fn put_string(out: &mut Vec<u8>, string: &[u8]) {
 }
 
 fn put_length(out: &mut Vec<u8>, length: usize) {
+    put_number(out, length as u64);
+}
+
+fn put_number(out: &mut Vec<u8>, length: u64) {
     match (u8::try_from(length), u16::try_from(length), u32::try_from(length)) {
         (Ok(length @ ..0x40), ..) => out.put_u8(length),
         (_, Ok(length @ ..0x4000), _) => out.put_u16(length | 0x4000),
@@ -120,7 +135,7 @@ fn put_length(out: &mut Vec<u8>, length: usize) {
         }
         _ => {
             out.put_u8(0x81);
-            out.put_u64(length as u64);
+            out.put_u64(length);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Redis's compact encodings of small collections. Each is one string that holds a sequence of entries.
 //!
-//! Each function checks the whole structure and passes the entries to `emit`, which fails once there are too many.
+//! Each function that reads one checks the whole structure and passes the entries to `emit`, which fails once there are too many.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::{DumpError, take, take_array, take_integer, text_of};
 
@@ -15,7 +15,7 @@ pub(super) type Unpack = fn(&Bytes, Emit<'_>) -> Result<(), DumpError>;
 /// The last byte of a ziplist or a listpack.
 const END: u8 = 0xff;
 
-fn require(condition: bool) -> Result<(), DumpError> {
+pub(super) fn require(condition: bool) -> Result<(), DumpError> {
     if condition { Ok(()) } else { Err(DumpError::Content) }
 }
 
@@ -120,4 +120,59 @@ fn skip_entry_size(input: &mut &[u8], size: usize) -> Result<(), DumpError> {
         }
     }
     Err(DumpError::Content)
+}
+
+/// Builds a listpack.
+#[derive(Default)]
+pub(super) struct Listpack {
+    entries: Vec<u8>,
+    count: usize,
+}
+
+impl Listpack {
+    /// The number of entries.
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn push_count(&mut self, count: usize) {
+        self.push_integer(i64::try_from(count).expect("a count of things in memory fits"));
+    }
+
+    pub(super) fn push_integer(&mut self, integer: i64) {
+        match (u8::try_from(integer), i16::try_from(integer)) {
+            (Ok(small @ ..0x80), _) => self.push(&[small], &[]),
+            (_, Ok(short)) => self.push(&[0xf1], &short.to_le_bytes()),
+            _ => self.push(&[0xf4], &integer.to_le_bytes()),
+        }
+    }
+
+    pub(super) fn push_string(&mut self, string: &[u8]) {
+        let [a, b, c, d, ..] = (string.len() as u64).to_le_bytes();
+        match string.len() {
+            ..0x40 => self.push(&[0x80 | a], string),
+            0x40..0x1000 => self.push(&[0xe0 | b, a], string),
+            _ => self.push(&[0xf0, a, b, c, d], string),
+        }
+    }
+
+    fn push(&mut self, header: &[u8], data: &[u8]) {
+        self.entries.put_slice(header);
+        self.entries.put_slice(data);
+        // Redis derives the width of the size from the size, with these bounds.
+        let size = header.len() + data.len();
+        let width =
+            1 + [0x80, 0x3fff, 0x1f_ffff, 0xfff_ffff].iter().filter(|&&it| size >= it).count();
+        for group in (0..width).rev() {
+            let [bits, ..] = (size >> (7 * group) & 0x7f).to_le_bytes();
+            self.entries.put_u8(if group + 1 == width { bits } else { bits | 0x80 });
+        }
+        self.count += 1;
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        let size = u32::try_from(self.entries.len() + 7).expect("a value has less than 4 GiB");
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        [&size.to_le_bytes()[..], &count.to_le_bytes(), &self.entries, &[END]].concat()
+    }
 }

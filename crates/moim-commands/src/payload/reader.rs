@@ -44,7 +44,7 @@ impl Reader {
         let [kind] = take_array(&mut body)?;
         let content = self.value(&mut body, kind, version >= FIRST_VALKEY_VERSION)?;
         let is_valid = match &content {
-            Content::String(_) | Content::List(_) => true,
+            Content::String(_) | Content::List(_) | Content::Stream(_) => true,
             Content::Set(members) => are_distinct(members.iter()),
             Content::Hash(fields) => are_distinct(fields.iter().map(|(field, _)| field)),
             Content::SortedSet(members) => {
@@ -107,6 +107,9 @@ impl Reader {
                     without_expiry((field.clone(), value.clone()), expiry == "0")
                 })?)
             }
+            kind::STREAM | kind::STREAM_WITH_COUNTERS | kind::STREAM_WITH_ACTIVITY => {
+                Content::Stream(self.stream(input, kind)?)
+            }
             _ => return Err(DumpError::Type),
         })
     }
@@ -142,7 +145,11 @@ impl Reader {
     }
 
     /// Reads a string and returns the entries that are packed in it.
-    fn packed(&mut self, input: &mut &[u8], unpack: Unpack) -> Result<Vec<Bytes>, DumpError> {
+    pub(super) fn packed(
+        &mut self,
+        input: &mut &[u8],
+        unpack: Unpack,
+    ) -> Result<Vec<Bytes>, DumpError> {
         let (string, mut entries) = (self.string(input)?, Vec::new());
         unpack(&string, &mut |entry| {
             entries.push(entry);
@@ -161,7 +168,7 @@ impl Reader {
     }
 
     /// A string is a length and its bytes, an integer, or compressed.
-    fn string(&mut self, input: &mut &[u8]) -> Result<Bytes, DumpError> {
+    pub(super) fn string(&mut self, input: &mut &[u8]) -> Result<Bytes, DumpError> {
         let Some(&first @ 0xc0..) = input.first() else {
             let length = length(input)?;
             self.count_bytes(length)?;
@@ -179,13 +186,13 @@ impl Reader {
         }
     }
 
-    fn count_bytes(&mut self, bytes: usize) -> Result<(), DumpError> {
+    pub(super) fn count_bytes(&mut self, bytes: usize) -> Result<(), DumpError> {
         let total = self.bytes.checked_add(bytes).filter(|total| *total <= self.bytes_max);
         self.bytes = total.ok_or(DumpError::TooLong)?;
         Ok(())
     }
 
-    fn count_entry(&mut self) -> Result<(), DumpError> {
+    pub(super) fn count_entry(&mut self) -> Result<(), DumpError> {
         self.entries += 1;
         if self.entries > self.bytes_max / BYTES_PER_ENTRY {
             return Err(DumpError::TooLong);
@@ -194,9 +201,13 @@ impl Reader {
     }
 }
 
-fn length(input: &mut &[u8]) -> Result<usize, DumpError> {
+pub(super) fn length(input: &mut &[u8]) -> Result<usize, DumpError> {
+    usize::try_from(number(input)?).or(Err(DumpError::TooLong))
+}
+
+pub(super) fn number(input: &mut &[u8]) -> Result<u64, DumpError> {
     let [first] = take_array(input)?;
-    let length = match first {
+    Ok(match first {
         ..0x40 => u64::from(first),
         0x40..0x80 => {
             let [second] = take_array(input)?;
@@ -205,8 +216,7 @@ fn length(input: &mut &[u8]) -> Result<usize, DumpError> {
         0x80 => u32::from_be_bytes(take_array(input)?).into(),
         0x81 => u64::from_be_bytes(take_array(input)?),
         _ => return Err(DumpError::Content),
-    };
-    usize::try_from(length).or(Err(DumpError::TooLong))
+    })
 }
 
 /// Reads a score as a length byte and text. The three highest lengths stand for the values that have no digits.

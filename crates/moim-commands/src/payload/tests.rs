@@ -163,7 +163,7 @@ fn the_footer_and_the_type_are_checked() {
     assert_eq!(read(b""), Err(DumpError::Checksum));
     assert_eq!(read(&payload(b"\0\x01a", 12)), Ok(Content::String(word("a"))));
     assert_eq!(read(&payload(b"\0\x01a", u16::MAX)), Err(DumpError::Checksum));
-    assert_eq!(read(&payload(b"\x15\x01a", 11)), Err(DumpError::Type));
+    assert_eq!(read(&payload(b"\x07\x01a", 11)), Err(DumpError::Type));
 }
 
 #[test]

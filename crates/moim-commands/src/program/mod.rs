@@ -123,6 +123,7 @@ impl Code {
     /// published messages, the caller must [`crate::publish::detach`] them from it.
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> Bytes {
         keys.supply(self.listings.clone(), self.seed);
+        keys.set_wants_wake_up(self.wants_wake_up);
         let mut out = Vec::new();
         if self.is_transaction {
             Reply::put_array_header(&mut out, self.commands.len());

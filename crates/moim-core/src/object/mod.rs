@@ -32,7 +32,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
-pub use collection::{Amount, Author, Collection, Contents, Element, Kind};
+pub use collection::{Amount, Author, Collection, Contents, Element, Kind, stream};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};

@@ -25,6 +25,7 @@ mod scripts;
 mod sets;
 mod sort;
 mod sorted_sets;
+mod streams;
 mod strings;
 mod template;
 mod transactions;
@@ -48,6 +49,7 @@ const FAMILIES: &[Family] = &[
     sorted_sets::FAMILY,
     geo::FAMILY,
     sort::FAMILY,
+    streams::FAMILY,
     collections::FAMILY,
     dump::FAMILY,
     large::FAMILY,

@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::elements::{self, scan_entries, scan_page, sorted};
-use super::{Command, intended};
+use super::{Command, intended, streams};
 use crate::generate;
 use crate::resp::{self, Reply};
 
@@ -30,6 +30,8 @@ pub(crate) enum Check {
     Random,
     /// A cursor with a page. The client follows the cursor and compares the sets of all items.
     Scan,
+    /// A description of a stream or of pending entries. Times and the sizes of Redis's radix tree are left out.
+    Stream,
     /// The value is random or describes the server. The type must be equal, and errors exact.
     Type,
 }
@@ -139,6 +141,9 @@ impl Comparison {
                 }
                 (expected, found) => expected.is_some() && found.is_some(),
             },
+            Check::Stream => {
+                streams::comparable(command, reference) == streams::comparable(command, subject)
+            }
             Check::Type => true,
         }
     }

@@ -198,6 +198,21 @@ const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
+        name: "XREAD words its error for a missing id as Redis 7.2 does",
+        section: ("data-types.md", "Streams"),
+        rule: Rule::OtherReply(|_, reference, subject| {
+            let has = |reply: &Reply, text| reply.as_error().is_some_and(|it| it.contains(text));
+            has(reference, "ERR Unbalanced XREAD list") && has(subject, "ERR Unbalanced 'xread")
+        }),
+    },
+    Intended {
+        name: "XSETID rejects an id below a deleted one, as Redis 7.2 does",
+        section: ("data-types.md", "Streams"),
+        rule: Rule::Rejection(|command, error| {
+            command.is("XSETID") && error.ends_with("smaller than current max_deleted_entry_id")
+        }),
+    },
+    Intended {
         name: "the error for an oversized value names max_pair_bytes",
         section: ("redis-compatibility.md", "Redis's own tests"),
         rule: Rule::OtherReply(|_, reference, subject| {

@@ -6,6 +6,7 @@ mod elements;
 mod execute;
 mod intended;
 mod shrink;
+mod streams;
 
 pub(crate) use self::case::{Case, Command, Step};
 pub(crate) use self::compare::Check;

@@ -1,19 +1,23 @@
-//! Converts a hash, list, set or sorted set to its JSON document.
+//! Converts a hash, list, set, sorted set or stream to its JSON document.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use moim_commands::{Contents, KeyType, Kind, decimal};
+use moim_commands::{Contents, KeyType, Kind, Stream, decimal};
 
-use super::document::{Collection, ScoredMember};
+use super::document::{Collection, ScoredMember, StreamEntry};
 
 /// The document of a collection. Every element keeps its exact bytes.
 pub(super) fn document(contents: &Contents) -> Collection {
     let elements = || contents.range(0..contents.len());
     let is_text = |bytes: &Bytes| std::str::from_utf8(bytes).is_ok();
-    let base64 = !elements().all(|element| is_text(element.name()) && is_text(element.value()));
+    let stream = Stream::of(contents.clone());
+    let base64 = !match &stream {
+        Some(stream) => stream.iter().all(|entry| entry.words().all(|word| is_text(&word))),
+        None => elements().all(|element| is_text(element.name()) && is_text(element.value())),
+    };
     let text = |bytes: &Bytes| {
         if base64 { STANDARD.encode(bytes) } else { String::from_utf8_lossy(bytes).into_owned() }
     };
@@ -25,6 +29,7 @@ pub(super) fn document(contents: &Contents) -> Collection {
         items: Vec::new(),
         members: Vec::new(),
         scored_members: Vec::new(),
+        entries: None,
     };
     match contents.kind() {
         Kind::Hash => {
@@ -32,6 +37,14 @@ pub(super) fn document(contents: &Contents) -> Collection {
         }
         Kind::List => document.items = elements().map(|item| text(item.value())).collect(),
         Kind::Set => document.members = elements().map(|member| text(member.name())).collect(),
+        Kind::Stream => {
+            let entries = stream.iter().flat_map(Stream::iter).map(|entry| {
+                let mut words = entry.words().map(|word| text(&word));
+                let fields = std::iter::from_fn(|| Some([words.next()?, words.next()?])).collect();
+                StreamEntry { id: entry.id().to_string(), fields }
+            });
+            document.entries = Some(entries.collect());
+        }
         Kind::SortedSet => {
             let members = contents.range_by_score(0..contents.len()).map(|member| ScoredMember {
                 member: text(member.name()),

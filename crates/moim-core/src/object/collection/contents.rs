@@ -20,7 +20,8 @@ pub(super) type Elements = Tree<Arc<Element>>;
 pub struct Contents {
     kind: Kind,
     pub(super) elements: Elements,
-    /// The members of a sorted set by score. The index is built at its first use, and clones share it.
+    /// The members of a sorted set by score, or the pending entries of a stream by consumer. The index is built at its
+    /// first use, and clones share it.
     by_score: Arc<OnceLock<Elements>>,
     bytes: u64,
     /// The highest ordinal of a field.
@@ -193,7 +194,8 @@ impl Contents {
 
     fn score_index(&self) -> &Elements {
         self.by_score.get_or_init(|| {
-            let mut members: Vec<_> = self.elements.iter().cloned().collect();
+            let mut members: Vec<_> =
+                self.elements.iter().filter(|it| it.is_indexed()).cloned().collect();
             members.sort_unstable_by(|a, b| a.score_order(b));
             members.into()
         })
@@ -245,6 +247,19 @@ impl Contents {
         place.is_some_and(|place| self.put(Body::Item { place, value }, None).is_some())
     }
 
+    /// Adds or replaces a record of a stream.
+    pub(super) fn put_record(&mut self, name: Bytes, value: Bytes) {
+        self.put(Body::Record { name, value }, None);
+    }
+
+    /// Lets the changes so far count as part of what was read. They need no write, but the next write includes them.
+    pub(super) fn count_as_unchanged(&mut self) {
+        self.changes = 0;
+        if let Some(delta) = &mut self.delta {
+            delta.adds_elements = false;
+        }
+    }
+
     /// Removes the field or member with this name, and returns it.
     pub fn remove(&mut self, name: &[u8]) -> Option<Arc<Element>> {
         let rank = self.rank_from(name);
@@ -286,7 +301,7 @@ impl Contents {
                 delta.touched.insert(rank, Arc::clone(element));
             }
         }
-        if self.kind == Kind::SortedSet
+        if old.or(new).is_some_and(|element| element.is_indexed())
             && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()
         {
             if let Some(old) = old {

@@ -1,5 +1,5 @@
-//! An element of a collection: a field, a member, an item or the deadline. Elements are immutable. A write that changes
-//! one removes it and adds another.
+//! An element of a collection: a field, a member, an item, a record of a stream or the deadline. Elements are
+//! immutable. A write that changes one removes it and adds another.
 
 use std::cmp::Ordering;
 
@@ -24,6 +24,8 @@ pub enum Kind {
     SortedSet,
     /// Items in order.
     List,
+    /// Entries and consumer groups.
+    Stream,
 }
 
 /// Identifies one write to a collection. All elements that the write adds have this id.
@@ -83,6 +85,11 @@ pub(super) enum Body {
         place: Place,
         value: Bytes,
     },
+    /// A part of a stream. The module `stream` defines its name and value.
+    Record {
+        name: Bytes,
+        value: Bytes,
+    },
     /// The deadline of the whole key in Unix milliseconds, or 0 for none.
     Deadline {
         expires_ms: u64,
@@ -96,6 +103,7 @@ pub(super) enum Key<'element> {
     Member(&'element [u8]),
     Scored(&'element [u8]),
     Item(&'element Place),
+    Record(&'element [u8]),
     Deadline,
 }
 
@@ -118,7 +126,10 @@ impl Element {
     /// Returns the name of a field or member. An item has an empty name.
     pub fn name(&self) -> &Bytes {
         match &self.body {
-            Body::Field { name, .. } | Body::Member { name } | Body::Scored { name, .. } => name,
+            Body::Field { name, .. }
+            | Body::Member { name }
+            | Body::Scored { name, .. }
+            | Body::Record { name, .. } => name,
             Body::Item { .. } | Body::Deadline { .. } => &NO_BYTES,
         }
     }
@@ -126,7 +137,9 @@ impl Element {
     /// Returns the value of a field or item. A member has an empty value.
     pub fn value(&self) -> &Bytes {
         match &self.body {
-            Body::Field { value, .. } | Body::Item { value, .. } => value,
+            Body::Field { value, .. } | Body::Item { value, .. } | Body::Record { value, .. } => {
+                value
+            }
             Body::Member { .. } | Body::Scored { .. } | Body::Deadline { .. } => &NO_BYTES,
         }
     }
@@ -151,6 +164,7 @@ impl Element {
             Body::Member { name } => Key::Member(name),
             Body::Scored { name, .. } => Key::Scored(name),
             Body::Item { place, .. } => Key::Item(place),
+            Body::Record { name, .. } => Key::Record(name),
             Body::Deadline { .. } => Key::Deadline,
         }
     }
@@ -162,6 +176,7 @@ impl Element {
             Body::Member { .. } => Some(Kind::Set),
             Body::Scored { .. } => Some(Kind::SortedSet),
             Body::Item { .. } => Some(Kind::List),
+            Body::Record { .. } => Some(Kind::Stream),
             Body::Deadline { .. } => None,
         }
     }
@@ -171,8 +186,20 @@ impl Element {
         self.key().cmp(&other.key()).then_with(|| self.id.cmp(&other.id))
     }
 
-    /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal.
+    /// Whether the element is also kept in [`Self::score_order`].
+    pub(super) fn is_indexed(&self) -> bool {
+        match self.body {
+            Body::Record { .. } => super::stream::is_pending(self),
+            _ => self.kind() == Some(Kind::SortedSet),
+        }
+    }
+
+    /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal. The pending entries of a stream are ordered
+    /// by their consumers instead.
     pub(super) fn score_order(&self, other: &Self) -> Ordering {
+        if let Body::Record { .. } = self.body {
+            return super::stream::owner_order(self, other);
+        }
         let by_score = self.score().partial_cmp(&other.score()).expect("a score is never NaN");
         by_score.then_with(|| self.name().cmp(other.name()))
     }
@@ -182,7 +209,10 @@ impl Element {
         let extra = match &self.body {
             Body::Scored { .. } => 8,
             Body::Item { place, .. } => 12 * place.rest.len(),
-            Body::Field { .. } | Body::Member { .. } | Body::Deadline { .. } => 0,
+            Body::Field { .. }
+            | Body::Member { .. }
+            | Body::Record { .. }
+            | Body::Deadline { .. } => 0,
         };
         let sum = if self.sum.is_some() { Sum::TYPICAL_BYTES } else { 0 };
         OVERHEAD_BYTES + sum + (self.name().len() + self.value().len() + extra) as u64

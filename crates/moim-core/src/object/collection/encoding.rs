@@ -28,6 +28,7 @@ const TAG_MEMBER: u8 = 2;
 const TAG_SCORED: u8 = 3;
 const TAG_ITEM: u8 = 4;
 const TAG_DEADLINE: u8 = 5;
+const TAG_RECORD: u8 = 6;
 const TAG_HAS_SUM: u8 = 1 << 5;
 
 pub(super) fn digest(head: &Head) -> u128 {
@@ -199,6 +200,7 @@ fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Member { .. } => TAG_MEMBER,
         Body::Scored { .. } => TAG_SCORED,
         Body::Item { .. } => TAG_ITEM,
+        Body::Record { .. } => TAG_RECORD,
         Body::Deadline { .. } => TAG_DEADLINE,
     };
     bytes.put_u8(if element.sum.is_some() { tag | TAG_HAS_SUM } else { tag });
@@ -219,6 +221,10 @@ fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         }
         Body::Item { place, value } => {
             put_place(bytes, place, element.id);
+            bytes.put_length_prefixed(value);
+        }
+        Body::Record { name, value } => {
+            bytes.put_length_prefixed(name);
             bytes.put_length_prefixed(value);
         }
         Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
@@ -249,6 +255,11 @@ fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Element), DecodeE
             Body::Scored { name, score: Float(score) }
         }
         (TAG_ITEM, false) => Body::Item { place: place(reader, id)?, value: reader.slice("item")? },
+        (TAG_RECORD, false) => {
+            let (name, value) = (reader.slice("record name")?, reader.slice("record value")?);
+            check(super::stream::is_valid(&name, &value), "record of a stream")?;
+            Body::Record { name, value }
+        }
         (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
         _ => return Err(DecodeError::Invalid("element tag")),
     };

@@ -1,4 +1,4 @@
-//! Collections: hashes, sets, sorted sets and lists that merge by element.
+//! Collections: hashes, sets, sorted sets, lists and streams that merge by element.
 //!
 //! A collection is a set of immutable *elements* and a *head*. The head records which writes the collection has seen.
 //! A join keeps an element unless the other side has seen it and no longer holds it, as in an observed-remove set
@@ -20,6 +20,7 @@
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `indexed` | keeping the contents between commands |
+//! | `stream` | the records of a stream, and their merge rules |
 //! | `revise` | turning changed contents into the next collection |
 //! | `encoding` | the binary format |
 
@@ -31,6 +32,7 @@ mod indexed;
 mod join;
 mod place;
 mod revise;
+pub mod stream;
 mod sum;
 mod tree;
 
@@ -58,7 +60,7 @@ use super::{Content, Stamp, Version};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc};
 
-/// A replica's state for a key that holds a hash, set, sorted set or list. A clone takes constant time.
+/// A replica's state for a key that holds a hash, set, sorted set, list or stream. A clone takes constant time.
 #[derive(Clone, Debug)]
 pub struct Collection(Arc<State>);
 
@@ -197,6 +199,9 @@ impl Collection {
         let stored = self.elements();
         let of_kind: Vec<_> =
             stored.iter().filter(|element| element.kind() == Some(kind)).cloned().collect();
+        if kind == Kind::Stream {
+            return stream::read(&of_kind, self.expires_ms(), stored);
+        }
         let is_same_key = |a: &Arc<Element>, b: &Arc<Element>| a.key() == b.key();
         let visible = if of_kind.windows(2).any(|pair| is_same_key(&pair[0], &pair[1])) {
             of_kind.chunk_by(is_same_key).map(sum::resolve).collect()

@@ -173,7 +173,11 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
             *value = add_to_text(value, &gain).unwrap_or_else(|| value.clone());
         }
         Body::Scored { score, .. } if gain.float.0 != 0.0 => score.0 += gain.float.0,
-        Body::Scored { .. } | Body::Member { .. } | Body::Item { .. } | Body::Deadline { .. } => {}
+        Body::Scored { .. }
+        | Body::Member { .. }
+        | Body::Item { .. }
+        | Body::Record { .. }
+        | Body::Deadline { .. } => {}
     }
     Arc::new(Element { id: winner.id, body, sum: Some(sum) })
 }

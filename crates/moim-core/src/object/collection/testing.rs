@@ -243,7 +243,7 @@ impl Cluster {
             Kind::Hash => format!("{}={}", text(element.name()), text(element.value())),
             Kind::Set => text(element.name()),
             Kind::SortedSet => format!("{}={}", text(element.name()), element.score()),
-            Kind::List => text(element.value()),
+            Kind::List | Kind::Stream => text(element.value()),
         });
         shown.collect::<Vec<_>>().join(" ")
     }

@@ -7,6 +7,7 @@ use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
 use moim_commands::{Keys, Refusal, Reply, Rules};
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
+use moim_core::object::stream::IdLane;
 
 use super::commit::SingleWrite;
 use super::{Budget, Event, QueueId, StepPart, watch};
@@ -190,13 +191,18 @@ impl Step {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
+        let id_lane = if turn.placement.is_first_of(admitted.target.partition) {
+            IdLane::FIRST_OWNER
+        } else {
+            IdLane::of_substitute(turn.own())
+        };
         Self {
             queue,
             admitted,
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
-            keys: Keys::new(rules),
+            keys: Keys::new(rules).with_id_lane(id_lane),
             parts: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,

@@ -1,4 +1,4 @@
-//! Hashes, lists, sets and sorted sets as JSON.
+//! Hashes, lists, sets, sorted sets and streams as JSON.
 
 use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
@@ -19,7 +19,7 @@ async fn run(server: &Server, line: &[u8]) {
         Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None };
     let outcome = server.handle.request(request).await;
     assert!(
-        matches!(&outcome, Outcome::Ran(Some(reply)) if reply.starts_with(b":")),
+        matches!(&outcome, Outcome::Ran(Some(reply)) if !reply.starts_with(b"-")),
         "{outcome:?}"
     );
 }
@@ -28,12 +28,15 @@ async fn run(server: &Server, line: &[u8]) {
 fn each_type_is_returned_with_its_exact_elements() {
     with_server(|server| async move {
         let scored = json!([{ "member": "b", "score": "-inf" }, { "member": "a", "score": "1.5" }]);
+        let entries = json!([{ "id": "255-1", "fields": [["f", "a"], ["f", "b"]] }]);
         for (line, kind, base64, name, elements) in [
             (&b"HSET k f \"v\0 g "[..], "hash", false, "fields", json!({ "f": "\"v\0", "g": "" })),
             (b"HSET k f \xff", "hash", true, "fields", json!({ "Zg==": "/w==" })),
             (b"RPUSH k b a b", "list", false, "items", json!(["b", "a", "b"])),
             (b"SADD k \xfe a", "set", true, "members", json!(["YQ==", "/g=="])),
             (b"ZADD k 1.5 a -inf b", "zset", false, "scored_members", scored),
+            (b"XADD k 255-1 f a f b", "stream", false, "entries", entries),
+            (b"XADD k MAXLEN 0 1 f a", "stream", false, "entries", json!([])),
         ] {
             run(&server, line).await;
             let expected =

@@ -1,4 +1,5 @@
-//! Lets clients wait for keys. This module knows no command: `command::blocking` makes the attempts.
+//! Lets clients wait for keys. This module knows no command: `command::blocking` and `command::stream_read` make
+//! the attempts.
 //!
 //! A command registers a [`Wait`] before its first attempt, and sends its attempts as programs that want a wake-up. The
 //! key's owner sends one when the key receives something, and `queues` then decides which waiters try again.
@@ -118,16 +119,16 @@ async fn keep_probing(server: Weak<RedisServer>) {
     }
 }
 
-/// Asks a key's owner for a wake-up, and wakes the key's waiters at once if it has a value.
+/// Asks a key's owner for a wake-up, and wakes the key's waiters at once if it has a value or must have one.
 pub(crate) fn probe(server: &Rc<RedisServer>, waited: &WaitedKey) {
-    let WaitedKey { hash, namespace, key } = waited.clone();
+    let WaitedKey { hash, namespace, key, must_exist } = waited.clone();
     let code = Code::single(OwnedArguments::of(&[b"exists", &*key]));
     let action = Action::Run(Box::new(Program::of(Code { wants_wake_up: true, ..code }, [])));
     let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
     let asker = Rc::downgrade(server);
     let answer = move |outcome| {
         let is_due = match outcome {
-            Outcome::Ran(Some(reply)) => reply != ":0\r\n",
+            Outcome::Ran(Some(reply)) => must_exist || reply != ":0\r\n",
             // The clients' own attempts then return this error.
             Outcome::Failed(Failure::NoSuchNamespace) => true,
             _ => false,

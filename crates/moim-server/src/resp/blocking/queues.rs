@@ -24,6 +24,8 @@ pub(crate) struct WaitedKey {
     pub(super) hash: WaitedKeyHash,
     pub(super) namespace: NamespaceId,
     pub(crate) key: Bytes,
+    /// Whether the wait ends if the key is missing, as that of `XREADGROUP` does.
+    pub(crate) must_exist: bool,
 }
 
 impl WaitedKey {
@@ -32,6 +34,7 @@ impl WaitedKey {
             hash: WaitedKeyHash::of(namespace, key),
             namespace,
             key: Bytes::copy_from_slice(key),
+            must_exist: false,
         }
     }
 }
@@ -104,7 +107,8 @@ impl Queues {
 
     /// Handles a wake-up.
     pub(super) fn wake(&mut self, hash: WaitedKeyHash) {
-        let first = WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new() };
+        let first =
+            WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), must_exist: false };
         let keys = self.queues.range(first..).map(|(key, _)| key);
         for key in keys.take_while(|key| key.hash == hash).cloned().collect::<Vec<_>>() {
             self.advance(&key, |sweep| sweep.is_woken = true);

@@ -48,12 +48,7 @@ pub(super) fn pop(call: &Call<'_>) -> Decided {
     if lacks_end(call) {
         return Err(syntax_error());
     }
-    if count > KEYS_MAX {
-        return Err(Reply::error(format!(
-            "TOOLARGE a blocking command may name {KEYS_MAX} keys, and this one names {count}; wait for the others on \
-             another connection"
-        )));
-    }
+    check_key_count(count)?;
     let template = connection.request(&[], Action::Get);
     let keys = || (first..first + count).map(|at| call.get(at));
     let lane = |key| connection.lane_of(template.namespace, key);
@@ -73,6 +68,16 @@ pub(super) fn pop(call: &Call<'_>) -> Decided {
     Ok(Step::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
 }
 
+pub(super) fn check_key_count(count: usize) -> Result<(), Reply> {
+    if count <= KEYS_MAX {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "TOOLARGE a blocking command may name {KEYS_MAX} keys, and this one names {count}; wait for the others on \
+         another connection"
+    )))
+}
+
 fn is_move(row: &Command) -> bool {
     matches!(row.name, "blmove" | "brpoplpush")
 }
@@ -90,9 +95,7 @@ impl Pop {
             let finding = match self.attempt_on(source).await {
                 None => Finding::Empty,
                 // Nothing was popped, and the next probe brings another turn.
-                Some(reply) if has_code(&reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN"]) => {
-                    Finding::Empty
-                }
+                Some(reply) if is_transient(&reply) => Finding::Empty,
                 // As in Redis, the client goes on waiting if its key gets a value of another type.
                 Some(reply)
                     if has_code(&reply, &["WRONGTYPE"]) && !self.has_wrong_target().await =>
@@ -163,7 +166,12 @@ fn found(reply: Reply) -> Option<Reply> {
     (!is_null).then_some(reply)
 }
 
-fn has_code(reply: &Reply, codes: &[&str]) -> bool {
+/// Whether the reply is an error that has changed nothing and may not occur again.
+pub(super) fn is_transient(reply: &Reply) -> bool {
+    has_code(reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN"])
+}
+
+pub(super) fn has_code(reply: &Reply, codes: &[&str]) -> bool {
     reply
         .error_text()
         .is_some_and(|text| codes.iter().any(|code| text.starts_with(code.as_bytes())))

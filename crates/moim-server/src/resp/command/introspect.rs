@@ -97,6 +97,11 @@ fn key_specifications(command: &Command) -> Vec<Reply> {
             let spec = [("keyword", Reply::word(keyword)), ("startfrom", Reply::count(from))];
             (search("keyword", Reply::map(spec)), range(0))
         })),
+        MoreKeys::Streams(from) => {
+            let begin = [("keyword", Reply::word("STREAMS")), ("startfrom", Reply::count(from))];
+            let half = [("lastkey", number(-1)), ("keystep", number(1)), ("limit", number(2))];
+            vec![(search("keyword", Reply::map(begin)), search("range", Reply::map(half)))]
+        }
         MoreKeys::Patterns => vec![(unknown(), unknown())],
         MoreKeys::SortStore => vec![(unknown(), unknown()); 2],
     };

@@ -31,6 +31,7 @@ mod reference;
 mod refused;
 mod script;
 mod server;
+mod stream_read;
 mod table;
 mod transaction;
 mod walk;

@@ -14,7 +14,6 @@ use super::{Call, Decided};
 const QUOTED_MAX: usize = 128;
 
 const DURABLE: &str = "a write is as durable as node.durability says before it is acknowledged";
-const STREAMS: &str = "Moim has no streams; use a separate message broker";
 const REPLICATION: &str =
     "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
 const WATCHING: &str =
@@ -34,26 +33,6 @@ const TRACKING: &str =
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
     (&["waitaof"], DURABLE),
-    (
-        &[
-            "xadd",
-            "xread",
-            "xreadgroup",
-            "xrange",
-            "xrevrange",
-            "xlen",
-            "xdel",
-            "xtrim",
-            "xgroup",
-            "xack",
-            "xclaim",
-            "xautoclaim",
-            "xpending",
-            "xinfo",
-            "xsetid",
-        ],
-        STREAMS,
-    ),
     (
         &[
             "psync",

@@ -11,7 +11,8 @@ use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, blocking, client, cluster, config, conversation, data, info,
-    introspect, memory, moim, moves, object, pubsub, refused, script, server, transaction, walk,
+    introspect, memory, moim, moves, object, pubsub, refused, script, server, stream_read,
+    transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -37,6 +38,7 @@ fn handler_of(name: &str, flags: Flag) -> Handler {
         "ping" => conversation::ping,
         "echo" => conversation::echo,
         "time" => server::time,
+        "xread" | "xreadgroup" => stream_read::read,
         _ if flags.has(Flag::BLOCKING) => blocking::pop,
         _ => data::run,
     }
@@ -68,6 +70,12 @@ const OWN: &[Command] = commands! {
     "memory|doctor" 2 [] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "4.0.0" memory::doctor, "Reports whether this node is within its memory budget.";
     "memory|purge" 2 [] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "4.0.0" server::ok, "Does nothing: the allocator returns unused memory automatically.";
     "memory|help" 2 [LOADING STALE] (0 0 0) Server "4.0.0" introspect::help, "Lists the subcommands.";
+
+    // Streams.
+    "xgroup" -2 [CONTAINER] (0 0 0) Stream "5.0.0" refused::subcommand, "Subcommands that manage consumer groups.";
+    "xgroup|help" 2 [LOADING STALE] (0 0 0) Stream "5.0.0" introspect::help, "Lists the subcommands.";
+    "xinfo" -2 [CONTAINER] (0 0 0) Stream "5.0.0" refused::subcommand, "Subcommands that describe streams.";
+    "xinfo|help" 2 [LOADING STALE] (0 0 0) Stream "5.0.0" introspect::help, "Lists the subcommands.";
 
     // Connection.
     "select" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" conversation::select, "Selects a namespace by its number or name.";

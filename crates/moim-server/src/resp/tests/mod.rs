@@ -13,5 +13,6 @@ mod pipelines;
 mod pubsub;
 mod races;
 mod scripts;
+mod streams;
 mod time;
 mod topology;

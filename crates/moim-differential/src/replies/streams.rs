@@ -1,0 +1,56 @@
+//! Removes the parts of `XINFO` and `XPENDING` that depend on the clock or on how Redis stores a stream.
+
+use super::Command;
+use crate::resp::Reply;
+
+/// Fields whose values are left out. Redis 7.0 does not have the last two at all.
+const UNCOMPARED: &[&str] =
+    &["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time", "inactive", "active-time"];
+
+/// Returns the reply without those parts.
+pub(super) fn comparable(command: &Command, reply: &Reply) -> Reply {
+    match reply {
+        _ if command.is("XPENDING") && command.arguments.len() == 3 => reply.clone(),
+        _ if command.is("XPENDING") => without_times(reply),
+        Reply::Aggregate(marker, rows) if !command.is("XINFO STREAM") => {
+            Reply::Aggregate(*marker, rows.iter().map(description).collect())
+        }
+        _ => description(reply),
+    }
+}
+
+/// Cleans the names and values that describe a stream, a group or a consumer.
+fn description(reply: &Reply) -> Reply {
+    let Reply::Aggregate(marker, items) = reply else { return reply.clone() };
+    let mut kept = Vec::new();
+    for pair in items.chunks(2) {
+        let name = str::from_utf8(pair[0].as_blob().unwrap_or_default()).unwrap_or_default();
+        match (name, pair) {
+            _ if UNCOMPARED.contains(&name) => {}
+            ("pending", [name, rows]) => kept.extend([name.clone(), without_times(rows)]),
+            ("groups" | "consumers", [name, Reply::Aggregate(marker, rows)]) => {
+                kept.extend([
+                    name.clone(),
+                    Reply::Aggregate(*marker, rows.iter().map(description).collect()),
+                ]);
+            }
+            _ => kept.extend_from_slice(pair),
+        }
+    }
+    Reply::Aggregate(*marker, kept)
+}
+
+/// Cleans a list of pending entries. The time is the last item but one of each.
+fn without_times(reply: &Reply) -> Reply {
+    let mut reply = reply.clone();
+    if let Reply::Aggregate(_, rows) = &mut reply {
+        for row in rows {
+            if let Reply::Aggregate(_, items) = row
+                && let [.., Reply::Line(b':', time), _] = &mut items[..]
+            {
+                time.clear();
+            }
+        }
+    }
+    reply
+}
