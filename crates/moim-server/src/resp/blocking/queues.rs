@@ -71,7 +71,7 @@ struct Sweep {
 /// The waiters of all keys.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    queues: BTreeMap<WaitedKey, Queue>,
+    by_key: BTreeMap<WaitedKey, Queue>,
     /// The keys for which each waiter has a turn.
     turns: BTreeMap<WaiterId, BTreeSet<WaitedKey>>,
     /// The waiters that have been given a turn and have not been told yet.
@@ -83,23 +83,23 @@ pub(super) struct Queues {
 impl Queues {
     /// The number of keys that have waiters.
     pub(super) fn len(&self) -> usize {
-        self.queues.len()
+        self.by_key.len()
     }
 
     pub(super) fn join(&mut self, id: WaiterId, keys: &[WaitedKey], now: Instant) {
         for key in keys {
             let new = || Queue { waiters: BTreeSet::new(), sweep: None, checked: now };
-            self.queues.entry(key.clone()).or_insert_with(new).waiters.insert(id);
+            self.by_key.entry(key.clone()).or_insert_with(new).waiters.insert(id);
         }
     }
 
     /// Removes a waiter. Its turns pass to younger waiters.
     pub(super) fn leave(&mut self, id: WaiterId, keys: &[WaitedKey]) {
         for key in keys {
-            let Some(queue) = self.queues.get_mut(key) else { continue };
+            let Some(queue) = self.by_key.get_mut(key) else { continue };
             queue.waiters.remove(&id);
             if queue.waiters.is_empty() {
-                self.queues.remove(key);
+                self.by_key.remove(key);
             }
             self.end_turn(id, key, Finding::MaybeMore);
         }
@@ -109,7 +109,7 @@ impl Queues {
     pub(super) fn wake(&mut self, hash: WaitedKeyHash) {
         let first =
             WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), must_exist: false };
-        let keys = self.queues.range(first..).map(|(key, _)| key);
+        let keys = self.by_key.range(first..).map(|(key, _)| key);
         for key in keys.take_while(|key| key.hash == hash).cloned().collect::<Vec<_>>() {
             self.advance(&key, |sweep| sweep.is_woken = true);
         }
@@ -137,7 +137,7 @@ impl Queues {
 
     /// Changes the sweep of a key, and gives the next waiters their turns if all earlier turns have ended.
     fn advance(&mut self, key: &WaitedKey, change: impl FnOnce(&mut Sweep)) {
-        let Some(queue) = self.queues.get_mut(key) else { return };
+        let Some(queue) = self.by_key.get_mut(key) else { return };
         let sweep = queue.sweep.get_or_insert_default();
         change(sweep);
         if sweep.trying > 0 {
@@ -174,7 +174,7 @@ impl Queues {
         let from = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut unchecked = Vec::new();
         for (number, (key, queue)) in
-            (1..=count).zip(self.queues.range_mut((from, Bound::Unbounded)))
+            (1..=count).zip(self.by_key.range_mut((from, Bound::Unbounded)))
         {
             if queue.sweep.is_none() && now.saturating_duration_since(queue.checked) >= interval {
                 queue.checked = now;
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(queues.take_called(), [1]);
         queues.leave(2, &keys);
         queues.leave(1, &keys);
-        assert!(queues.queues.is_empty() && queues.turns.is_empty());
+        assert!(queues.by_key.is_empty() && queues.turns.is_empty());
     }
 
     #[test]
