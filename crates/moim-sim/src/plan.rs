@@ -163,6 +163,7 @@ impl Settings {
 
 /// What was drawn.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each flag is drawn by itself")]
 pub struct Plan {
     /// The kind of run.
     pub profile: Profile,

@@ -316,7 +316,7 @@ mod tests {
                 story(&[(0, Add(1), Some(&[])), (2, Pop, Some(&[1])), (2, Pop, Some(second))]);
             story
                 .judge(|operations, _, findings| {
-                    check_linearizable(operations, Layout::List, findings)
+                    check_linearizable(operations, Layout::List, findings);
                 })
                 .0
         };
