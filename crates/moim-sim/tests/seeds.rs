@@ -283,6 +283,8 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
         "a ring change dropped the only copy of a failed step, of which one key had been read",
     ),
     (301_938, "clocks were expected to shrink in a partition whose only copy may still return"),
+    (302_980, "the same"),
+    (303_171, "two of three disks were lost before the disaster"),
 ];
 
 #[test]

@@ -31,6 +31,8 @@ const CALM: Duration = Duration::from_secs(3);
 const AWAY: Duration = Duration::from_secs(10);
 /// go-redis reloads its slot table every minute. A wait of that length would hide a missing redirect.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long the clients may take to start. A Java client needs a minute on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_mins(5);
 /// The node that joins. It stays to the end.
 const NEW_NODE: u16 = 4;
 /// Faults and kinds of errors that are printed for each client.
@@ -93,26 +95,26 @@ fn work(
 }
 
 fn change_nodes(cluster: &Cluster, outages: &mut Vec<Outage>) -> Result<()> {
-    (1..=3).try_for_each(|node| await_traffic(cluster, node))?;
+    (1..=3).try_for_each(|node| await_traffic(cluster, node, START_TIMEOUT))?;
     cluster.join(&[NEW_NODE])?;
-    await_traffic(cluster, NEW_NODE)?;
+    await_traffic(cluster, NEW_NODE, DISCOVERY_TIMEOUT)?;
 
     outages.push(Outage::of(cluster, 2, Ending::Graceful, || cluster.stop(2))?);
     cluster.restart(&[2])?;
-    await_traffic(cluster, 2)?;
+    await_traffic(cluster, 2, DISCOVERY_TIMEOUT)?;
 
     outages.push(Outage::of(cluster, 1, Ending::Killed, || cluster.kill(&[1]))?);
     cluster.restart(&[1])?;
-    await_traffic(cluster, 1)?;
+    await_traffic(cluster, 1, DISCOVERY_TIMEOUT)?;
 
     outages.push(Outage::of(cluster, 3, Ending::Graceful, || cluster.leave(3))?);
     Ok(())
 }
 
 /// Waits until a node has executed a pipeline of every client: its last command is `INCR`.
-fn await_traffic(cluster: &Cluster, node: u16) -> Result<()> {
+fn await_traffic(cluster: &Cluster, node: u16, timeout: Duration) -> Result<()> {
     let mut missing: BTreeSet<&str> = LIBRARIES.iter().map(|library| library.name).collect();
-    let found = wait_until_within(DISCOVERY_TIMEOUT, &format!("node {node} has traffic"), || {
+    let found = wait_until_within(timeout, &format!("node {node} has traffic"), || {
         let list = cluster.call(node, &["CLIENT", "LIST"])?;
         let list = String::from_utf8_lossy(list.bytes().unwrap_or_default());
         for line in list.lines().filter(|line| line.contains(" cmd=incr ")) {
