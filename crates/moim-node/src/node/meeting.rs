@@ -211,9 +211,9 @@ impl Node {
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
         let batch = self.turn.store.write(Write::Put { family: Family::Meta, key, value });
         // This node had no record, but the running cluster lists it as an owner. It has lost its
-        // disk.
-        let was_member =
-            record.is_in_force(self.turn.own()) && self.turn.peers.has_member_of(record.cluster);
+        // disk. Only the first record can come from a founding that is still in progress.
+        let is_running = record.version > 1 || self.turn.peers.has_member_of(record.cluster);
+        let was_member = record.is_in_force(self.turn.own()) && is_running;
         (self.kept_record, self.kept_level) = (record.version, record.level);
         self.turn.placement.set_record(record);
         self.turn.founding = None;

@@ -80,6 +80,11 @@ impl Node {
     /// Sends the adopted record to a peer. A joiner with other settings gets the cluster's first.
     pub(super) fn send_record(&mut self, peer: NodeId) {
         let Some(record) = self.record().cloned() else { return };
+        // A refilling node may have had no record when it greeted the peer. A founder that has lost
+        // its disk too would then assume that the cluster is new, and serve without a refill.
+        if record.version == 1 && record.is_in_force(peer) && self.turn.copies.refill.is_some() {
+            return;
+        }
         let theirs = self.peer_settings.joiners.remove(&peer);
         if theirs.is_some_and(|theirs| theirs != (Some(self.agreed_hash()), self.full_hash())) {
             self.send_settings(peer);
