@@ -47,7 +47,8 @@ fn run_python(packages: &[&str], arguments: &[&str], database: u8) -> Result<()>
 #[test]
 #[ignore = "long"]
 fn celery_runs_tasks_chains_chords_and_remote_control() -> Result<()> {
-    run_python(&["celery", "redis"], &["with_celery"], ONE_SLOT)
+    // Celery imports `packaging` only for its Redis transport.
+    run_python(&["celery", "redis", "packaging"], &["with_celery"], ONE_SLOT)
 }
 
 #[test]
