@@ -165,7 +165,7 @@ impl Configuration {
         }
     }
 
-    fn set(&mut self, name: &'static str, value: String, slow_log: &SlowLog) {
+    fn set(&mut self, name: &str, value: &str, slow_log: &SlowLog) {
         let number = value.parse::<i64>().unwrap_or(0);
         let count = || u64::try_from(number).unwrap_or(0);
         match name {
@@ -181,7 +181,7 @@ impl Configuration {
         for (_, held) in
             self.values.iter_mut().filter(|(known, _)| canonical(known) == canonical(name))
         {
-            held.clone_from(&value);
+            value.clone_into(held);
         }
     }
 }
@@ -236,7 +236,7 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     }
     for (name, value) in changes {
         let server = call.server();
-        server.configuration.borrow_mut().set(name, value, &server.slow_log);
+        server.configuration.borrow_mut().set(name, &value, &server.slow_log);
     }
     // A connection that rests has set its alarm by the old timeout.
     call.server().each(|connection| connection.wake());
