@@ -141,7 +141,7 @@ mod tests {
             (Kind::Hash, _) => drop(contents.put_field(name, "0".into(), None)),
             (Kind::Set, _) => drop(contents.put_member(name)),
             (Kind::SortedSet, _) => {
-                drop(contents.put_score(name, verb.into(), (verb == 1).then_some(1.0)));
+                contents.put_score(name, verb.into(), (verb == 1).then_some(1.0));
             }
             (Kind::List, 1) => drop(contents.replace_item(rank, name)),
             (Kind::List, _) => contents.insert_item(rank % (contents.len() + 1), name),

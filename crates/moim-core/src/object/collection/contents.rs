@@ -81,10 +81,12 @@ impl Contents {
     }
 
     /// Returns the contents as they are read after they were written, and have resulted in the elements `stored`.
-    /// Returns `None` if the contents are new, or if some of those elements are hidden.
+    /// Returns `None` if the contents are new, or if some of those elements are hidden. It also does so for a stream,
+    /// because reading a stream applies merge rules to all its records.
     pub(super) fn once_stored(mut self, stored: Elements) -> Option<Self> {
         let touched = self.delta.take()?.touched;
-        if stored.partition_point(|element| element.kind().is_some()) != self.len() {
+        let stored_len = stored.partition_point(|element| element.kind().is_some());
+        if self.kind == Kind::Stream || stored_len != self.len() {
             return None;
         }
         // A written item has a final place, so all ranks are looked up before any item is replaced.

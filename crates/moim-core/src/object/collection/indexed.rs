@@ -13,7 +13,7 @@ impl Collection {
     }
 
     /// Like [`Self::indexed`], for a collection that [`Self::revise`] has made from `written`. This takes O(log n) for
-    /// each changed element, unless concurrent writes have left hidden elements.
+    /// each changed element, unless it is a stream or concurrent writes have left hidden elements.
     #[must_use]
     pub fn indexed_after(&self, written: Contents) -> Self {
         written.once_stored(self.elements()).map_or_else(|| self.indexed(), |it| self.keeping(it))
