@@ -290,6 +290,7 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
         303_471,
         "a wiped node got the record from another wiped node, and missed that it had lost its disk",
     ),
+    (304_736, "a ring change dropped the only copy of a failed step halfway through its repair"),
 ];
 
 #[test]
