@@ -66,7 +66,7 @@ fn a_read_across_slots_delivers_from_all_streams_or_from_none() {
         "0: XGROUP CREATE b g 0 ;; XREADGROUP GROUP g c STREAMS a b > x → +OK ;; -ERR Invalid stream ID…",
         r#"0: XREADGROUP GROUP g c STREAMS a b > > → [["a" [["1-0" ["f" "1"]]]] ["b" [["2-0" ["f" "2"]]]]]"#,
         "0: XREADGROUP GROUP g c STREAMS a b > > → nil*",
-        r#"1: HELLO 3 ;; XREAD BLOCK 0 STREAMS a none b 0 0 0 → {… ;; {"a": [["1-0" ["f" "1"]]], "b": [["2-0" ["f" "2"]]]}"#,
+        r#"1: HELLO 3 ;; XREAD BLOCK 0 STREAMS a none b 0 0 0 → {… ;; {"a"=[["1-0" ["f" "1"]]] "b"=[["2-0" ["f" "2"]]]}"#,
     ]);
 }
 
