@@ -65,6 +65,9 @@ pub(crate) const ONE_SLOT: &str = "one-slot";
 /// The database that has `slots = "one"` in Moim.
 pub(crate) const ONE_SLOT_DATABASE: u8 = 3;
 
+/// The most commands of a sequence that are sent one by one.
+const ROUND_TRIPS_MAX: usize = 100;
+
 type Placeholder = (&'static str, fn(&mut Draw) -> Bytes);
 type ValueReader = (&'static str, fn(key: &[u8]) -> Command);
 
@@ -149,7 +152,7 @@ pub(crate) fn case(seed: u64, features: &Features) -> Case {
             0..3 if features.has(TRANSACTIONS) => transactions::add(&mut draw, &mut steps),
             3..5 => steps.pipeline(0, (0..draw.rng.usize(2..12)).flat_map(|_| command(&mut draw))),
             5 => steps.one_by_one(1, [draw.keyed_command()]),
-            6..8 => steps.one_by_one(0, sequence(&mut draw)),
+            6..8 => steps.sequence(sequence(&mut draw)),
             8 if features.has(SCRIPTS) => {
                 steps.one_by_one(0, script_calls::far_reaching(&mut draw));
             }
@@ -186,6 +189,15 @@ impl Steps {
     fn pipeline(&mut self, connection: usize, commands: impl IntoIterator<Item = Command>) {
         let pipeline = self.0.len();
         self.0.extend(commands.into_iter().map(|command| Step { connection, pipeline, command }));
+    }
+
+    /// A long sequence goes in one write, because thousands of round trips would take minutes.
+    fn sequence(&mut self, commands: Vec<Command>) {
+        if commands.len() > ROUND_TRIPS_MAX {
+            self.pipeline(0, commands);
+        } else {
+            self.one_by_one(0, commands);
+        }
     }
 
     fn one_by_one(&mut self, connection: usize, commands: impl IntoIterator<Item = Command>) {
