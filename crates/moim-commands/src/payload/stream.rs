@@ -14,6 +14,7 @@ use moim_core::object::stream::{Consumer, Counters, Cursor, Entry, Pending, Stre
 use super::packed::{self, Listpack, require};
 use super::reader::{Reader, length, number};
 use super::{DumpError, kind, put_length, put_number, put_string, take_array};
+use crate::streams::Progress;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -174,11 +175,13 @@ impl Reader {
         let group = self.string(input)?;
         self.count_record(group.len())?;
         require(stream.cursor(&group).is_none())?;
-        let mut cursor = Cursor { last_delivered_id: id(input)?, entries_read: None };
-        if kind >= kind::STREAM_WITH_COUNTERS {
-            cursor.entries_read = Some(number(input)?).filter(|&read| i64::try_from(read).is_ok());
-        }
-        stream.start_group(&group, cursor);
+        let last_delivered_id = id(input)?;
+        let entries_read = if kind >= kind::STREAM_WITH_COUNTERS {
+            Some(number(input)?).filter(|&read| i64::try_from(read).is_ok())
+        } else {
+            Progress::of(stream).entries_up_to(last_delivered_id)
+        };
+        stream.start_group(&group, Cursor { last_delivered_id, entries_read });
         let mut unowned = BTreeMap::new();
         for _ in 0..length(input)? {
             let id = StreamId::from_bytes(take_array(input)?);

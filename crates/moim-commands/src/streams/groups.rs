@@ -142,14 +142,14 @@ pub(super) fn note_contact(
 
 /// Computes a group's `entries-read` and `lag`. Both are unknown where `XDEL` has left a gap.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     counters: Counters,
     length: u64,
     first_id: Option<StreamId>,
 }
 
 impl Progress {
-    pub(super) fn of(stream: &Stream) -> Self {
+    pub(crate) fn of(stream: &Stream) -> Self {
         let first_id = stream.iter().next().map(Entry::id);
         Self { counters: stream.counters(), length: stream.len() as u64, first_id }
     }
@@ -178,7 +178,7 @@ impl Progress {
     }
 
     /// Returns how many entries with ids up to `id` were ever added, if the counters tell.
-    fn entries_up_to(self, id: StreamId) -> Option<u64> {
+    pub(crate) fn entries_up_to(self, id: StreamId) -> Option<u64> {
         let Counters { last_id, entries_added, .. } = self.counters;
         match self.first_id {
             _ if entries_added == 0 || id == last_id => Some(entries_added),

@@ -19,6 +19,7 @@ mod read;
 mod tests;
 mod trim;
 
+pub(crate) use groups::Progress;
 pub use read::Read;
 pub(crate) use read::key_places;
 
