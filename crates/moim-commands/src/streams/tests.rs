@@ -122,7 +122,8 @@ fn approximate_trimming_removes_whole_blocks() {
             "XTRIM s MAXLEN 1 LIMIT 1",
             "ERR syntax error, LIMIT cannot be used without the special ~ option",
         ),
-        ("XTRIM s MAXLEN ~ 0", "149"),
+        ("XTRIM s MAXLEN ~ 10", "99"),
+        ("XTRIM s MAXLEN ~ 0", "50"),
     ] {
         assert_eq!(run_later(&mut keys, 0, line), expected, "{line}");
     }

@@ -103,11 +103,14 @@ fn in_whole_blocks(stream: &Stream, count: usize) -> usize {
     if count == stream.len() {
         return count;
     }
+    // Blocks are counted from the first entry that was ever added, so an exact trim leaves a short one.
+    let removed = stream.counters().entries_added - stream.len() as u64;
     let (mut block_start, mut block_bytes) = (0, 0);
     // The entry after the last removable one shows whether that one ends a block.
     for (rank, entry) in stream.entries(0..count + 1).enumerate() {
         block_bytes += entry.bytes();
-        if rank - block_start == BLOCK_ENTRIES_MAX || block_bytes >= BLOCK_BYTES_MAX {
+        let is_full = (removed + rank as u64).is_multiple_of(BLOCK_ENTRIES_MAX as u64);
+        if is_full || block_bytes >= BLOCK_BYTES_MAX {
             (block_start, block_bytes) = (rank, entry.bytes());
         }
     }
