@@ -285,7 +285,6 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
     (301_938, "clocks were expected to shrink in a partition whose only copy may still return"),
     (302_980, "the same"),
     (303_171, "two of three disks were lost before the disaster"),
-    (303_277, "a write at a local level was expected to know of a read in another data centre"),
     (
         303_471,
         "a wiped node got the record from another wiped node, and missed that it had lost its disk",

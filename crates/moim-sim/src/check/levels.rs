@@ -98,14 +98,6 @@ impl Levels {
         (0..CENTRES).filter(counts).all(|centre| self.share(read.r, centre) > 0)
     }
 
-    /// Whether a read needs only owners that the write counts. A write at a local level ignores the other data centres, so it
-    /// cannot know that a read has found it with their help.
-    pub fn counts_all_of(write: &Operation, read: &Operation) -> bool {
-        let counted = || (0..CENTRES).filter(|&centre| write.w.by_centre[centre] > 0);
-        let is_local = (1..CENTRES).contains(&counted().count());
-        !is_local || counted().map(|centre| read.r.by_centre[centre]).sum::<u8>() >= read.r.all
-    }
-
     /// Whether every read like this meets every acknowledged write like that in a replica (R + W > N).
     pub fn reads(self, read: &Operation, write: &Operation) -> bool {
         self.meet((read, read.r), (write, write.w))

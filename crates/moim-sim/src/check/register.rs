@@ -145,9 +145,7 @@ pub(super) fn check_values(operations: &[&Operation], levels: Levels, findings: 
                     let what = format!("{value} was restamped after it had been read");
                     let is_final =
                         levels.rereads(read, read) && read.r.all > 1 && !write.by_fallbacks;
-                    let is_known =
-                        levels.asks_all_of(read, write) && Levels::counts_all_of(write, read);
-                    wrong(is_final && is_known, what, &[write, read]);
+                    wrong(is_final && levels.asks_all_of(read, write), what, &[write, read]);
                 }
             }
         }
