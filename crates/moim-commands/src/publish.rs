@@ -1,6 +1,6 @@
 //! `PUBLISH` and `SPUBLISH` in scripts.
 //!
-//! A script may be undone or run again, so it only collects its messages. They are [`attach`]ed to the program's reply,
+//! A script may be undone or run again, so it only collects its messages. They are `attach`ed to the program's reply,
 //! which leaves the slot's owner once the step is acknowledged. The client's node [`detach`]es and publishes them. They
 //! therefore keep their order with the other messages of that client.
 

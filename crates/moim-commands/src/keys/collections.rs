@@ -11,7 +11,7 @@ use crate::{Expiry, Reply, wrong_type};
 /// The work of copying one element, in nanoseconds.
 const COPY_NS: u64 = 100;
 
-/// A collection as a command sees it: a [`Hash`], [`Set`], [`SortedSet`], [`List`], or [`Contents`] of any type.
+/// A collection as a command sees it: a [`Hash`](struct@Hash), [`Set`], [`SortedSet`], [`List`], or [`Contents`] of any type.
 pub trait View {
     /// Returns the elements and the record of their changes.
     fn into_contents(self) -> Contents;

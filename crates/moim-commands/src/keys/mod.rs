@@ -248,7 +248,7 @@ impl Keys {
         usize::try_from(self.run.written_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Whether the client's node understands every [`Need`]. A node of release 2 does not.
+    /// Whether the client's node understands every [`Need`](crate::program::Need). A node of release 2 does not.
     pub fn may_ask(&self) -> bool {
         self.run.listings.is_some()
     }
