@@ -1,4 +1,4 @@
-//! What the commands on hashes, sets and lists charge with [`Keys::spend`].
+//! The processor time that commands on hashes, sets and lists report to [`Keys::spend`].
 
 use crate::{Keys, Reply};
 

@@ -11,7 +11,7 @@ const ALL: [u16; 3] = [1, 2, 3];
 const GROUPS: usize = 12;
 const TYPES: [&str; 4] = ["hash", "set", "zset", "list"];
 
-/// What every group must contain.
+/// The contents that the test expects in every group of keys.
 #[derive(Default)]
 struct Expected {
     elements: BTreeSet<String>,

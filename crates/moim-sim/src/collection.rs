@@ -52,7 +52,7 @@ impl Layout {
     }
 }
 
-/// What a request does after it has read the key.
+/// The change that a request makes after it has read the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Nothing. The node that gets the request reads the key from a quorum.

@@ -15,7 +15,7 @@ enum Operation {
     Difference,
 }
 
-/// What a command does with the result. Each form has options of its own.
+/// Whether a command returns, stores or counts the combined members. Each form accepts different options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Output {
     Reply,

@@ -110,14 +110,14 @@ fn needs_key() -> Reply {
     )
 }
 
-/// What a consumer's command has achieved.
+/// The effect of a command that a consumer sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contact {
-    /// It found nothing.
+    /// The command found nothing.
     Idle,
-    /// It changed the stream, but gave the consumer no new pending entry.
+    /// The command changed the stream, but gave the consumer no new pending entry.
     Seen,
-    /// It gave the consumer new pending entries.
+    /// The command gave the consumer new pending entries.
     Active,
 }
 

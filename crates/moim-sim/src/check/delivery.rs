@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// A node, and the run in which it served a client.
 pub type Run = (usize, u32);
 
-/// What a publisher knows about its message.
+/// The answer that a publisher got for its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// The node has confirmed it.
@@ -24,7 +24,7 @@ pub struct Sent {
     pub through: Run,
     /// Identifies its channel.
     pub channel: usize,
-    /// What its publisher knows.
+    /// The answer that the message's publisher got.
     pub fate: Fate,
 }
 

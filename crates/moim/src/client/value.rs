@@ -98,7 +98,7 @@ struct Found<'a> {
     siblings: Vec<Sibling>,
 }
 
-/// What `get --json` prints for a collection.
+/// The output of `get --json` for a collection.
 #[derive(Serialize)]
 struct FoundCollection<'a> {
     key: String,

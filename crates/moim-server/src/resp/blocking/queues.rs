@@ -39,7 +39,7 @@ impl WaitedKey {
     }
 }
 
-/// What a waiter's turn means for the younger waiters of its key.
+/// The state in which a blocked client found its key. It decides whether the clients behind it try too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     /// The key is empty, so they need not try.

@@ -11,7 +11,7 @@ use crate::object::Object;
 
 const ALL: std::ops::RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
-/// What the commands do to a stream. Groups and consumers have names of one byte.
+/// One change to a stream in these tests. The name of a group or consumer is one byte.
 #[derive(Clone, Copy, Debug)]
 enum Write {
     Add,
