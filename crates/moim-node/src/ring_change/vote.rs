@@ -181,6 +181,8 @@ impl RingChange {
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn) {
         self.votes = wire::StoredVotes { disk: turn.run.max(1), ..wire::StoredVotes::default() };
         self.keep_votes(turn);
+        // A queued request names the previous disk, and would take the vote from the current one.
+        self.asked.retain(|change| !matches!(change, Change::Disk(..)));
     }
 
     /// Asks for a record that names this node's current disk, if the record names another.
