@@ -289,6 +289,7 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
         303_471,
         "a wiped node got the record from another wiped node, and missed that it had lost its disk",
     ),
+    (303_277, "a write at LOCAL_QUORUM was restamped after a read at QUORUM had returned it"),
     (304_736, "a ring change dropped the only copy of a failed step halfway through its repair"),
 ];
 
@@ -298,4 +299,11 @@ fn runs_that_once_failed_pass() {
         let report = run(Settings::of_seed(seed));
         assert_eq!(report.violations, [], "{}\n{found}", report.reproduce());
     }
+}
+
+/// A node on an old copy of its disk registered that disk's name after the current one, and lost its vote.
+#[test]
+fn a_node_on_an_old_disk_gets_its_vote_back() {
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(5) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
 }

@@ -88,6 +88,9 @@ pub(crate) struct Slots {
     /// The quotas, all of which must be met. There is only one unless the level counts each data
     /// centre.
     quotas: SmallVec<[Quota; 1]>,
+    /// If the quotas count data centres: all current owners, and how many of them must have the
+    /// write before a read at a global level may have returned it.
+    shown_globally: Option<(u32, u8)>,
     /// The fallbacks that failed, with the reasons.
     refused: Vec<(NodeId, ReplicaError)>,
     /// Whether owners that have not answered yet are no longer expected to.
@@ -137,13 +140,19 @@ impl Slots {
         let slot = |&owner: &NodeId| Slot { owner, vote: Vote::Waiting, fallback: None };
         let by_owner = owners.iter().map(slot).collect();
         let (refused, late, doubtful) = (Vec::new(), false, false);
-        Self { by_owner, quotas, refused, late, doubtful }
+        Self { by_owner, quotas, shown_globally: None, refused, late, doubtful }
+    }
+
+    /// Makes quotas of data centres also consider reads that ask the `owners` of all data centres.
+    pub(crate) fn shown_globally_at(self, owners: Voters, shown: u8) -> Self {
+        Self { shown_globally: Some((owners.in_force, shown)), ..self }
     }
 
     /// The slots for the next round. They have no votes, but remember whether the write may have
     /// been stored.
     pub(crate) fn again(&self, owners: &[NodeId]) -> Self {
-        Self { doubtful: self.doubtful, ..Self::among(owners, self.quotas.clone()) }
+        let Self { doubtful, shown_globally, .. } = *self;
+        Self { doubtful, shown_globally, ..Self::among(owners, self.quotas.clone()) }
     }
 
     /// Like [`Self::again`], but with the `slots` of different owners.
@@ -273,11 +282,20 @@ impl Slots {
             shortage: 0,
             short: 0,
         };
+        let everywhere =
+            self.shown_globally.map(|(owners, shown)| (self.votes_of(owners, contested), shown));
         for quota in &self.quotas {
             let in_force = self.votes_of(quota.voters.in_force, contested);
             // Whether a read may return the write depends only on the current owners.
-            let is_shown = in_force.stored >= quota.shown;
-            let may_be_shown = in_force.stored + in_force.waiting >= quota.shown;
+            let is_shown_by = |count: fn(SetVotes) -> u8| {
+                // A read at a global level fixes the timestamp only if the local copies meet every
+                // local majority. Otherwise the write may be below one that was acknowledged earlier.
+                count(in_force) >= quota.shown
+                    || count(in_force) + quota.shown > in_force.owners
+                        && everywhere.is_some_and(|(votes, shown)| count(votes) >= shown)
+            };
+            let is_shown = is_shown_by(|votes| votes.stored);
+            let may_be_shown = is_shown_by(|votes| votes.stored + votes.waiting);
             let verdict = in_force.verdict(quota.needed, is_shown, may_be_shown);
             let mut shortage = quota.needed.saturating_sub(in_force.counted);
             standing.verdict = both(standing.verdict, verdict);
@@ -287,7 +305,8 @@ impl Slots {
                 standing.verdict = both(standing.verdict, verdict);
                 shortage = shortage.max(quota.needed_next.saturating_sub(next.counted));
             }
-            standing.outranked |= in_force.later > in_force.owners.saturating_sub(quota.shown);
+            standing.outranked |=
+                in_force.later > 0 && !is_shown_by(|votes| votes.owners - votes.later);
             standing.shortage = standing.shortage.max(shortage);
             if shortage > 0 {
                 standing.short |= quota.voters.in_force | quota.voters.next;
@@ -677,5 +696,27 @@ mod tests {
         assert_eq!(after(&[here, there], &[1, 2, 4, 5], &[]), (Verdict::Reached, false));
         let beside = after(&[here], &[3, 4, 5], &[1, 2]);
         assert_eq!(beside, (Verdict::Impossible, true), "remote copies do not count here");
+    }
+
+    /// Nodes 1 and 2 are in this data centre, and node 3 is in another. A read at `QUORUM` may ask 1 and 3.
+    #[test]
+    fn a_local_write_keeps_its_timestamp_if_a_global_read_may_have_returned_it() {
+        let after = |remote: Option<Vote>| {
+            let voters = Voters { in_force: 0b011, next: 0 };
+            let here = Quota { voters, needed: 2, needed_next: 2, shown: 2 };
+            let owners = [1, 2, 3].map(NodeId);
+            let mut slots = Slots::among(&owners, SmallVec::from_iter([here]))
+                .shown_globally_at(Voters { in_force: 0b111, next: 0 }, 2)
+                .again(&owners);
+            assert!(slots.vote(NodeId(1), Vote::Stored) && slots.vote(NodeId(2), Vote::Superseded));
+            assert!(remote.is_none_or(|vote| slots.vote(NodeId(3), vote)));
+            let standing = slots.standing();
+            (standing.verdict, standing.outranked)
+        };
+        assert_eq!(after(None), (Verdict::Pending, false));
+        assert_eq!(after(Some(Vote::Stored)), (Verdict::Reached, false));
+        assert_eq!(after(Some(Vote::Superseded)), (Verdict::Impossible, true));
+        let unreachable = Vote::Failed(ReplicaError::Unreachable);
+        assert_eq!(after(Some(unreachable)), (Verdict::Impossible, false));
     }
 }

@@ -526,11 +526,14 @@ pub(super) fn slots_of(admitted: &AdmittedRequest, turn: &Turn) -> Slots {
         needed_next: needed(voters.count_next()),
         shown: if voters == all { Coordinator::shown(admitted, turn) } else { voters.shown() },
     };
-    let quotas = if admitted.centres.is_empty() {
-        SmallVec::from_buf([quota(all)])
+    if admitted.centres.is_empty() {
+        return Slots::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
+    }
+    let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
+    let slots = Slots::among(&admitted.owners, groups.into_iter().map(quota).collect());
+    if admitted.is_strong(admitted.sets.in_force) {
+        slots.shown_globally_at(all, Coordinator::shown(admitted, turn))
     } else {
-        let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
-        groups.into_iter().map(quota).collect()
-    };
-    Slots::among(&admitted.owners, quotas)
+        slots
+    }
 }
