@@ -29,8 +29,10 @@ pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) | Reply::Formatted(_, bytes) => text(&bytes),
         Reply::Verbatim(words) => text(words.as_bytes()),
-        Reply::Double(number) | Reply::Coordinate(number) if resp3 => {
-            field(lua, "double", Value::Number(number))
+        Reply::Double(number) if resp3 => field(lua, "double", Value::Number(number)),
+        // A script gets the number that a client would parse, and the text of a small coordinate is rounded.
+        Reply::Coordinate(number) if resp3 => {
+            field(lua, "double", Value::Number(decimal::fixed(number).parse().unwrap_or(number)))
         }
         Reply::Double(number) => text(decimal::general(number, DOUBLE_DIGITS).as_bytes()),
         Reply::Coordinate(number) => text(decimal::fixed(number).as_bytes()),
