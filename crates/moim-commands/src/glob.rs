@@ -22,6 +22,10 @@ pub struct Glob {
     reached: Vec<u64>,
     /// The place behind the last element.
     last: usize,
+    /// As in Redis, the empty text matches only the empty pattern and a single `*`.
+    matches_empty: bool,
+    /// Whether the text is empty so far.
+    is_empty: bool,
 }
 
 impl Glob {
@@ -30,7 +34,8 @@ impl Glob {
         // There are at most as many elements as bytes.
         let words = pattern.len() / 64 + 1;
         let (onward, kept) = (vec![0; 256 * words], vec![0; words]);
-        let mut glob = Self { onward, kept, reached: vec![0; words], last: 0 };
+        let (reached, matches_empty) = (vec![0; words], matches!(pattern, b"" | b"*"));
+        let mut glob = Self { onward, kept, reached, last: 0, matches_empty, is_empty: true };
         let mut anything = vec![0; words];
         let mut rest = pattern;
         while let [first, tail @ ..] = rest {
@@ -87,11 +92,13 @@ impl Glob {
     pub fn begin(&mut self) {
         self.reached.fill(0);
         self.reached[0] = 1;
+        self.is_empty = true;
     }
 
     /// Reads the next part of the text. Says whether what follows can still make a difference.
     pub fn read(&mut self, part: &[u8]) -> bool {
         let words = self.reached.len();
+        self.is_empty &= part.is_empty();
         for byte in part {
             if self.is_settled() {
                 return false;
@@ -109,7 +116,7 @@ impl Glob {
 
     /// Whether the text matches if it ends here.
     pub fn ends(&self) -> bool {
-        is_set(&self.reached, self.last)
+        if self.is_empty { self.matches_empty } else { is_set(&self.reached, self.last) }
     }
 
     /// How many steps it takes to read so many bytes.
@@ -163,6 +170,7 @@ mod tests {
         for (pattern, yes, no) in [
             ("", "", "a"),
             ("*", "", "-"),
+            ("**", "a", ""),
             ("h?llo", "hello", "hllo"),
             ("h*llo", "heeeello", "helo"),
             ("h[ae]llo", "hallo", "hillo"),
@@ -275,7 +283,11 @@ mod tests {
     proptest! {
         #[test]
         fn all_ways_are_followed(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab-]{0,8}") {
-            let expected = slow(pattern.as_bytes(), text.as_bytes());
+            let expected = if text.is_empty() {
+                ["", "*"].contains(&pattern.as_str())
+            } else {
+                slow(pattern.as_bytes(), text.as_bytes())
+            };
             prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), expected);
         }
 
