@@ -31,6 +31,9 @@ impl Content {
         let elements = contents.range(0..contents.len());
         match contents.kind() {
             Kind::List => Self::List(elements.map(|item| item.value().clone()).collect()),
+            Kind::Counter => {
+                Self::String(contents.at(0).map(|it| it.value().clone()).unwrap_or_default())
+            }
             Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
             Kind::Stream => Self::Stream(Stream::of(contents.clone()).unwrap_or_default()),
             Kind::Hash => {

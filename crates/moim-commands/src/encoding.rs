@@ -50,6 +50,7 @@ impl Thresholds {
         };
         match contents.kind() {
             Kind::List => "quicklist",
+            Kind::Counter => "int",
             Kind::Stream => "stream",
             Kind::Hash if fits(self.hash_entries, self.hash_bytes) => "listpack",
             Kind::Set if is_intset() => "intset",

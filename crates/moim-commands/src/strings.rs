@@ -1,6 +1,7 @@
 //! String commands.
 
 use bytes::Bytes;
+use moim_core::object::Amount;
 
 use crate::expiry::{self, Unit};
 use crate::sum::{self, SumError};
@@ -161,6 +162,7 @@ pub fn set_if(
     };
     match expiry {
         _ if !holds => {}
+        Some(expiry) if condition == Condition::IfMissing => keys.create(key, value, expiry)?,
         Some(expiry) => keys.set(key, value, expiry)?,
         None => keys.replace(key, value)?,
     }
@@ -320,7 +322,7 @@ pub fn add(keys: &mut Keys, key: &[u8], amount: i64) -> Result<i64, Reply> {
     let held = keys.string(key)?.map_or(Some(0), |value| number::integer(&value));
     let sum = held.ok_or_else(not_an_integer)?.checked_add(amount);
     let sum = sum.ok_or_else(|| Reply::error("ERR increment or decrement would overflow"))?;
-    keys.replace(key, sum.to_string().into())?;
+    keys.add(key, sum.to_string().into(), Amount::Integer(amount))?;
     Ok(sum)
 }
 
@@ -352,7 +354,12 @@ pub fn add_float(keys: &mut Keys, key: &[u8], amount: &[u8]) -> Result<Bytes, Re
         SumError::NotFinite => Reply::error("ERR increment would produce NaN or Infinity"),
     })?;
     let sum = Bytes::from(sum);
-    keys.replace(key, sum.clone())?;
+    // Concurrent increments are merged as 64-bit numbers. An amount beyond their range sets the value instead.
+    let as_float = || crate::double::strict(amount).map(Amount::Float);
+    match number::integer(amount).map(Amount::Integer).or_else(as_float) {
+        Some(amount) => keys.add(key, sum.clone(), amount)?,
+        None => keys.replace(key, sum.clone())?,
+    }
     Ok(sum)
 }
 

@@ -345,10 +345,32 @@ pub enum Mutation {
     EpochAlwaysContinued,
     /// The remnant of an expired collection replaces a collection that was refreshed later.
     RemnantsPrevail,
+    /// A share of a counter is named by its node alone, so a new share replaces one that the node has lost.
+    SharesUndated,
+    /// A node continues its share of a counter although it has lost a write of that share.
+    SharesAlwaysContinued,
+    /// A node assumes that its own copy has stored each collection that it has written.
+    OwnCopyAssumed,
+    /// The node that receives an update runs it, instead of the slot's first owner.
+    UpdatesAnywhere,
+    /// A write to an expired collection removes the elements that it sees, instead of deleting the key first.
+    ExpiredElementsRemoved,
+    /// The deletion of an expired collection is stamped when the key is written again, instead of at the deadline.
+    RestartStampedLate,
+    /// A read treats a key as missing although only fallbacks have said so.
+    FallbacksKnowAbsence,
+    /// A refilled owner does not take over how complete its sources were.
+    CompleteNotInherited,
+    /// A replica that has forgotten a collection drops the old elements of an incoming one, and keeps the rest.
+    ForgottenByElement,
+    /// Every node generates the ids of stream entries as the first owner does.
+    IdsShareLane,
+    /// An owner does not tell waiting nodes that their key has received an element.
+    WakeUpsDropped,
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 34] = [
+pub const MUTATIONS: [Mutation; 45] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -383,4 +405,15 @@ pub const MUTATIONS: [Mutation; 34] = [
     Mutation::CompleteUnrecorded,
     Mutation::EpochAlwaysContinued,
     Mutation::RemnantsPrevail,
+    Mutation::SharesUndated,
+    Mutation::SharesAlwaysContinued,
+    Mutation::OwnCopyAssumed,
+    Mutation::UpdatesAnywhere,
+    Mutation::ExpiredElementsRemoved,
+    Mutation::RestartStampedLate,
+    Mutation::FallbacksKnowAbsence,
+    Mutation::CompleteNotInherited,
+    Mutation::ForgottenByElement,
+    Mutation::IdsShareLane,
+    Mutation::WakeUpsDropped,
 ];

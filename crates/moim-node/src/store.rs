@@ -205,7 +205,8 @@ impl Store {
     /// The result of a read that returned this object at `wall_ms`.
     pub(crate) fn found(&mut self, object: Option<&StoredObject>, wall_ms: u64) -> Found {
         let Some(object) = object else { return Found::default() };
-        let collection = object.header.collection(wall_ms).map(|live| {
+        let collection = object.header.collection(wall_ms).filter(|live| !live.is_counter());
+        let collection = collection.map(|live| {
             let indexed = self.indexed.get(live, object.encoded.len());
             self.evict();
             indexed

@@ -67,12 +67,12 @@ impl StoredObject {
     }
 
     /// Returns the versions that are visible to a reader at `wall_ms`, in Unix milliseconds. A collection appears as
-    /// one version with an empty value.
+    /// one version with an empty value, and a counter as its string.
     pub(crate) fn live(&self, wall_ms: u64) -> Vec<Version> {
         match &self.header {
             Header::Lww(version) if version.is_live(wall_ms) => vec![version.whole(&self.encoded)],
             Header::Collection(collection) if collection.is_live(wall_ms) => {
-                vec![without_bytes(collection.summary())]
+                vec![collection.as_string().unwrap_or_else(|| without_bytes(collection.summary()))]
             }
             Header::Lww(_) | Header::Collection(_) => Vec::new(),
             Header::Siblings(siblings) => {

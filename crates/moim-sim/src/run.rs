@@ -11,7 +11,7 @@ use crate::abilities;
 use crate::check::{Conditions, Findings, Levels, Property, Violation, judge};
 use crate::history::Key;
 use crate::nemesis::Fault;
-use crate::plan::Settings;
+use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
@@ -121,6 +121,17 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::CompleteUnrecorded => "complete-unrecorded",
         Mutation::EpochAlwaysContinued => "epoch-always-continued",
         Mutation::RemnantsPrevail => "remnants-prevail",
+        Mutation::SharesUndated => "shares-undated",
+        Mutation::SharesAlwaysContinued => "shares-always-continued",
+        Mutation::OwnCopyAssumed => "own-copy-assumed",
+        Mutation::UpdatesAnywhere => "updates-anywhere",
+        Mutation::ExpiredElementsRemoved => "expired-elements-removed",
+        Mutation::RestartStampedLate => "restart-stamped-late",
+        Mutation::FallbacksKnowAbsence => "fallbacks-know-absence",
+        Mutation::CompleteNotInherited => "complete-not-inherited",
+        Mutation::ForgottenByElement => "forgotten-by-element",
+        Mutation::IdsShareLane => "ids-share-lane",
+        Mutation::WakeUpsDropped => "wake-ups-dropped",
     }
 }
 
@@ -184,13 +195,17 @@ impl Stage {
         }
     }
 
-    /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub.
+    /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
+    /// collections end with streams, blocking pops and a counter.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
         let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
             Some(random) => self.world.play_disaster(random),
             None if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
+            None if self.world.plan.workload == Workload::Collections => {
+                self.world.play_queues(Random::new(settings.seed).fork("queues"))
+            }
             None => return,
         };
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
@@ -230,7 +245,8 @@ impl Stage {
         let undisturbed = matches!(profile, Profile::Calm | Profile::Restarts) && is_fixed;
         let owners_stay =
             matches!(profile, Profile::Calm | Profile::Lossy | Profile::Contention) && is_fixed;
-        Conditions { levels, undisturbed, owners_stay, clock_pairs_max }
+        let upgrades = self.world.plan.upgrades;
+        Conditions { levels, undisturbed, owners_stay, upgrades, clock_pairs_max }
     }
 
     pub(crate) fn fail(&mut self, property: Property, what: String) {

@@ -128,6 +128,7 @@ fn every_rule_that_is_switched_off_is_noticed() {
         (Mutation::GapsIgnored, Profile::Calm, 1),
         (Mutation::SerialiseAtOnce, Profile::Restarts, 1),
         (Mutation::LateReadersJoin, Profile::Contention, 1),
+        (Mutation::UpdatesAnywhere, Profile::Restarts, 1),
     ] {
         let caught = (first..first + 200).any(|seed| {
             let settings = Settings { operations: 1_000, ..short(seed, profile) };
@@ -138,7 +139,7 @@ fn every_rule_that_is_switched_off_is_noticed() {
         assert!(caught, "{mutation:?} went unnoticed");
     }
     let elsewhere = REVISIONS.len() + RING_CHANGES.len() + SELDOM.len() + COLLECTIONS.len();
-    assert_eq!(MUTATIONS.len(), 15 + elsewhere + IN_SCENARIOS.len(), "a mutation without a test");
+    assert_eq!(MUTATIONS.len(), 16 + elsewhere + IN_SCENARIOS.len(), "a mutation without a test");
 }
 
 #[test]
@@ -178,15 +179,28 @@ const REVISIONS: [(Mutation, u64); 5] = [
 ];
 
 /// Rules of collections, and a profile and seed from which to look for a run that misses each.
-const COLLECTIONS: [(Mutation, Profile, u64); 4] = [
+const COLLECTIONS: [(Mutation, Profile, u64); 5] = [
+    (Mutation::WakeUpsDropped, Profile::Calm, 1),
     (Mutation::ElementsRankedByTime, Profile::StandIns, 2),
     (Mutation::CollectionsOutrank, Profile::StandIns, 4),
     (Mutation::EmptiedIsDeleted, Profile::StandIns, 4),
     (Mutation::RemnantsPrevail, Profile::TwoAway, 1),
 ];
 
-/// Rules whose absence the scenarios in `src/world/scenarios/collections.rs` notice.
-const IN_SCENARIOS: [Mutation; 2] = [Mutation::CompleteUnrecorded, Mutation::EpochAlwaysContinued];
+/// Rules whose absence the scenarios in `src/world/scenarios` notice.
+const IN_SCENARIOS: [Mutation; 11] = [
+    Mutation::CompleteUnrecorded,
+    Mutation::EpochAlwaysContinued,
+    Mutation::SharesUndated,
+    Mutation::SharesAlwaysContinued,
+    Mutation::OwnCopyAssumed,
+    Mutation::ExpiredElementsRemoved,
+    Mutation::RestartStampedLate,
+    Mutation::FallbacksKnowAbsence,
+    Mutation::CompleteNotInherited,
+    Mutation::ForgottenByElement,
+    Mutation::IdsShareLane,
+];
 
 #[test]
 fn collections_need_their_rules() {

@@ -95,7 +95,7 @@ impl Keys {
         let entry = self.entries.get_mut(key).expect("the entry exists or was just made");
         entry.independent |= entry.seen_in != number;
         (entry.used_in, entry.seen_in, entry.written_in) = (number, number, number);
-        entry.edited = true;
+        (entry.edited, entry.increments) = (true, None);
         Ok(entry)
     }
 }

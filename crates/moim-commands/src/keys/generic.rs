@@ -28,7 +28,11 @@ impl Keys {
         let expires_ms = self.deadline(expiry);
         match self.look(key)? {
             Held::Missing => return Ok(false),
-            Held::Value(value) => self.put(key, Value { expires_ms, ..value })?,
+            Held::Value(value) => {
+                let increments = self.increments(key);
+                self.put(key, Value { expires_ms, ..value })?;
+                self.record(key, increments);
+            }
             Held::Collection(mut contents) => {
                 contents.set_expires_ms(expires_ms);
                 self.put_collection(key, contents)?;

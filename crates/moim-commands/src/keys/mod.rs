@@ -11,10 +11,12 @@
 //! | `types` | stored states, rules, edits and refusals |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
+//! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
 mod access;
 mod collections;
+mod counters;
 mod generic;
 mod hash;
 mod list;
@@ -36,6 +38,7 @@ pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Valu
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use moim_core::object::Increments;
 use moim_core::object::stream::IdLane;
 use moim_core::ring::Slot;
 
@@ -60,6 +63,8 @@ struct Entry {
     edited: bool,
     independent: bool,
     changed: bool,
+    /// Set if all edits of the string were increments or changes of its deadline.
+    increments: Option<Increments>,
     /// The last run that used the key. Runs are counted from 1.
     used_in: u32,
     /// The last run that looked at the key or wrote it.
@@ -154,13 +159,14 @@ impl Keys {
     /// The changes of all finished runs, in the order of their keys.
     pub fn into_edits(self) -> impl Iterator<Item = Edit> {
         let edited = self.entries.into_iter().filter(|(_, entry)| entry.edited);
-        edited.map(|(key, Entry { held, independent, changed, .. })| {
+        edited.map(|(key, Entry { held, independent, changed, increments, .. })| {
+            let increments = increments.filter(|_| matches!(held, Held::Value(_)));
             let value = match held {
                 Held::Value(value) => NewValue::String(value),
                 Held::Collection(contents) => NewValue::Collection(contents),
                 _ => NewValue::Deleted,
             };
-            Edit { key, value, independent, changed }
+            Edit { key, value, independent, changed, increments }
         })
     }
 

@@ -1,7 +1,7 @@
 //! The data that [`super::Keys`] exchanges with its caller: stored states and rules in, edits and refusals out.
 
 use bytes::Bytes;
-use moim_core::object::{Contents, Kind};
+use moim_core::object::{Contents, Increments, Kind};
 use moim_core::ring::Slot;
 
 use crate::program::Need;
@@ -129,7 +129,7 @@ impl KeyType {
     /// The name that `TYPE` returns.
     pub fn name(self) -> &'static str {
         match self {
-            Self::String => "string",
+            Self::String | Self::Collection(Kind::Counter) => "string",
             Self::Collection(Kind::Hash) => "hash",
             Self::Collection(Kind::Set) => "set",
             Self::Collection(Kind::SortedSet) => "zset",
@@ -213,6 +213,8 @@ pub struct Edit {
     pub independent: bool,
     /// False for the deletion of a key that held nothing. `WATCH` does not count that as a change.
     pub changed: bool,
+    /// The increments that lead from the loaded state to the new string, if no other write changed its bytes.
+    pub increments: Option<Increments>,
 }
 
 /// The value that an [`Edit`] gives to its key.

@@ -4,8 +4,8 @@
 //!
 //! - A single [`Version`] (`lww`). The latest independent write wins, and among its revisions the latest wins. Versions
 //!   are ordered by hybrid time and then by dot, and the winner replaces the whole value.
-//! - A [`Collection`] (`lww`): a hash, set, sorted set or list. Collections merge by element, and a later version
-//!   replaces them.
+//! - A [`Collection`] (`lww`): a hash, set, sorted set, list, stream or counter. Collections merge by element, and a
+//!   later version replaces them.
 //! - [`Siblings`] (`siblings`). Every write that no other write has seen is kept, under one causal context. This uses
 //!   dotted version vectors (Preguiça et al. 2012), because plain per-server vectors make the number of siblings
 //!   explode, as they did in Riak 1.x.
@@ -32,7 +32,7 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
-pub use collection::{Amount, Author, Collection, Contents, Element, Kind, stream};
+pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
@@ -133,7 +133,9 @@ impl<V> Object<V> {
     pub fn created_ms(&self, wall_ms: u64) -> Option<u64> {
         match self {
             Self::Lww(version) => version.is_live(wall_ms).then_some(version.created_ms),
-            Self::Collection(_) => self.collection(wall_ms).map(|live| live.summary().created_ms),
+            Self::Collection(_) => self.collection(wall_ms).map(|live| {
+                live.as_string().map_or_else(|| live.summary().created_ms, |it| it.created_ms)
+            }),
             Self::Siblings(siblings) => {
                 let mut versions = siblings.versions().iter();
                 versions.find(|version| version.is_live(wall_ms)).map(|version| version.created_ms)

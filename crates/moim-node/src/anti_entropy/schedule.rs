@@ -235,7 +235,9 @@ impl AntiEntropy {
             namespace,
             filled: turn.copies.has_all(),
             no_room: turn.disk_room != DiskRoom::Enough && reason != ExchangeReason::Fill,
-            inherits: reason == ExchangeReason::Fill && turn.feature_level() >= FeatureLevel::STEPS,
+            inherits: reason == ExchangeReason::Fill
+                && turn.feature_level() >= FeatureLevel::STEPS
+                && turn.options.mutation != Some(Mutation::CompleteNotInherited),
         };
         assert_ne!(peer, turn.own(), "a node started an exchange with itself");
         let run = first / RUN_PARTITIONS;

@@ -145,7 +145,7 @@ mod tests {
             }
             (Kind::List, 1) => drop(contents.replace_item(rank, name)),
             (Kind::List, _) => contents.insert_item(rank % (contents.len() + 1), name),
-            (Kind::Stream, _) => unreachable!("the test makes no streams"),
+            (Kind::Stream | Kind::Counter, _) => unreachable!("the test has no such kind"),
         }
     }
 

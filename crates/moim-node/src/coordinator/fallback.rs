@@ -18,6 +18,7 @@ use super::write::WriteOp;
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
 use crate::message::{Message, OpId, ReadPart};
+use crate::options::Mutation;
 use crate::turn::Timer;
 use crate::turn::Turn;
 
@@ -145,6 +146,9 @@ impl Coordinator {
         let Some(node) = Self::next_fallback(read.admitted(), asked, turn) else { return false };
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {
             read.add_fallback(node);
+            if turn.options.mutation == Some(Mutation::FallbacksKnowAbsence) {
+                read.holders.iter_mut().for_each(|holder| holder.is_fallback = false);
+            }
         }
         self.ask(id, node, ReadPart::Hinted, turn);
         true

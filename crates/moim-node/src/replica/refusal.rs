@@ -4,12 +4,13 @@
 //! then. An incoming version that is this old and unknown must have been replaced and forgotten, so
 //! the replica rejects it.
 
-use moim_core::clock::Hlc;
-use moim_core::object::{Header, Object};
+use moim_core::clock::{Dot, Hlc};
+use moim_core::object::{Author, Collection, Contents, Header, JoinResult, Kind, Object};
 
 use super::Replica;
 use crate::api::ReplicaError;
 use crate::membership::FeatureLevel;
+use crate::options::Mutation;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::Turn;
@@ -45,7 +46,7 @@ impl Replica {
                 Hlc::ZERO
             }
         };
-        if turn.options.mutation == Some(crate::options::Mutation::RetireTombstonesByAge) {
+        if turn.options.mutation == Some(Mutation::RetireTombstonesByAge) {
             return Admission::Join;
         }
         match (&incoming.header, held) {
@@ -59,6 +60,12 @@ impl Replica {
                 } else {
                     Admission::Known
                 }
+            }
+            (Header::Collection(collection), None)
+                if turn.options.mutation == Some(Mutation::ForgottenByElement) =>
+            {
+                *incoming = StoredObject::new(without_elements_until(collection, complete()));
+                Admission::Join
             }
             (Header::Siblings(siblings), held) => {
                 let complete = complete();
@@ -102,5 +109,26 @@ impl Replica {
     fn refuse_forgotten(turn: &mut Turn) -> Admission {
         turn.stats.forgotten_refused += 1;
         Admission::Refuse(ReplicaError::Forgotten)
+    }
+}
+
+/// The deliberate bug [`Mutation::ForgottenByElement`]. It joins a collection with an empty one that has seen all writes
+/// up to `complete`.
+fn without_elements_until(collection: &Collection, complete: Hlc) -> Object {
+    let author = Author {
+        time: collection.written().next(),
+        wall_ms: 0,
+        complete,
+        floor: collection.base(),
+        independent: false,
+        kept: None,
+        fresh: Dot::LAST.actor,
+    };
+    let empty = Collection::revise(None::<&Header>, &Contents::new(Kind::Hash), &author);
+    let (whole, empty) = (Object::Collection(collection.clone()), Object::Collection(empty));
+    match whole.join(&empty) {
+        Ok(JoinResult::Merged(rest)) => rest,
+        Ok(JoinResult::Incoming) => empty,
+        Ok(JoinResult::Unchanged) | Err(_) => whole,
     }
 }

@@ -35,7 +35,9 @@ pub(super) fn document(contents: &Contents) -> Collection {
         Kind::Hash => {
             document.fields = elements().map(|it| (text(it.name()), text(it.value()))).collect();
         }
-        Kind::List => document.items = elements().map(|item| text(item.value())).collect(),
+        Kind::List | Kind::Counter => {
+            document.items = elements().map(|item| text(item.value())).collect()
+        }
         Kind::Set => document.members = elements().map(|member| text(member.name())).collect(),
         Kind::Stream => {
             let entries = stream.iter().flat_map(Stream::iter).map(|entry| {

@@ -271,6 +271,7 @@ mod tests {
     use moim_core::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 
     const STRICT: Conditions = Conditions {
+        upgrades: false,
         levels: Levels::strict(3, 2, 2),
         undisturbed: false,
         owners_stay: false,

@@ -1,41 +1,41 @@
 //! Checks the sums of counters.
 //!
-//! Increments must be atomic as long as nothing fails, including during graceful restarts. No two
-//! increments return the same sum. A read returns at least the total that was acknowledged before
-//! it, and never more than clients have tried to add.
+//! Whatever fails, a request sees no more than clients have tried to add. It sees at least the
+//! increments that were acknowledged before it, if its level meets theirs. After healing, that
+//! includes the increments of both sides of a split.
 //!
-//! The effect of failures is documented but not promised. Two owners may briefly serialise the same
-//! key. An increment that the other owner supersedes then runs again, although that owner may
-//! already have built on it.
+//! As long as nothing fails, including during graceful restarts, no two increments return the same
+//! sum. A cluster that starts at the lowest feature level keeps its counters as plain strings, so
+//! it promises the bounds only in that case too.
 
-use super::{Findings, Property};
+use super::{Conditions, Findings, Property};
 use crate::history::{Answer, Call, Operation};
 
 /// Judges one key.
-pub fn check(operations: &[&Operation], undisturbed: bool, findings: &mut Findings) {
+pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut Findings) {
+    let Conditions { levels, undisturbed, upgrades, .. } = conditions;
     let mut wrong = |promised: bool, what: String, shown: &[&Operation]| {
         findings.add(promised, Property::SumsAreRight, what, shown);
     };
+    let total = |counts: &dyn Fn(&Operation) -> bool| -> i64 {
+        operations.iter().filter(|other| counts(other)).map(|other| delta(other)).sum()
+    };
     for &later in operations {
         let Some(sum) = sum(later) else { continue };
-        let attempted = |other: &&&Operation| !other.is_void() && !later.before(other);
-        let most: i64 = operations.iter().filter(attempted).map(|other| delta(other)).sum();
+        let most = total(&|other| !other.is_void() && !later.before(other));
         if sum > most {
-            wrong(
-                undisturbed,
-                format!("{sum} is more than the {most} that were ever added"),
-                &[later],
-            );
+            let what = format!("{sum} is more than the {most} that were ever added");
+            wrong(undisturbed || !upgrades, what, &[later]);
         }
-        let acknowledged =
-            |other: &&&Operation| other.is_acknowledged_write() && other.before(later);
-        let least: i64 = operations.iter().filter(acknowledged).map(|other| delta(other)).sum();
-        if sum < least + delta(later) {
-            wrong(
-                undisturbed,
-                format!("{sum} is less than the {least} acknowledged before"),
-                &[later],
-            );
+        let is_acknowledged =
+            |other: &Operation| other.is_acknowledged_write() && other.before(later);
+        let is_promised =
+            |other: &Operation| undisturbed || (!upgrades && levels.reads(later, other));
+        let (seen, least) = (sum - delta(later), total(&is_acknowledged));
+        if seen < least {
+            let promised = total(&|other| is_acknowledged(other) && is_promised(other));
+            let what = format!("it saw {seen}, although {promised} were acknowledged before");
+            wrong(seen < promised, what, &[later]);
         }
         let same = |other: &&&Operation| other.id < later.id && self::sum(other) == Some(sum);
         let twin = operations
@@ -75,11 +75,17 @@ mod tests {
     fn judge(undisturbed: bool, tell: impl FnOnce(&mut Story)) -> usize {
         let mut story = Story::default();
         tell(&mut story);
-        story.judge(|operations, _, findings| check(operations, undisturbed, findings)).0.len()
+        let (owners_stay, upgrades, clock_pairs_max) = (false, false, 0);
+        let check = |operations: &[&Operation], levels, findings: &mut Findings| {
+            let conditions =
+                Conditions { levels, undisturbed, owners_stay, upgrades, clock_pairs_max };
+            check(operations, conditions, findings);
+        };
+        story.judge(check).0.len()
     }
 
     #[test]
-    fn sums_add_up_while_nothing_fails() {
+    fn sums_add_up() {
         let second = |sum| {
             move |story: &mut Story| {
                 story.tell((0, 1), Call::Add(2), Answer::Sum(2));
@@ -88,7 +94,7 @@ mod tests {
         };
         assert_eq!(judge(true, second(5)), 0);
         assert_eq!(judge(true, second(3)), 1, "the first was lost");
-        assert_eq!(judge(false, second(3)), 0, "a failure may do that");
+        assert_eq!(judge(false, second(3)), 1, "a failure must not lose it either");
         assert_eq!(judge(true, second(8)), 1, "nobody added that much");
         assert_eq!(judge(true, second(2)), 2, "lost, and two came to the same");
     }

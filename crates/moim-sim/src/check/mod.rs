@@ -14,6 +14,7 @@
 //! | [`bundle`] | keys that one program wrote: after healing, all exist or none |
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //! | [`elements`] | collections: added elements stay, removed ones stay away, and increments add up |
+//! | [`queues`] | streams, blocking pops and a counter: nothing acknowledged is lost, and ids are unique |
 //! | [`visits`] | hashes with deadlines: a refreshed key keeps its fields |
 //!
 //! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
@@ -31,6 +32,7 @@ pub mod grants;
 mod levels;
 pub mod lineage;
 mod order;
+pub mod queues;
 pub mod register;
 pub mod text;
 pub mod visits;
@@ -64,7 +66,7 @@ pub enum Property {
     SiblingsAreKept,
     /// A sibling that an acknowledged write or delete knew of is gone, and none is there twice.
     NoFalseSiblings,
-    /// Without failures a counter is the sum of what was added. Fields and scores are, whatever fails.
+    /// A counter, field or score includes every acknowledged increment, and none twice, whatever fails.
     SumsAreRight,
     /// Without failures a write on condition that there is no value succeeds once, until the value is removed.
     GrantsExclude,
@@ -91,6 +93,12 @@ pub enum Property {
     PushesKeepOrder,
     /// A collection keeps all its elements until its latest deadline.
     RefreshedKeysStayWhole,
+    /// A consumer group of a stream gets every acknowledged entry at least once.
+    GroupsGetEveryEntry,
+    /// No two acknowledged entries of a stream have the same generated id.
+    IdsAreUnique,
+    /// While nothing fails, a client in a blocking pop is woken if its list has an element.
+    WaitersAreWoken,
     /// Without failures every request succeeds, and so it does when all have noticed who is away, if enough owners are left; after
     /// healing every request succeeds again.
     RequestsSucceed,
@@ -152,6 +160,9 @@ impl Property {
             Self::DeletionsLeaveNoFragment => "deletions leave no fragment",
             Self::PushesKeepOrder => "pushes keep their order",
             Self::RefreshedKeysStayWhole => "refreshed keys stay whole",
+            Self::GroupsGetEveryEntry => "groups get every entry",
+            Self::IdsAreUnique => "generated ids are unique",
+            Self::WaitersAreWoken => "nobody waits beside an element",
             Self::RequestsSucceed => "requests succeed",
             Self::CopiesConverge => "copies converge",
             Self::TreesAgree => "trees agree",
@@ -226,6 +237,8 @@ pub struct Conditions {
     pub undisturbed: bool,
     /// All owners of a key can be reached, if slowly: nothing moves who serialises it.
     pub owners_stay: bool,
+    /// The cluster starts at a feature level at which counters are plain strings.
+    pub upgrades: bool,
     /// Pairs of a clock beyond which the oldest are pruned.
     pub clock_pairs_max: usize,
 }
@@ -276,7 +289,7 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
             Use::Cart => cart::check(&operations, conditions, &mut findings),
             Use::Counter => {
                 register::check_versions(&operations, conditions.levels, &mut findings);
-                counter::check(&operations, conditions.undisturbed, &mut findings);
+                counter::check(&operations, conditions, &mut findings);
             }
             Use::Text => {
                 if conditions.orders_answers(&operations) {

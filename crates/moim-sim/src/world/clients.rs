@@ -206,7 +206,7 @@ impl World {
 
     pub(super) fn answer(&mut self, operation: u64, outcome: Outcome) {
         if operation >= LOOKS_FROM {
-            self.looked = Some((operation, outcome));
+            self.looked.insert(operation, outcome);
         } else if let Some(entry) = self.entry(operation) {
             let answer = answer_to(entry, outcome);
             self.conclude(operation, answer);
@@ -327,17 +327,28 @@ impl World {
         coordinator: usize,
         key: &Key,
         action: Action,
-        (r, w): (Option<Level>, Option<Level>),
+        levels: (Option<Level>, Option<Level>),
     ) -> Option<Outcome> {
+        let look = self.begin_look(coordinator, key, action, levels);
+        self.run_until(2 * PATIENCE_US, |world| world.looked.contains_key(&look));
+        self.looked.remove(&look)
+    }
+
+    /// Sends a request that is not in the history. Returns the number under which its answer will be kept.
+    pub(super) fn begin_look(
+        &mut self,
+        coordinator: usize,
+        key: &Key,
+        action: Action,
+        (r, w): (Option<Level>, Option<Level>),
+    ) -> u64 {
         self.looks += 1;
         let look = LOOKS_FROM + self.looks;
         let namespace = namespace(&self.key_now(key));
         let key = Bytes::from(key.name.clone());
         let request = Request { namespace, key, action, r, w, timeout_ms: None };
         self.hand(coordinator, Input::Request(request_id(look), request));
-        let answered = |world: &Self| world.looked.as_ref().is_some_and(|&(id, _)| id == look);
-        self.run_until(2 * PATIENCE_US, answered);
-        self.looked.take().map(|(_, outcome)| outcome)
+        look
     }
 
     /// What each owner of a key holds, as `coordinator` hears it.

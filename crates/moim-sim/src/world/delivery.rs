@@ -107,7 +107,10 @@ impl World {
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
-            Effect::Channels(event) => self.channel_events.push(*event),
+            Effect::Channels(event) => match *event {
+                moim_node::pubsub::ChannelEvent::WakeUp(keys) => self.wake_ups.push((node, keys)),
+                other => self.channel_events.push(other),
+            },
             Effect::Disconnect(peer, _) => self.disconnect(node, peer),
             // Everybody dials everybody.
             Effect::Introduced(_) | Effect::Learned(_) => {}

@@ -17,6 +17,7 @@
 //! | `faults` | injecting and healing faults |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `pubsub` | subscribing and publishing during faults |
+//! | `queues` | streams, blocking pops and a counter during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
@@ -43,6 +44,7 @@ mod network;
 mod old_disks;
 mod pubsub;
 mod queue;
+mod queues;
 #[cfg(test)]
 mod scenarios;
 mod server;
@@ -157,9 +159,11 @@ pub(crate) struct World {
     lost_keys: bundles::LostKeys,
     /// Deadlines up to here were past by more than the grace period when some disk compacted, in Unix milliseconds.
     reclaimed_ms: u64,
-    /// Requests outside of the history so far, and the answer to the last.
+    /// Requests outside of the history so far, and the answers that nobody has taken yet.
     looks: u64,
-    looked: Option<(u64, Outcome)>,
+    looked: std::collections::BTreeMap<u64, Outcome>,
+    /// The wake-ups that the clients have not taken yet, each with the node that received it.
+    wake_ups: Vec<(usize, Vec<moim_node::pubsub::WaitedKeyHash>)>,
     /// The events of pub/sub that the clients have not taken yet.
     channel_events: Vec<moim_node::pubsub::ChannelEvent>,
     /// Acknowledged writes that too few owners held at that moment: the request, how many held it, and how many must.
@@ -240,7 +244,8 @@ impl World {
             lost_keys: bundles::LostKeys::new(),
             reclaimed_ms: 0,
             looks: 0,
-            looked: None,
+            looked: std::collections::BTreeMap::new(),
+            wake_ups: Vec::new(),
             channel_events: Vec::new(),
             unheld: Vec::new(),
             unserved: Vec::new(),

@@ -276,7 +276,7 @@ impl Contents {
         Some(old)
     }
 
-    fn put(&mut self, body: Body, added: Option<Amount>) -> Option<Arc<Element>> {
+    pub(super) fn put(&mut self, body: Body, added: Option<Amount>) -> Option<Arc<Element>> {
         let mut new = Element::pending(body);
         assert_eq!(new.kind(), Some(self.kind), "the element is of another kind");
         let (rank, old) = find(&self.elements, new.key());

@@ -26,6 +26,8 @@ pub enum Kind {
     List,
     /// Entries and consumer groups.
     Stream,
+    /// A number that clients see as a string.
+    Counter,
 }
 
 /// Identifies one write to a collection. All elements that the write adds have this id.
@@ -90,6 +92,12 @@ pub(super) enum Body {
         name: Bytes,
         value: Bytes,
     },
+    /// The string of a counter. Its deadline counts only if the collection has no [`Body::Deadline`].
+    Counter {
+        value: Bytes,
+        created_ms: u64,
+        expires_ms: u64,
+    },
     /// The deadline of the whole key in Unix milliseconds, or 0 for none.
     Deadline {
         expires_ms: u64,
@@ -104,6 +112,7 @@ pub(super) enum Key<'element> {
     Scored(&'element [u8]),
     Item(&'element Place),
     Record(&'element [u8]),
+    Counter,
     Deadline,
 }
 
@@ -130,16 +139,17 @@ impl Element {
             | Body::Member { name }
             | Body::Scored { name, .. }
             | Body::Record { name, .. } => name,
-            Body::Item { .. } | Body::Deadline { .. } => &NO_BYTES,
+            Body::Item { .. } | Body::Counter { .. } | Body::Deadline { .. } => &NO_BYTES,
         }
     }
 
     /// Returns the value of a field or item. A member has an empty value.
     pub fn value(&self) -> &Bytes {
         match &self.body {
-            Body::Field { value, .. } | Body::Item { value, .. } | Body::Record { value, .. } => {
-                value
-            }
+            Body::Field { value, .. }
+            | Body::Item { value, .. }
+            | Body::Record { value, .. }
+            | Body::Counter { value, .. } => value,
             Body::Member { .. } | Body::Scored { .. } | Body::Deadline { .. } => &NO_BYTES,
         }
     }
@@ -165,6 +175,7 @@ impl Element {
             Body::Scored { name, .. } => Key::Scored(name),
             Body::Item { place, .. } => Key::Item(place),
             Body::Record { name, .. } => Key::Record(name),
+            Body::Counter { .. } => Key::Counter,
             Body::Deadline { .. } => Key::Deadline,
         }
     }
@@ -177,6 +188,7 @@ impl Element {
             Body::Scored { .. } => Some(Kind::SortedSet),
             Body::Item { .. } => Some(Kind::List),
             Body::Record { .. } => Some(Kind::Stream),
+            Body::Counter { .. } => Some(Kind::Counter),
             Body::Deadline { .. } => None,
         }
     }
@@ -212,6 +224,7 @@ impl Element {
             Body::Field { .. }
             | Body::Member { .. }
             | Body::Record { .. }
+            | Body::Counter { .. }
             | Body::Deadline { .. } => 0,
         };
         let sum = if self.sum.is_some() { Sum::TYPICAL_BYTES } else { 0 };

@@ -29,6 +29,7 @@ const TAG_SCORED: u8 = 3;
 const TAG_ITEM: u8 = 4;
 const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
+const TAG_COUNTER: u8 = 7;
 const TAG_HAS_SUM: u8 = 1 << 5;
 
 pub(super) fn digest(head: &Head) -> u128 {
@@ -201,6 +202,7 @@ fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Scored { .. } => TAG_SCORED,
         Body::Item { .. } => TAG_ITEM,
         Body::Record { .. } => TAG_RECORD,
+        Body::Counter { .. } => TAG_COUNTER,
         Body::Deadline { .. } => TAG_DEADLINE,
     };
     bytes.put_u8(if element.sum.is_some() { tag | TAG_HAS_SUM } else { tag });
@@ -226,6 +228,11 @@ fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Record { name, value } => {
             bytes.put_length_prefixed(name);
             bytes.put_length_prefixed(value);
+        }
+        Body::Counter { value, created_ms, expires_ms } => {
+            bytes.put_length_prefixed(value);
+            bytes.put_varint(*created_ms);
+            bytes.put_varint(*expires_ms);
         }
         Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
     }
@@ -260,6 +267,11 @@ fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Element), DecodeE
             check(super::stream::is_valid(&name, &value), "record of a stream")?;
             Body::Record { name, value }
         }
+        (TAG_COUNTER, true) => Body::Counter {
+            value: reader.slice("counter")?,
+            created_ms: reader.varint("creation time of a counter")?,
+            expires_ms: reader.varint("deadline of a counter")?,
+        },
         (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
         _ => return Err(DecodeError::Invalid("element tag")),
     };

@@ -21,6 +21,8 @@ fn any_write() -> impl Strategy<Value = Write> {
     prop_oneof![
         1 => Just(Write::Set),
         2 => Just(Write::Del),
+        1 => Just(Write::Assign),
+        4 => (-9_i64..9).prop_map(Write::Incr),
         1 => name().prop_map(Write::Replace),
         5 => name().prop_map(|name| Write::HSet(name, "5")),
         5 => (name(), -9_i64..9).prop_map(|(name, amount)| Write::HIncr(name, amount)),
@@ -107,6 +109,13 @@ proptest! {
         let amount = |event: &Event| if let Event::Write(_, Write::HIncr(_, amount)) = event { *amount } else { 0 };
         let sum: i64 = events.iter().map(amount).sum();
         prop_assert_eq!(play(&events).0.healed(), if sum == 0 { String::new() } else { format!("n={sum}") });
+    }
+
+    #[test]
+    fn a_counter_adds_up_in_every_history(events in history((1_i64..1_000).prop_map(Write::Incr))) {
+        let amount = |event: &Event| if let Event::Write(_, Write::Incr(amount)) = event { *amount } else { 0 };
+        let sum: i64 = events.iter().map(amount).sum();
+        prop_assert_eq!(play(&events).0.healed(), if sum == 0 { String::new() } else { sum.to_string() });
     }
 
     #[test]

@@ -19,12 +19,14 @@
 //! | `head`, `element`, `place`, `sum` | the parts of a collection |
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
+//! | `counter` | strings that were incremented |
 //! | `indexed` | keeping the contents between commands |
 //! | `stream` | the records of a stream, and their merge rules |
 //! | `revise` | turning changed contents into the next collection |
 //! | `encoding` | the binary format |
 
 mod contents;
+mod counter;
 mod element;
 mod encoding;
 mod head;
@@ -44,6 +46,7 @@ mod testing;
 mod tests;
 
 pub use contents::Contents;
+pub use counter::Increments;
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_REMNANT};
 pub use revise::Author;
@@ -98,7 +101,12 @@ struct Outline {
 impl Outline {
     /// Takes an element into account. Elements must be noted in storage order, in which the latest deadline is last.
     fn note(&mut self, element: &Element) {
-        self.kind = self.kind.max(element.kind().map(|kind| (element.id, kind)));
+        let kind = element.kind().map(|kind| (element.id, kind));
+        if kind > self.kind {
+            self.kind = kind;
+            self.expires_ms =
+                if let Body::Counter { expires_ms, .. } = element.body { expires_ms } else { 0 };
+        }
         if let Body::Deadline { expires_ms } = element.body {
             self.expires_ms = expires_ms;
         }

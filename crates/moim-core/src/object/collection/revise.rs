@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::contents::{Delta, Elements, find};
 use super::element::{Body, Key, WriteId};
 use super::head::{Head, Rank, Writer};
-use super::{Collection, Contents, Element, Outline, Storage};
+use super::{Collection, Contents, Element, Kind, Outline, Storage};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::{Object, Stamp};
 
@@ -45,7 +45,14 @@ impl Collection {
                 let start = (held.0.head.clone(), held.base());
                 (Revision::new(start, delta.stored.clone(), &author), Some(delta))
             }
-            _ => (Revision::new(restart(held, &author), Elements::default(), &author), None),
+            _ => (
+                Revision::new(
+                    restart(held, contents.kind(), &author),
+                    Elements::default(),
+                    &author,
+                ),
+                None,
+            ),
         };
         match delta {
             Some(delta) => revision.apply(delta, contents),
@@ -64,7 +71,7 @@ impl Collection {
 }
 
 /// Returns the head and the base for contents that replace everything in `held`.
-fn restart<V>(held: Option<&Object<V>>, author: &Author) -> (Head, Stamp) {
+fn restart<V>(held: Option<&Object<V>>, kind: Kind, author: &Author) -> (Head, Stamp) {
     let marked = |mark| Head { mark, writers: Vec::new() };
     let held_base = held.and_then(Object::base);
     if author.independent {
@@ -73,6 +80,10 @@ fn restart<V>(held: Option<&Object<V>>, author: &Author) -> (Head, Stamp) {
         return (marked(Some(Rank { base, own })), base);
     }
     let head = match held {
+        // A counter goes on from a live string, so it keeps the string's base like any revision.
+        Some(Object::Lww(version)) if kind == Kind::Counter && version.is_live(author.wall_ms) => {
+            return (marked(Some(Rank::of(version))), version.base());
+        }
         None | Some(Object::Siblings(_)) => marked(None),
         Some(Object::Lww(version)) => marked(Some(Rank::of(version))),
         // The key is deleted as of its deadline. Two nodes that restart it concurrently make the same mark, so neither
@@ -133,7 +144,7 @@ impl Revision {
     fn apply(&mut self, delta: &Delta, contents: &Contents) {
         // Concurrent writes may have left hidden elements of other kinds. They must not reappear.
         let kind = contents.kind();
-        let rank_of = |is_before: &dyn Fn(super::Kind) -> bool| {
+        let rank_of = |is_before: &dyn Fn(Kind) -> bool| {
             self.elements.partition_point(|element| element.kind().is_some_and(is_before))
         };
         let (start, end) = (rank_of(&|other| other < kind), rank_of(&|other| other <= kind));

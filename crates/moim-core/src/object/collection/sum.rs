@@ -1,4 +1,4 @@
-//! The increments of a field or score, kept so that concurrent increments add up.
+//! The increments of a field, score or counter, kept so that concurrent increments add up.
 //!
 //! An element stores the value that its command computed, so without concurrent writes every result is exactly that of
 //! Redis. Its [`Sum`] records how much each node has contributed to that value. A reader that finds concurrent elements
@@ -99,15 +99,22 @@ impl Sum {
         if self.origin == moment(WriteId::pending()) {
             self.origin = moment(id);
         }
-        let Some(pending) = self.take_pending() else { return };
-        let is_open = |share: &Share| share.first.1 == id.actor.node && share.first.0 >= kept_since;
-        let at = self.shares.iter().rposition(is_open).unwrap_or_else(|| {
-            self.shares.push(Share::new(moment(id)));
-            self.shares.len() - 1
-        });
-        self.shares[at].newest = id.time;
-        self.shares[at].add(pending.integer, pending.float.0);
+        self.credit(moment(id), id.time, kept_since);
         self.fold(complete);
+    }
+
+    /// Adds the pending increments, made at `time`, to the latest share that the node of `first` has started since
+    /// `kept_since`. If there is none, a share starts at `first`.
+    pub(super) fn credit(&mut self, first: Moment, time: Hlc, kept_since: Hlc) {
+        let Some(pending) = self.take_pending() else { return };
+        let is_open = |share: &Share| share.first.1 == first.1 && share.first.0 >= kept_since;
+        let at = self.shares.iter().rposition(is_open).unwrap_or_else(|| {
+            let at = self.shares.partition_point(|share| share.first < first);
+            self.shares.insert(at, Share::new(first));
+            at
+        });
+        self.shares[at].newest = time;
+        self.shares[at].add(pending.integer, pending.float.0);
     }
 
     /// Drops the shares that can no longer change: their node has started a later share, and this write has seen
@@ -169,7 +176,7 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
     }
     let mut body = winner.body.clone();
     match &mut body {
-        Body::Field { value, .. } => {
+        Body::Field { value, .. } | Body::Counter { value, .. } => {
             *value = add_to_text(value, &gain).unwrap_or_else(|| value.clone());
         }
         Body::Scored { score, .. } if gain.float.0 != 0.0 => score.0 += gain.float.0,

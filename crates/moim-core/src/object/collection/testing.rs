@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Amount, Author, Collection, Contents, Kind};
+use super::{Amount, Author, Collection, Contents, Increments, Kind};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, HlcClock};
 use crate::object::{Content, JoinResult, Object, Reclaim, Stamp, Version};
@@ -10,8 +10,12 @@ use crate::object::{Content, JoinResult, Object, Reclaim, Stamp, Version};
 /// A write. Positions in a list wrap around.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Write {
+    /// `SET` to 100.
     Set,
     Del,
+    /// `GETSET` to 50, which is a revision.
+    Assign,
+    Incr(i64),
     HSet(&'static str, &'static str),
     HIncr(&'static str, i64),
     HDel(&'static str),
@@ -31,7 +35,7 @@ impl Write {
     /// Applies the write to contents. Returns `None` if it has no effect on them.
     fn apply(self, held: Option<Contents>) -> Option<Contents> {
         let kind = match self {
-            Self::Set | Self::Del => return None,
+            Self::Set | Self::Del | Self::Assign | Self::Incr(_) => return None,
             Self::HSet(..) | Self::HIncr(..) | Self::HDel(_) | Self::Replace(_) => Kind::Hash,
             Self::SAdd(_) => Kind::Set,
             Self::ZIncr(..) => Kind::SortedSet,
@@ -41,7 +45,7 @@ impl Write {
         let mut it = held.unwrap_or_else(|| Contents::new(kind));
         (it.kind() == kind).then_some(())?;
         match self {
-            Self::Set | Self::Del => {}
+            Self::Set | Self::Del | Self::Assign | Self::Incr(_) => {}
             Self::HSet(name, value) => _ = it.put_field(name.into(), value.into(), None),
             Self::Replace(name) => _ = it.put_field(name.into(), "0".into(), None),
             Self::HIncr(name, amount) => {
@@ -129,16 +133,23 @@ impl Cluster {
         write: Write,
     ) -> Option<(Contents, Collection)> {
         self.now_ms += 1;
-        if let Write::Set | Write::Del = write {
-            let content = if let Write::Set = write {
-                Content::Value("string".into())
-            } else {
-                Content::Deleted
+        if let Some(contents) = self.counted(at, write) {
+            let new = self.store(at, &contents, false);
+            return Some((contents, new));
+        }
+        if let Write::Set | Write::Del | Write::Assign = write {
+            let (content, base) = match write {
+                Write::Set => (Content::Value("100".into()), None),
+                Write::Assign => {
+                    let held = self.replicas[at].object.as_ref();
+                    let held = held.filter(|held| held.created_ms(self.now_ms).is_some())?;
+                    (Content::Value("50".into()), held.base().map(Box::new))
+                }
+                _ => (Content::Deleted, None),
             };
             let dot = Dot { actor: self.fresh_actor(at), counter: 1 };
             let written = self.replicas[at].clock.tick(self.now_ms);
-            let version =
-                Version { written, dot, created_ms: 0, expires_ms: 0, content, base: None };
+            let version = Version { written, dot, created_ms: 0, expires_ms: 0, content, base };
             self.take(at, &Object::Lww(version));
             return None;
         }
@@ -151,6 +162,25 @@ impl Cluster {
         let contents = write.apply(live.map(Collection::contents))?;
         let new = self.store(at, &contents, independent);
         Some((contents, new))
+    }
+
+    /// Returns the counter that a write leaves, if it leaves one.
+    fn counted(&self, at: usize, write: Write) -> Option<Contents> {
+        let held = self.replicas[at].object.as_ref();
+        let string = match held.and_then(|held| held.collection(self.now_ms)) {
+            Some(collection) => Some(collection.as_string()?),
+            None => held.and_then(|held| held.live(self.now_ms).next().cloned()),
+        };
+        let (increments, old, deadline) = match string {
+            Some(it) => (Increments::default(), text(it.value()?).parse().ok()?, it.expires_ms),
+            None => (Increments::from_zero(), 0_i64, 0),
+        };
+        let (increments, new, expires_ms) = match write {
+            Write::Incr(by) => (increments.plus(Amount::Integer(by))?, old + by, deadline),
+            Write::Expire(at_ms) => (increments, old, at_ms),
+            _ => return None,
+        };
+        Contents::counter(held, increments, (new.to_string().into(), expires_ms), self.now_ms)
     }
 
     /// Writes contents at one replica.
@@ -243,7 +273,7 @@ impl Cluster {
             Kind::Hash => format!("{}={}", text(element.name()), text(element.value())),
             Kind::Set => text(element.name()),
             Kind::SortedSet => format!("{}={}", text(element.name()), element.score()),
-            Kind::List | Kind::Stream => text(element.value()),
+            Kind::List | Kind::Stream | Kind::Counter => text(element.value()),
         });
         shown.collect::<Vec<_>>().join(" ")
     }

@@ -8,7 +8,7 @@ use super::{Amount, Contents, Kind};
 use crate::object::{Object, is_plain_value};
 
 /// Returns a cluster in which all replicas have these writes.
-fn cluster_after(writes: &[Write]) -> Cluster {
+pub(super) fn cluster_after(writes: &[Write]) -> Cluster {
     let mut cluster = Cluster::new();
     for &write in writes {
         cluster.write(0, write);
@@ -18,7 +18,7 @@ fn cluster_after(writes: &[Write]) -> Cluster {
 }
 
 /// Returns the result of a split in which one side writes first and the other side later.
-fn split(before: &[Write], first: &[Write], later: &[Write]) -> String {
+pub(super) fn split(before: &[Write], first: &[Write], later: &[Write]) -> String {
     let mut cluster = cluster_after(before);
     for (at, writes) in [first, later].into_iter().enumerate() {
         for &write in writes {
@@ -56,7 +56,7 @@ fn a_removal_removes_only_what_it_has_seen() {
 #[test]
 fn set_and_del_outrank_later_writes_that_have_not_seen_them() {
     assert_eq!(split(&[HSet("a", "0")], &[Del], &[HSet("b", "1")]), "");
-    assert_eq!(split(&[], &[Set], &[Push("a")]), "string");
+    assert_eq!(split(&[], &[Set], &[Push("a")]), "100");
     assert_eq!(split(&[HSet("a", "0")], &[Del, HSet("c", "1")], &[HSet("b", "1")]), "c=1");
     assert_eq!(split(&[HSet("a", "0")], &[Replace("c")], &[HSet("b", "1")]), "c=0");
 }

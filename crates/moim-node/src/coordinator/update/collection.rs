@@ -1,10 +1,12 @@
-//! Turns a step's change of a hash, set, sorted set or list into the collection that the replicas join.
+//! Turns a step's change of a hash, set, sorted set, list, stream or counter into the collection that the replicas join.
 //!
 //! A replica stores a collection whatever it holds, because collections merge and never outrank each other. The write is
 //! therefore never restamped, and its step never runs again because of it.
 
 use moim_core::clock::{Actor, Dot, Hlc};
-use moim_core::object::{Author, Collection, Contents, Header, JoinResult, Object, Stamp};
+use moim_core::object::{
+    Author, Collection, Content, Contents, Header, JoinResult, Object, Stamp, Version,
+};
 
 use super::commit::floor_of;
 use super::step::Part;
@@ -38,6 +40,9 @@ pub(super) fn revised(
         Some(mutation) => revised_wrongly(mutation, held, contents, author),
     };
     turn.epochs.note_write((key, node), &collection);
+    if turn.options.mutation == Some(Mutation::OwnCopyAssumed) {
+        turn.epochs.confirm((key, node), &collection);
+    }
     if let Some(Header::Collection(read)) = held {
         turn.store.indexed.note_write(read, &collection, contents.clone());
     }
@@ -54,6 +59,20 @@ fn revised_wrongly(
     match (mutation, held) {
         (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
         (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
+        (Mutation::SharesUndated | Mutation::SharesAlwaysContinued, _) => {
+            let first = if mutation == Mutation::SharesUndated { Hlc::ZERO } else { author.time };
+            let mut contents = contents.clone();
+            contents.continue_any_share(author.fresh.node, first, author.time);
+            return Collection::revise(held, &contents, &author);
+        }
+        (Mutation::ExpiredElementsRemoved, Some(Header::Collection(_))) => author.wall_ms = 0,
+        (Mutation::RestartStampedLate, Some(Header::Collection(held)))
+            if held.summary().is_expired(author.wall_ms) =>
+        {
+            let deletion =
+                Version { written: author.time, content: Content::Deleted, ..held.summary() };
+            return Collection::revise(Some(&Header::Lww(deletion)), contents, &author);
+        }
         (Mutation::EpochAlwaysContinued, Some(Header::Collection(held))) => {
             let own = held.writers().filter(|(actor, _)| actor.node == author.fresh.node);
             author.kept = own.max_by_key(|&(_, newest)| newest).map(|(actor, _)| actor);

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
-use moim_core::object::{Header, Object, Stamp, Version};
+use moim_core::object::{Contents, Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
 
 use super::step::Step;
@@ -85,6 +85,17 @@ impl Step {
         self.part(key)?.held.as_ref()
     }
 
+    /// Turns the edit of a string that was only incremented into the edit of a counter, which is a collection.
+    fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
+        if let (NewValue::String(value), Some(increments)) = (&edit.value, edit.increments) {
+            let (held, new) = (self.held(&edit.key), (value.bytes.clone(), value.expires_ms));
+            if let Some(counter) = Contents::counter(held, increments, new, turn.now.wall_ms) {
+                edit.value = NewValue::Collection(counter);
+            }
+        }
+        edit
+    }
+
     /// The time up to which the step has seen every write of a key.
     fn complete(&self, key: &[u8]) -> Hlc {
         self.part(key).map_or(Hlc::ZERO, |part| part.complete)
@@ -125,8 +136,8 @@ impl Coordinator {
         // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
         // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;
-        let edits: Vec<Edit> =
-            std::mem::take(&mut step.keys).into_edits().filter(is_stored).collect();
+        let edits = std::mem::take(&mut step.keys).into_edits().filter(is_stored);
+        let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, turn)).collect();
         step.is_writing = true;
         step.failed = Self::rejection(step, &edits, turn);
         if step.failed.is_some() {

@@ -8,6 +8,7 @@ use crate::api::{Action, Failure, NotReady};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::REVISIONS_SINCE;
 use crate::namespace::Conflict;
+use crate::options::Mutation;
 use crate::turn::Turn;
 
 impl Coordinator {
@@ -83,7 +84,8 @@ impl Coordinator {
             };
             is_able && !refused.contains(&node)
         };
-        let serialised = action.is_serialised();
+        let serialised =
+            action.is_serialised() && turn.options.mutation != Some(Mutation::UpdatesAnywhere);
         let here = admitted.conflict == Conflict::Lww || admitted.owners.contains(&own);
         if !serialised && here && is_able(own) {
             return Some(own);

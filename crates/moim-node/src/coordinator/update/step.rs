@@ -191,7 +191,9 @@ impl Step {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
-        let id_lane = if turn.placement.is_first_of(admitted.target.partition) {
+        let id_lane = if turn.placement.is_first_of(admitted.target.partition)
+            || turn.options.mutation == Some(Mutation::IdsShareLane)
+        {
             IdLane::FIRST_OWNER
         } else {
             IdLane::of_substitute(turn.own())

@@ -15,6 +15,7 @@ use moim_core::{NamespaceId, NodeId};
 use crate::api::Outcome;
 use crate::coordinator::Origin;
 use crate::message::Message;
+use crate::options::Mutation;
 use crate::program::Program;
 use crate::pubsub::{ChannelMessage, WaitedKeyHash};
 use crate::turn::Turn;
@@ -43,7 +44,8 @@ impl WakeUps {
         outcome: &Outcome,
         turn: &Turn,
     ) {
-        if !program.code.wants_wake_up || has_elements(outcome) {
+        let is_dropped = turn.options.mutation == Some(Mutation::WakeUpsDropped);
+        if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
             return;
         }
         let node = if let Origin::Forwarded(node, _) = origin { *node } else { turn.own() };

@@ -2,6 +2,7 @@
 
 mod away;
 mod collections;
+mod commands;
 mod named;
 
 use moim_node::options::Mutation;

@@ -1,0 +1,175 @@
+//! Counters: strings that `INCR` and its relatives have written, stored so that concurrent increments add up.
+//!
+//! A counter is a collection with a single element, which has a [`Sum`]. Readers see it as the version of a string. Any
+//! other write of the string replaces the collection with a version again.
+//!
+//! Every write of a counter replaces its element, even one that only changes the deadline. The element also carries a
+//! copy of the deadline. So if a concurrent version outranks the earlier writes, the latest write is still a whole
+//! string.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::element::Body;
+use super::sum::Sum;
+use super::{Amount, Collection, Contents, Element, Kind};
+use crate::NodeId;
+use crate::clock::Hlc;
+use crate::object::{Object, Version};
+
+/// The increments that lead from a stored string to its next value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Increments {
+    /// Whether the key had no value, so that counting began at zero.
+    pub from_zero: bool,
+    count: u64,
+    /// The total of the integers. It wraps around, as in a share.
+    integer: i64,
+    /// The bits of the total of the floats, which is finite.
+    float_bits: u64,
+}
+
+impl Increments {
+    /// Returns no increments of a key that had no value.
+    pub fn from_zero() -> Self {
+        Self { from_zero: true, ..Self::default() }
+    }
+
+    /// Returns the increments with one more. Returns `None` if the total of the floats is no longer finite.
+    #[must_use]
+    pub fn plus(mut self, amount: Amount) -> Option<Self> {
+        match amount {
+            Amount::Integer(integer) => self.integer = self.integer.wrapping_add(integer),
+            Amount::Float(float) => self.float_bits = (self.float() + float).to_bits(),
+        }
+        self.count += 1;
+        self.float().is_finite().then_some(self)
+    }
+
+    fn float(self) -> f64 {
+        f64::from_bits(self.float_bits)
+    }
+}
+
+impl Collection {
+    /// Whether this is a counter, which clients see as a string.
+    pub fn is_counter(&self) -> bool {
+        self.kind() == Some(Kind::Counter)
+    }
+
+    /// Returns the string that a counter stands for, with the identity of its [summary](Self::summary).
+    pub fn as_string(&self) -> Option<Version> {
+        let contents = self.is_counter().then(|| self.contents())?;
+        let Body::Counter { value, created_ms, .. } = &contents.at(0)?.body else { return None };
+        Some(Version { created_ms: *created_ms, ..self.summary().with_value(|| value.clone()) })
+    }
+}
+
+impl Contents {
+    /// Returns the counter that results from applying `increments` to the object `held`. The caller has computed its
+    /// value and deadline. Returns `None` if the key is not a counter yet and nothing was added to it.
+    pub fn counter<V>(
+        held: Option<&Object<V>>,
+        increments: Increments,
+        (value, expires_ms): (Bytes, u64),
+        wall_ms: u64,
+    ) -> Option<Self> {
+        let start = held.filter(|_| !increments.from_zero);
+        let mut contents = match start {
+            Some(Object::Collection(held)) if held.is_counter() => held.contents(),
+            _ if increments.count == 0 => return None,
+            _ => Self::new(Kind::Counter),
+        };
+        let created_ms = match (start, contents.at(0).map(|element| &element.body)) {
+            (_, Some(Body::Counter { created_ms, .. })) => *created_ms,
+            (Some(Object::Lww(string)), _) => string.created_ms,
+            _ => wall_ms,
+        };
+        if contents.expires_ms() != expires_ms {
+            contents.set_expires_ms(expires_ms);
+        }
+        for amount in [Amount::Integer(increments.integer), Amount::Float(increments.float())] {
+            contents
+                .put(Body::Counter { value: value.clone(), created_ms, expires_ms }, Some(amount));
+        }
+        // Nodes that turn the same string into a counter give it the same origin, so their increments add up.
+        if let Some(Object::Lww(string)) = start {
+            contents.change_sum(|sum| sum.origin = (string.written, string.dot.actor.node));
+        }
+        Some(contents)
+    }
+
+    /// A deliberate bug for the simulator. It credits a counter's new increments to the latest share of `node`, even if
+    /// the node has lost a write of that share. If there is no such share, it starts one at the time `first`.
+    pub fn continue_any_share(&mut self, node: NodeId, first: Hlc, time: Hlc) {
+        if self.kind() == Kind::Counter {
+            self.change_sum(|sum| sum.credit((first, node), time, Hlc::ZERO));
+        }
+    }
+
+    fn change_sum(&mut self, change: impl FnOnce(&mut Sum)) {
+        let mut element = Element::clone(self.at(0).expect("a counter has one element"));
+        change(element.sum.as_mut().expect("a counter has a sum"));
+        self.elements.replace(0, Arc::new(element));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::Cluster;
+    use super::super::testing::Write::{self, Assign, Del, Expire, HSet, Incr, Set};
+    use super::super::tests::{cluster_after, split};
+
+    #[test]
+    fn increments_of_both_sides_add_up() {
+        assert_eq!(split(&[], &[Incr(1), Incr(2)], &[Incr(4)]), "7");
+        assert_eq!(split(&[Set], &[Incr(1)], &[Incr(2), Incr(-8)]), "95");
+        assert_eq!(split(&[Set, Incr(1)], &[Incr(2)], &[Incr(4)]), "107");
+        assert_eq!(split(&[Incr(1), Del], &[Incr(2)], &[Incr(4)]), "6");
+        assert_eq!(split(&[], &[Incr(1), Expire(99)], &[Incr(2), Expire(98)]), "3");
+        assert_eq!(split(&[Incr(1)], &[Incr(2)], &[Expire(99)]), "3");
+    }
+
+    #[test]
+    fn both_sides_start_an_expired_counter_from_zero() {
+        let mut cluster = cluster_after(&[Set, Incr(1), Expire(20)]);
+        cluster.now_ms = 30;
+        cluster.write(0, Incr(2));
+        cluster.write(1, Incr(4));
+        assert_eq!(cluster.healed(), "6");
+        assert_eq!(deadline(&cluster), 0);
+    }
+
+    #[test]
+    fn a_write_that_sets_the_value_discards_concurrent_increments() {
+        assert_eq!(split(&[Incr(1)], &[Set], &[Incr(2)]), "100");
+        assert_eq!(split(&[Incr(1)], &[Del], &[Incr(2)]), "");
+        assert_eq!(split(&[Incr(1)], &[Del, Incr(4)], &[Incr(2)]), "4");
+        assert_eq!(split(&[Incr(1)], &[Assign, Incr(4)], &[Incr(2)]), "54");
+        assert_eq!(split(&[Incr(1)], &[Incr(2)], &[Assign]), "50");
+    }
+
+    fn deadline(cluster: &Cluster) -> u64 {
+        let object = cluster.replicas[0].object.as_ref().unwrap();
+        object.version_headers().next().unwrap().expires_ms
+    }
+
+    #[test]
+    fn a_write_that_outlives_a_concurrent_revision_keeps_its_value_and_deadline() {
+        let after = |later: Write| {
+            let mut cluster = cluster_after(&[Incr(1), Expire(90)]);
+            cluster.write(0, Assign);
+            cluster.write(1, later);
+            (cluster.healed(), deadline(&cluster))
+        };
+        assert_eq!(after(Incr(2)), ("3".to_owned(), 90));
+        assert_eq!(after(Expire(99)), ("1".to_owned(), 99));
+    }
+
+    #[test]
+    fn of_a_counter_and_a_hash_the_later_one_is_seen() {
+        assert_eq!(split(&[], &[Incr(1)], &[HSet("a", "1")]), "a=1");
+        assert_eq!(split(&[], &[HSet("a", "1")], &[Incr(1)]), "1");
+    }
+}
