@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use moim_e2e::process::run;
+use moim_e2e::process::{Finished, run};
 use moim_e2e::{Cluster, TIMEOUT, needs, step};
 
 /// A database with the default settings, and one whose keys share a slot.
@@ -80,6 +80,44 @@ fn bullmq_runs_jobs_and_flows_and_reports_their_events() -> Result<()> {
         command.args(cluster.running().into_iter().map(url));
         command
     })
+}
+
+/// Runs a program of `clients/applications` with these arguments, followed by the URL of each
+/// running server.
+fn run_script(interpreter: &str, file: &str, arguments: &[&str], database: u8) -> Result<()> {
+    let file = needs::client_file("applications").join(file);
+    run_with_each_server_killed(|cluster| {
+        let url = |server| format!("redis://{}/{database}", cluster.addresses(server).redis);
+        let mut command = cluster.command(interpreter);
+        command.arg(&file).args(arguments).args(cluster.running().into_iter().map(url));
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn sidekiq_runs_jobs_schedules_retries_and_remote_control() -> Result<()> {
+    needs::program("sidekiq")?;
+    run_script("ruby", "with_sidekiq.rb", &[], DEFAULT)
+}
+
+fn run_laravel(part: &str, database: u8) -> Result<()> {
+    let probe = "require 'Illuminate/autoload.php'; new Redis();";
+    let found = run(Command::new("php").args(["-r", probe]), TIMEOUT);
+    needs::available("PHP with Laravel and phpredis", found.and_then(Finished::successful))?;
+    run_script("php", "with_laravel.php", &[part], database)
+}
+
+#[test]
+#[ignore = "long"]
+fn laravel_runs_queued_jobs_chains_and_retries() -> Result<()> {
+    run_laravel("queue", ONE_SLOT)
+}
+
+#[test]
+#[ignore = "long"]
+fn laravel_flushes_its_cache_by_tag() -> Result<()> {
+    run_laravel("cache", DEFAULT)
 }
 
 #[test]
