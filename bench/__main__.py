@@ -15,12 +15,13 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--beside PROGRAM"             instead: beside another program of Moim, such as the last release
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
     make bench ARGS="--steps"                      instead: counters and scripts, as a multiple of simpler commands
+    make bench ARGS="--data-types"                 instead: hashes, large collections and BullMQ: about six minutes
 
 Each round is saved in a file. An interrupted run continues from that file, unless the program has changed.
 """
 import argparse, hashlib, os, shlex, sys
 
-import alternatives, document, engine, machine, report, steps
+import alternatives, data_types, document, engine, machine, report, steps
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -64,6 +65,8 @@ def parse(arguments):
     add("--only-sweeps", action="store_true", help="without the comparison")
     add("--stages", type=listed(), default=[], metavar="NAME,…", help="run only these stages, such as alternatives or figures")
     add("--steps", action="store_true", help="compare INCR with SET, and EVALSHA with INCR")
+    add("--data-types", action="store_true", help="compare hashes, large collections and BullMQ with Valkey and Kvrocks")
+    add("--elements", type=int, default=1_000_000, metavar="COUNT", help="of the large collections of --data-types")
     add("--beside", type=program, metavar="PROGRAM", help="compare with this program of Moim, not with other servers")
     add("--misses", action="store_true", help="compare GETs that miss the object cache with those that hit it")
     add("--key-counts", type=listed(), default=["100000", "1000000", "10000000"], metavar="COUNT,…",
@@ -80,6 +83,10 @@ def parse(arguments):
     options = parser.parse_args(arguments)
     if (options.beside or options.misses or options.steps) and (options.document or options.sweep):
         parser.error("--beside, --misses and --steps are runs of their own: leave out --document and --sweep")
+    if options.data_types and (options.beside or options.misses or options.steps or options.sweep or options.without):
+        parser.error("--data-types is a run of its own: leave out --beside, --misses, --steps, --sweep and --without")
+    if options.elements < 1:
+        parser.error("--elements must be at least 1")
     for name, value in (FULL if options.full else QUICK).items():
         if getattr(options, name) is None:
             setattr(options, name, value)
@@ -122,6 +129,9 @@ def main():
     leave_on_signals()
     if options.steps:
         print(steps.measure(options))
+        return
+    if options.data_types:
+        print(data_types.measure(options, command(sys.argv[1:]), os.path.join(ROOT, "docs/performance.md")))
         return
     stages = engine.stages(options) or Planner(options).stages()
     names = [stage.name for stage in stages]

@@ -1,4 +1,4 @@
-"""Installs what Debian does not have below the build directory: servers from conda-forge, and grpcio from PyPI."""
+"""Installs what Debian does not have below the build directory: servers from conda-forge, and PyPI and npm packages."""
 import importlib
 import importlib.util
 import os
@@ -44,3 +44,13 @@ def provide_grpcio() -> None:
     if importlib.util.find_spec("grpc") is None:
         run([sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--target", directory, GRPCIO])
         importlib.invalidate_caches()
+
+
+def provide_npm_packages(packages: list[str]) -> str:
+    """Installs these packages, each with its version, and returns their `node_modules` directory."""
+    prefix = os.path.join(DIRECTORY, "-".join(packages))
+    stamp = os.path.join(prefix, "installed")
+    if not os.path.exists(stamp):
+        run(["npm", "install", "--no-fund", "--no-audit", "--prefix", prefix, *packages])
+        open(stamp, "w").close()
+    return os.path.join(prefix, "node_modules")

@@ -126,6 +126,9 @@ class Moim(Server):
     def __init__(self, key, label, binary, nodes=3, settings=None, clusters=1):
         super().__init__(key, label)
         self.binary, self.nodes, self.settings, self.clusters = binary, nodes, settings or {}, clusters
+        # More flags for `moim server`, and the HTTP address of each node.
+        self.flags: list[str] = []
+        self.https: list[str] = []
         self.copies = min(3, nodes // clusters) * clusters
         # A log holds at most as much as its node may have in memory.
         self.log_bytes = nodes * self.settings.get("NODE_MEMORY_BYTES", 0)
@@ -139,7 +142,6 @@ class Moim(Server):
         ports = processes.ports(4 * self.nodes)
         peers = [f"127.0.0.1:{port}" for port in ports[3::4]]
         size = self.nodes // self.clusters
-        https = []
         for at in range(self.nodes):
             redis, cluster, http, peer = (f"127.0.0.1:{port}" for port in ports[4 * at:4 * at + 4])
             directory = os.path.join(self.directory, f"node-{at + 1}")
@@ -147,11 +149,11 @@ class Moim(Server):
             found = ["--found", ",".join(members)] if size > 1 else []
             self.children.append(processes.start(
                 [self.binary, "server", "--data", directory, "--listen-redis", redis, "--listen-cluster", cluster,
-                 "--listen-http", http, "--listen-peer", peer, *found],
+                 "--listen-http", http, "--listen-peer", peer, *found, *self.flags],
                 directory + ".log", {f"MOIM_{name}": str(value) for name, value in self.settings.items()}))
             self.addresses.append(cluster if self.is_cluster else redis)
-            https.append(http)
-        for http in https:
+            self.https.append(http)
+        for http in self.https:
             until(f"{self.label}: ready", lambda: fetch(f"http://{http}/readyz") is not None, self.children)
 
 
