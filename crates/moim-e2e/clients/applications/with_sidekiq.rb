@@ -55,9 +55,10 @@ def check_jobs
   expect results, (1..21).to_a
   expect Sidekiq.redis { |redis| redis.get("attempts") }, "2"
   expect Sidekiq::DeadSet.new.first["error_message"], "every attempt fails on purpose"
-  wait_until("the statistics are written") { Sidekiq::Stats.new.processed == 23 }
+  # The worker adds to each counter separately, every few seconds.
+  wait_until("the statistics are written") { Sidekiq::Stats.new.then { |it| [it.processed, it.failed] == [23, 2] } }
   stats = Sidekiq::Stats.new
-  expect [stats.failed, stats.enqueued, stats.scheduled_size, stats.retry_size], [2, 0, 0, 0]
+  expect [stats.enqueued, stats.scheduled_size, stats.retry_size], [0, 0, 0]
 end
 
 def check_remote_control
