@@ -156,20 +156,25 @@ impl Progress {
 
     /// Returns the cursor after the delivery of the entry with this id.
     pub(super) fn advance(self, cursor: Cursor, id: StreamId) -> Cursor {
-        let entries_read = match cursor.entries_read {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
-            _ => self.entries_up_to(id),
-        };
-        Cursor { last_delivered_id: id, entries_read }
+        let next = self.trusted_count(cursor).map(|read| read.saturating_add(1));
+        Cursor { last_delivered_id: id, entries_read: next.or_else(|| self.entries_up_to(id)) }
     }
 
     /// Returns the number of entries that the group has yet to read.
     pub(super) fn lag(self, cursor: Cursor) -> Option<i64> {
-        let (id, added) = (cursor.last_delivered_id, self.counters.entries_added);
-        let counted = cursor.entries_read.filter(|_| added > 0 && !self.has_gap_from(id));
-        counted
-            .or_else(|| self.entries_up_to(id))
-            .map(|read| added.wrapping_sub(read).cast_signed())
+        if self.length == 0 {
+            return Some(0);
+        }
+        self.trusted_count(cursor)
+            .or_else(|| self.entries_up_to(cursor.last_delivered_id))
+            .map(|read| self.counters.entries_added.wrapping_sub(read).cast_signed())
+    }
+
+    /// Returns the group's own count, unless entries that it has not read may have been trimmed or deleted.
+    fn trusted_count(self, cursor: Cursor) -> Option<u64> {
+        let id = cursor.last_delivered_id;
+        let is_inside = self.first_id.is_some_and(|first_id| first_id <= id);
+        cursor.entries_read.filter(|_| is_inside && !self.has_gap_from(id))
     }
 
     /// Whether an entry at or after `id` may have been deleted from the middle of the stream.

@@ -296,7 +296,48 @@ fn a_dump_restores_the_same_stream() {
     assert_eq!(source, copy);
 }
 
+#[test]
+fn entries_that_were_removed_before_a_group_read_them_do_not_count_as_lag() {
+    let progress = |keys: &mut Keys, lines: &[&str]| {
+        run_all(keys, lines);
+        let shown = show(&run_all(keys, &["XINFO GROUPS s"]));
+        shown.split_once("entries-read=").unwrap().1.trim_end_matches(']').to_owned()
+    };
+    let (mut keys, read) =
+        (Keys::new(Rules::default()), "XREADGROUP GROUP g c COUNT 1 STREAMS s >");
+    run_all(&mut keys, &["XADD s 1-* f v"; 9]);
+    assert_eq!(progress(&mut keys, &["XGROUP CREATE s g 0 ENTRIESREAD 20"]), "20, lag=9");
+    assert_eq!(progress(&mut keys, &[read]), "1, lag=8");
+    assert_eq!(progress(&mut keys, &["XTRIM s MAXLEN 5"]), "1, lag=5");
+    assert_eq!(progress(&mut keys, &[read]), "5, lag=4");
+    assert_eq!(progress(&mut keys, &["XDEL s 1-5", read]), "nil, lag=nil");
+    assert_eq!(progress(&mut keys, &["XTRIM s MAXLEN 0"]), "nil, lag=0");
+}
+
 proptest! {
+    #[test]
+    fn the_lag_of_a_group_is_exact_or_unknown(steps in prop::collection::vec((0..6_u8, 0..8_u8), 1..40)) {
+        let mut keys = Keys::new(Rules::default());
+        run_all(&mut keys, &["XGROUP CREATE s g 0 MKSTREAM"]);
+        let mut has_deleted = false;
+        for (kind, number) in steps {
+            let line = match kind {
+                0 => format!("XDEL s 1-{number}"),
+                1 => format!("XTRIM s MAXLEN {number}"),
+                2 => "XREADGROUP GROUP g c COUNT 1 STREAMS s >".to_owned(),
+                _ => "XADD s 1-* f v".to_owned(),
+            };
+            has_deleted |= run_all(&mut keys, &[&line]) == Reply::Integer(1) && kind == 0;
+            let group = show(&run_all(&mut keys, &["XINFO GROUPS s"]));
+            let field = |name: &str| group.split_once(name).unwrap().1.split([',', ']']).next().unwrap();
+            let unread = run_all(&mut keys, &[&format!("XRANGE s ({} +", field("last-delivered-id="))]);
+            let Reply::Array(unread) = unread else { panic!("{unread:?}") };
+            if !has_deleted || field("lag=") != "nil" {
+                prop_assert_eq!(field("lag="), unread.len().to_string());
+            }
+        }
+    }
+
     #[test]
     fn a_damaged_payload_is_rejected_or_gives_a_stream_that_can_be_dumped(at: prop::sample::Index, byte: u8) {
         // A checksum of zero is not checked.

@@ -3,7 +3,7 @@
 //! An entry must match the documented case and nothing more. A bug never belongs here.
 
 use super::compare::Difference;
-use super::{Command, elements};
+use super::{Command, elements, streams};
 use crate::resp::{Bytes, Reply};
 
 struct Intended {
@@ -203,6 +203,13 @@ const INTENDED: &[Intended] = &[
         rule: Rule::OtherReply(|_, reference, subject| {
             let has = |reply: &Reply, text| reply.as_error().is_some_and(|it| it.contains(text));
             has(reference, "ERR Unbalanced XREAD list") && has(subject, "ERR Unbalanced 'xread")
+        }),
+    },
+    Intended {
+        name: "removed entries do not count as the lag of a group, as in Redis 7.2",
+        section: ("data-types.md", "Differences from Redis"),
+        rule: Rule::OtherReply(|command, reference, subject| {
+            command.is("XINFO") && streams::differ_only_in_progress(command, reference, subject)
         }),
     },
     Intended {

@@ -19,6 +19,24 @@ pub(super) fn comparable(command: &Command, reply: &Reply) -> Reply {
     }
 }
 
+/// Whether two replies of `XINFO` are equal apart from the `entries-read` and `lag` of groups. Redis 7.0 miscounts
+/// these after unread entries were removed. A property test of `moim-commands` checks that Moim's lag is exact.
+pub(super) fn differ_only_in_progress(
+    command: &Command,
+    reference: &Reply,
+    subject: &Reply,
+) -> bool {
+    fn without_progress(reply: &Reply) -> Reply {
+        let Reply::Aggregate(marker, items) = reply else { return reply.clone() };
+        let is_progress =
+            |pair: &&[Reply]| matches!(pair[0].as_blob(), Some(b"entries-read" | b"lag"));
+        let kept = items.chunks(2).filter(|pair| !is_progress(pair)).flatten();
+        Reply::Aggregate(*marker, kept.map(without_progress).collect())
+    }
+    let rest = |reply| without_progress(&comparable(command, reply));
+    rest(reference) == rest(subject)
+}
+
 /// Cleans the names and values that describe a stream, a group or a consumer.
 fn description(reply: &Reply) -> Reply {
     let Reply::Aggregate(marker, items) = reply else { return reply.clone() };
