@@ -126,6 +126,11 @@ pub(super) fn stats(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::Map(facts.collect())))
 }
 
+/// `MEMORY MALLOC-STATS`: the reply of a Redis that was built without jemalloc.
+pub(super) fn malloc_stats(_call: &Call<'_>) -> Decided {
+    Ok(Step::Done(Reply::word("Stats not supported for the current allocator")))
+}
+
 /// `MEMORY DOCTOR`: whether the node keeps to its budget.
 pub(super) fn doctor(call: &Call<'_>) -> Decided {
     let memory = MemoryNow::of(call.server());

@@ -9,6 +9,7 @@
 
 mod acl;
 mod across;
+mod always_off;
 mod blocking;
 mod client;
 mod cluster;

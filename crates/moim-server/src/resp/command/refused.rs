@@ -14,7 +14,7 @@ use super::{Call, Decided};
 const QUOTED_MAX: usize = 128;
 
 const DURABLE: &str = "a write is as durable as node.durability says before it is acknowledged";
-const REPLICATION: &str =
+pub(super) const REPLICATION: &str =
     "all nodes of Moim are equal, so there is no primary to follow and no replication stream";
 const WATCHING: &str =
     "a node sees only its own clients' commands; use SLOWLOG or `moim status --hot`";
@@ -27,23 +27,14 @@ const COPYING: &str = "use DUMP and RESTORE to copy values, also to and from Red
 const INSIDE: &str = "it concerns the internals of Redis";
 const ATOMIC: &str =
     "it would have to change all keys of two namespaces on all nodes at the same moment";
-const TRACKING: &str =
+pub(super) const TRACKING: &str =
     "a node does not see writes that other nodes take, so it cannot tell a client what has changed";
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
     (&["waitaof"], DURABLE),
     (
-        &[
-            "psync",
-            "sync",
-            "replicaof",
-            "slaveof",
-            "replconf",
-            "failover",
-            "cluster|replicate",
-            "cluster|failover",
-        ],
+        &["psync", "sync", "replconf", "failover", "cluster|replicate", "cluster|failover"],
         REPLICATION,
     ),
     (
@@ -65,12 +56,12 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
     ),
     (&["monitor"], WATCHING),
     (&["shutdown"], STOPPING),
-    (&["client|pause", "client|unpause"], HOLDING),
+    (&["client|pause"], HOLDING),
     (&["bgrewriteaof"], COMPACTION),
     (&["migrate"], COPYING),
     (&["debug", "module"], INSIDE),
     (&["swapdb"], ATOMIC),
-    (&["client|tracking", "client|caching", "client|trackinginfo", "client|getredir"], TRACKING),
+    (&["client|caching"], TRACKING),
 ];
 
 fn never(name: &str) -> Option<Reply> {
@@ -79,7 +70,16 @@ fn never(name: &str) -> Option<Reply> {
 
 fn explain(name: &str) -> Option<String> {
     let (_, why) = NEVER.iter().find(|(names, _)| names.contains(&name))?;
-    Some(format!("{} is not served: {why}", name.to_ascii_uppercase().replace('|', " ")))
+    Some(not_served(name, why))
+}
+
+fn not_served(name: &str, why: &str) -> String {
+    format!("{} is not served: {why}", name.to_ascii_uppercase().replace('|', " "))
+}
+
+/// The error for a command of the table that Moim supports only with other arguments.
+pub(super) fn because(command: &Command, why: &str) -> Reply {
+    Reply::error(format!("ERR {}", not_served(command.name, why)))
 }
 
 /// Says why Moim does not support this command or subcommand, if it is one of the listed ones.

@@ -32,7 +32,11 @@ pub(super) fn role(_call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn lolwut(_call: &Call<'_>) -> Decided {
-    let text = format!("Moim ver. {}: nodes that meet as equals\n", env!("CARGO_PKG_VERSION"));
+    let text = format!(
+        "Moim ver. {}: nodes that meet as equals\nCompatible with Redis ver. {}\n",
+        env!("CARGO_PKG_VERSION"),
+        super::conversation::REDIS_VERSION
+    );
     Ok(Step::Done(Reply::Verbatim(text)))
 }
 

@@ -10,8 +10,8 @@ use moim_commands::table::with_full_name;
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, blocking, client, cluster, config, conversation, data, info,
-    introspect, memory, moim, moves, object, pubsub, refused, script, server, stream_read,
+    Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, conversation, data,
+    info, introspect, memory, moim, moves, object, pubsub, refused, script, server, stream_read,
     transaction, walk,
 };
 
@@ -69,6 +69,7 @@ const OWN: &[Command] = commands! {
     "memory|stats" 2 [] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "4.0.0" memory::stats, "Returns the memory use of this node.";
     "memory|doctor" 2 [] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "4.0.0" memory::doctor, "Reports whether this node is within its memory budget.";
     "memory|purge" 2 [] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "4.0.0" server::ok, "Does nothing: the allocator returns unused memory automatically.";
+    "memory|malloc-stats" 2 [] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "4.0.0" memory::malloc_stats, "Reports that the allocator has no statistics.";
     "memory|help" 2 [LOADING STALE] (0 0 0) Server "4.0.0" introspect::help, "Lists the subcommands.";
 
     // Streams.
@@ -95,6 +96,10 @@ const OWN: &[Command] = commands! {
     "client|no-touch" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "7.2.0" client::no_touch, "Sets a flag that is shown by CLIENT INFO and has no other effect.";
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Connection "3.2.0" client::reply, "Turns replies on or off, or skips the next one.";
     "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection of this node.";
+    "client|unpause" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" server::ok, "Does nothing: clients are never paused.";
+    "client|tracking" -3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" always_off::tracking, "Accepts only OFF: Moim does not support client-side caching.";
+    "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" always_off::trackinginfo, "Reports that tracking is off.";
+    "client|getredir" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" always_off::getredir, "Returns -1: tracking is off.";
     "client|help" 2 [LOADING STALE] (0 0 0) Connection "5.0.0" introspect::help, "Lists the subcommands.";
 
     // Server.
@@ -114,6 +119,8 @@ const OWN: &[Command] = commands! {
     "config|rewrite" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.8.0" config::rewrite, "Returns an error: Moim never writes its configuration file.";
     "config|help" 2 [LOADING STALE] (0 0 0) Server "5.0.0" introspect::help, "Lists the subcommands.";
     "role" 1 [NOSCRIPT LOADING STALE FAST DANGEROUS ON_ADMIN] (0 0 0) Server "2.8.12" server::role, "Returns master: all nodes are equal.";
+    "replicaof" 3 [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] (0 0 0) Server "5.0.0" always_off::replicaof, "Accepts only NO ONE: all nodes are equal.";
+    "slaveof" 3 [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" always_off::replicaof, "The old name of REPLICAOF.";
     "lolwut" -1 [READONLY FAST] (0 0 0) Server "5.0.0" server::lolwut, "Returns the name and version of the server.";
     "wait" 3 [NOSCRIPT ALONE ON_CONNECTION] (0 0 0) {ALL_SHARDS AGG_MIN} Generic "3.0.0" server::wait, "Returns the number of other replicas that acknowledge each write.";
     "save" 1 [ADMIN NOSCRIPT NO_MULTI NO_ASYNC_LOADING] (0 0 0) Server "1.0.0" server::save, "Does nothing: writes are stored before they are acknowledged.";
