@@ -130,6 +130,44 @@ impl Glob {
     }
 }
 
+/// Matches one text without compiling the pattern, which is faster than [`Glob`] for a short text. The time can grow with
+/// the product of both lengths, so the pattern must not come from an untrusted client.
+pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+    if text.is_empty() {
+        return matches!(pattern, b"" | b"*");
+    }
+    // The pattern after the last `*`, and the text that it was last tried on.
+    let mut retry = None;
+    loop {
+        match (pattern, text) {
+            ([b'*'], _) | ([], []) => return true,
+            ([b'*', rest @ ..], _) => (pattern, retry) = (rest, Some((rest, text))),
+            (_, [byte, tail @ ..]) if let Some(rest) = after_element(pattern, *byte) => {
+                (pattern, text) = (rest, tail);
+            }
+            _ => {
+                let Some((rest, [_, tail @ ..])) = retry else { return false };
+                (pattern, text, retry) = (rest, tail, Some((rest, tail)));
+            }
+        }
+    }
+}
+
+/// The rest of a pattern, if its first element matches this byte.
+fn after_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    let in_class = |members, negated| {
+        let (listed, rest) = listed(members);
+        (listed[usize::from(byte)] != negated).then_some(rest)
+    };
+    match pattern {
+        [] => None,
+        [b'?', rest @ ..] => Some(rest),
+        [b'[', b'^', members @ ..] => in_class(members, true),
+        [b'[', members @ ..] => in_class(members, false),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte).then_some(rest),
+    }
+}
+
 fn is_set(places: &[u64], place: usize) -> bool {
     places[place / 64] >> (place % 64) & 1 == 1
 }
@@ -162,7 +200,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn matches(pattern: &[u8], text: &[u8]) -> bool {
-        Glob::new(pattern).matches(text)
+        let compiled = Glob::new(pattern).matches(text);
+        assert_eq!(super::matches(pattern, text), compiled, "the two matchers differ");
+        compiled
     }
 
     #[test]

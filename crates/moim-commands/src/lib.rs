@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
+//! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
 //! | [`publish`] | messages that scripts publish |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`] | the commands, one module for each group |
@@ -15,6 +16,7 @@
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
+pub mod acl;
 pub mod arguments;
 mod bitfield;
 mod bits;

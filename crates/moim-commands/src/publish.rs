@@ -137,8 +137,7 @@ pub fn detach(reply: &mut Bytes) -> Vec<Publication> {
     }
     let mut reader = Reader::new(reply.slice(1..));
     let Ok(publications) = Publication::decode_all(&mut reader) else {
-        *reply =
-            Bytes::from_static(b"-ERR the node that ran the script sent a malformed reply\r\n");
+        *reply = Bytes::from_static(crate::program::MALFORMED_REPLY);
         return Vec::new();
     };
     *reply = reader.rest();

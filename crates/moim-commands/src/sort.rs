@@ -82,11 +82,14 @@ impl<'a> Pattern<'a> {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent of each other")]
 struct Options<'a> {
     by: Pattern<'a>,
     /// Whether a `BY` without `*` has asked for the collection's own order.
     keeps_order: bool,
     gets: Vec<Pattern<'a>>,
+    /// Whether the command has a `GET`. Without one, `gets` names the element itself.
+    has_gets: bool,
     /// The offset and the count of `LIMIT`.
     limit: (i64, i64),
     is_descending: bool,
@@ -100,6 +103,7 @@ impl<'a> Options<'a> {
             by: Pattern::Element,
             keeps_order: false,
             gets: Vec::new(),
+            has_gets: false,
             limit: (0, -1),
             is_descending: false,
             is_alphabetic: false,
@@ -132,7 +136,8 @@ impl<'a> Options<'a> {
                 return Err(syntax_error());
             };
         }
-        if options.gets.is_empty() {
+        options.has_gets = !options.gets.is_empty();
+        if !options.has_gets {
             options.gets.push(Pattern::Element);
         }
         Ok(options)
@@ -262,6 +267,13 @@ pub fn sample_keys(arguments: Arguments<'_>) -> impl Iterator<Item = Vec<u8>> {
     let options = Options::parse(arguments, true).into_iter();
     let patterns = options.flat_map(|options| options.gets.into_iter().chain([options.by]));
     patterns.flat_map(|pattern| [pattern.key(b"0"), pattern.key(b"1")]).flatten()
+}
+
+/// The name of an option of a `SORT` or `SORT_RO` that may read other keys. As in Redis, every `GET` counts.
+pub(crate) fn option_with_pattern(arguments: Arguments<'_>) -> Option<&'static str> {
+    let options = Options::parse(arguments, true).ok()?;
+    let by = matches!(options.by, Pattern::Key { .. }).then_some("BY");
+    by.or_else(|| options.has_gets.then_some("GET"))
 }
 
 #[cfg(test)]

@@ -214,14 +214,10 @@ fn log(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
 }
 
 fn acl_check_cmd(host: &Host, lua: &Lua, values: &MultiValue) -> mlua::Result<Value> {
-    let known = match arguments(host, lua, values)? {
-        Some(arguments) if !arguments.borrow().is_empty() => {
-            (host.environment.has_command)(arguments.borrow())
-        }
-        _ => false,
-    };
-    if known {
-        return Ok(Value::Boolean(true));
+    let arguments = arguments(host, lua, values)?.filter(|it| !it.borrow().is_empty());
+    let permits = |it: OwnedArguments| (host.environment.permits)(&host.keys.borrow(), it.borrow());
+    if let Some(is_permitted) = arguments.and_then(permits) {
+        return Ok(Value::Boolean(is_permitted));
     }
     error(lua, "Invalid command passed to redis.acl_check_cmd()")
 }

@@ -9,8 +9,8 @@ use moim_commands::{Arguments, Keys, Reply};
 pub struct Environment {
     /// Runs a command of `redis.call`. The last argument is true if writes must be rejected.
     pub call: fn(&mut Keys, Arguments<'_>, bool) -> Reply,
-    /// Whether the server has this command, for `redis.acl_check_cmd`.
-    pub has_command: fn(Arguments<'_>) -> bool,
+    /// Whether the script's user may run a command, for `redis.acl_check_cmd`; `None` if the command is unknown.
+    pub permits: fn(&Keys, Arguments<'_>) -> Option<bool>,
     /// The Unix time in microseconds.
     pub wall_micros: fn() -> u64,
     /// The value of `redis.REDIS_VERSION`.

@@ -15,7 +15,7 @@ const NOW_MS: u64 = 1_700_000_000_000;
 
 const ENVIRONMENT: Environment = Environment {
     call,
-    has_command: |arguments| table::find(arguments).is_some(),
+    permits: |keys, arguments| Some(keys.permits(table::find(arguments)?, arguments)),
     wall_micros: || NOW_MS * 1_000,
     redis_version: "7.0.15",
 };

@@ -19,26 +19,29 @@ use crate::stats::LoopStats;
 /// What is called with the outcome of a request.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(Outcome)>;
 
-/// Receives the events of pub/sub after each pass of the node's loop.
+/// Receives events from the node's loop.
 #[derive(Default)]
-pub(crate) struct ChannelListener(OnceCell<Box<dyn Fn(Vec<ChannelEvent>)>>);
+pub(crate) struct Listener<T>(OnceCell<Box<dyn Fn(T)>>);
 
-impl ChannelListener {
+/// Receives the events of pub/sub after each pass of the node's loop.
+pub(crate) type ChannelListener = Listener<Vec<ChannelEvent>>;
+
+impl<T> Listener<T> {
     /// Sets the function that receives the events. A node has one.
-    pub(crate) fn set(&self, listen: impl Fn(Vec<ChannelEvent>) + 'static) {
+    pub(crate) fn set(&self, listen: impl Fn(T) + 'static) {
         assert!(self.0.set(Box::new(listen)).is_ok(), "a node has one Redis server");
     }
 
-    pub(crate) fn tell(&self, events: Vec<ChannelEvent>) {
+    pub(crate) fn tell(&self, events: T) {
         if let Some(listen) = self.0.get() {
             listen(events);
         }
     }
 }
 
-impl std::fmt::Debug for ChannelListener {
+impl<T> std::fmt::Debug for Listener<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ChannelListener")
+        f.write_str("Listener")
     }
 }
 
@@ -56,6 +59,8 @@ pub(crate) struct HandleState {
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
     pub(crate) channel_listener: ChannelListener,
+    /// Told when the node has adopted a cluster record, before any client runs another command.
+    pub(crate) record_listener: Listener<()>,
     pub(crate) stats: LoopStats,
     scripts: ScriptRunner,
     /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
@@ -106,6 +111,7 @@ impl NodeHandle {
             inbox,
             waiting,
             channel_listener: ChannelListener::default(),
+            record_listener: Listener::default(),
             stats,
             scripts,
             leaving,

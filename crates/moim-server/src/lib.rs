@@ -13,6 +13,7 @@
 //! | `alone` | a node without peers or ports |
 //! | [`http`] | the HTTP API, `/metrics` and the status page |
 //! | [`resp`] | the Redis protocol |
+//! | `identity` | users and their passwords, for all protocols |
 //! | `one_slot` | switches a namespace to one slot |
 //! | `memory` | the memory that each part uses, and its budget |
 //! | `turn` | the node's loop |
@@ -29,6 +30,7 @@
 //! | [`context_text`] | the causal context as text for clients |
 //! | `allowance` | the memory and CPU time that the system allows this process |
 //! | `accept` | accepts connections |
+//! | `audit` | logs refusals and administrative actions |
 //! | `log_limit` | limits how often a lasting condition is logged |
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
@@ -37,6 +39,7 @@
 mod accept;
 mod allowance;
 mod alone;
+mod audit;
 mod buffer_pool;
 mod clock;
 pub mod config;
@@ -45,6 +48,7 @@ mod disk;
 mod failure;
 mod handle;
 pub mod http;
+mod identity;
 mod inbox;
 mod latency;
 mod links;
@@ -61,5 +65,6 @@ mod turn;
 
 pub use alone::alone;
 pub use handle::NodeHandle;
+pub use identity::PasswordDigest;
 pub use moim_node::membership::PROTOCOL as PEER_PROTOCOL;
 pub use server::DISK_FORMAT;

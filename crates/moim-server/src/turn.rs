@@ -234,6 +234,7 @@ impl TurnTask {
                 }
                 Effect::Adopted(record) => {
                     self.links.adopt(&record);
+                    self.handle.shared().record_listener.tell(());
                     if self.handle.view(Node::has_left) {
                         self.handle.shared().left.notify_one();
                     }

@@ -80,6 +80,8 @@ enum Command {
     Ring(client::ring::Ring),
     /// List, create, change and delete namespaces.
     Namespace(client::namespace::Namespace),
+    /// List, create, change and delete users.
+    User(client::user::User),
     /// Compare all replicas now, and repair the differences.
     ///
     /// The repair waits for nodes that are down, and continues if this command is interrupted. If
@@ -101,7 +103,8 @@ enum Command {
 
 fn main() -> ExitCode {
     moim_alloc::keep_freed_for(FREED_KEPT);
-    let ended = match Arguments::parse().command {
+    let words = client::user::escape_rules(std::env::args_os().collect());
+    let ended = match Arguments::parse_from(words).command {
         Command::Server(arguments) => arguments.run(),
         Command::Dev(arguments) => arguments.run(),
         Command::Get(arguments) => arguments.run(),
@@ -116,6 +119,7 @@ fn main() -> ExitCode {
         Command::Cluster(arguments) => arguments.run(),
         Command::Ring(arguments) => arguments.run(),
         Command::Namespace(arguments) => arguments.run(),
+        Command::User(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),

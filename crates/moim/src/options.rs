@@ -29,6 +29,9 @@ pub(crate) struct Connection {
     /// first node of `moim dev`.
     #[arg(long, value_name = "HOST:PORT", env = "MOIM_ADDR")]
     pub(crate) addr: Option<String>,
+    /// The user to log in as. The default is the user `default`.
+    #[arg(long, value_name = "NAME", env = "MOIM_USER")]
+    pub(crate) user: Option<String>,
     /// A file with the password.
     #[arg(long, value_name = "FILE", env = "MOIM_PASSWORD_FILE")]
     pub(crate) password_file: Option<PathBuf>,

@@ -28,11 +28,17 @@ const REPLY_BYTES_MAX: u64 = 2 << 30;
 const REPLY_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// A client of the node at one address.
-#[derive(Debug)]
 pub struct Client {
     agent: Agent,
     address: String,
+    user: Option<String>,
     password: Option<String>,
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").field("address", &self.address).finish_non_exhaustive()
+    }
 }
 
 /// A request.
@@ -74,7 +80,18 @@ impl Client {
             .max_response_header_size(REPLY_HEAD_BYTES_MAX)
             .build()
             .new_agent();
-        Self { agent, address, password }
+        Self { agent, address, user: None, password }
+    }
+
+    /// Logs in as this user. With `None`, the user is `default`.
+    #[must_use]
+    pub fn with_user(self, user: Option<String>) -> Self {
+        Self { user, ..self }
+    }
+
+    /// The user, unless it is `default`.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
     }
 
     /// The node's address.
@@ -92,8 +109,8 @@ impl Client {
         let mut request = Request::builder()
             .method(call.method)
             .uri(format!("http://{}{}", self.address, call.path));
-        if let Some(password) = &self.password {
-            request = request.header("Authorization", login(password));
+        if self.user.is_some() || self.password.is_some() {
+            request = request.header("Authorization", login(self.user(), self.password()));
         }
         if let Some(context) = call.context {
             request = request.header("X-Moim-Context", context);
@@ -112,10 +129,10 @@ impl Reply {
     }
 }
 
-/// The `Authorization` header. Basic authentication can carry a password that is not ASCII. The
-/// node ignores the user name.
-fn login(password: &str) -> String {
-    format!("Basic {}", STANDARD.encode(format!("moim:{password}")))
+/// The `Authorization` header. Basic authentication can carry a password that is not ASCII.
+fn login(user: Option<&str>, password: Option<&str>) -> String {
+    let pair = format!("{}:{}", user.unwrap_or("default"), password.unwrap_or_default());
+    format!("Basic {}", STANDARD.encode(pair))
 }
 
 /// Builds a path below `/v1` with a query. Parameters without a value are omitted.

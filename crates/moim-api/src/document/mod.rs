@@ -16,6 +16,7 @@ mod ring_change;
 #[cfg(test)]
 mod schemas;
 mod upgrade;
+mod user;
 mod value;
 
 pub use self::cluster::{
@@ -32,6 +33,7 @@ pub use self::ring_change::{
     Cancellation, ChangedNamespace, Credentials, MovingNode, RingChange, RingPlan, Weight,
 };
 pub use self::upgrade::{Blocker, Upgrade};
+pub use self::user::{User, UserRules, Users};
 pub use self::value::{
     Batch, BatchResults, KeysPage, Operation, OperationResult, Sibling, Siblings, Verb,
 };

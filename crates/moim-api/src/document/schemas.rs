@@ -21,7 +21,7 @@ macro_rules! definitions {
 fn generate() -> Map<String, Value> {
     let mut settings = SchemaSettings::draft2020_12().with_transform(RecursiveTransform(clean_up));
     settings.definitions_path = "/components/schemas".into();
-    let mut schemas = definitions!(settings.clone().for_deserialize(), [Batch, Weight]);
+    let mut schemas = definitions!(settings.clone().for_deserialize(), [Batch, UserRules, Weight]);
     schemas.extend(definitions!(
         settings.for_serialize(),
         [
@@ -42,7 +42,8 @@ fn generate() -> Map<String, Value> {
             Siblings,
             Status,
             Tasks,
-            Upgrade
+            Upgrade,
+            Users
         ]
     ));
     schemas

@@ -84,6 +84,7 @@ pub struct Keys {
     id_lane: IdLane,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
+    pub(crate) guard: crate::acl::Guard,
 }
 
 /// The state of one run of one program.

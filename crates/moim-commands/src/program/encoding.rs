@@ -1,12 +1,15 @@
 //! The bytes of a program and of its [`Need`]s between nodes.
 //!
 //! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
-//! newer node has asked for them.
+//! newer node has asked for them. Permissions are sent only at the feature level that has users.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::{Code, Need};
+use crate::acl::Permissions;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
 const LAYOUT: u8 = 1;
@@ -15,6 +18,7 @@ const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
 const MAY_LIST: u8 = 4;
 const WAKE_UP: u8 = 8;
+const RESTRICTED: u8 = 16;
 
 impl Code {
     /// Appends the bytes that [`Self::decode`] reads.
@@ -23,12 +27,16 @@ impl Code {
         let marks = mark(RESP3, self.protocol == Protocol::Resp3)
             | mark(TRANSACTION, self.is_transaction)
             | mark(MAY_LIST, self.listings.is_some())
-            | mark(WAKE_UP, self.wants_wake_up);
+            | mark(WAKE_UP, self.wants_wake_up)
+            | mark(RESTRICTED, self.permissions.is_some());
         out.extend([LAYOUT, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
         out.put_varint(self.reply_bytes_max as u64);
         out.put_varint(self.seed);
+        if let Some(permissions) = &self.permissions {
+            out.put_length_prefixed(&permissions.rules());
+        }
         out.put_varint(self.commands.len() as u64);
         for command in &self.commands {
             put_list(out, command.borrow().skip(0));
@@ -55,6 +63,8 @@ impl Code {
         let ttl = TtlPolicy { default_ms, max_ms: reader.varint("longest TTL")? };
         let reply_bytes_max = reader.count("longest reply", usize::MAX)?;
         let seed = reader.varint("seed")?;
+        let permissions =
+            (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
         let mut commands = Vec::new();
         for _ in 0..reader.count("commands", reader.remaining())? {
             let arguments = list(&mut reader)?;
@@ -72,8 +82,14 @@ impl Code {
             seed,
             listings,
             wants_wake_up,
+            permissions,
         })
     }
+}
+
+fn permissions(reader: &mut Reader) -> Result<Arc<Permissions>, DecodeError> {
+    let rules = reader.slice("permissions")?;
+    Permissions::parse(&rules).map(Arc::new).or(Err(DecodeError::Invalid("permissions")))
 }
 
 fn put_list<'a>(out: &mut Vec<u8>, items: impl ExactSizeIterator<Item = &'a [u8]>) {

@@ -6,8 +6,11 @@
 
 mod encoding;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use crate::acl::{Guard, Permissions};
 use crate::table;
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
@@ -33,6 +36,8 @@ pub struct Code {
     pub listings: Option<Listings>,
     /// Whether the client's node waits for the program's keys, and wants to be told when they receive something.
     pub wants_wake_up: bool,
+    /// What its scripts may do; `None` allows everything. The client's node has checked the other commands.
+    pub permissions: Option<Arc<Permissions>>,
 }
 
 /// How a program uses its keys.
@@ -84,6 +89,10 @@ impl ScriptEngine for NoScripts {
     }
 }
 
+/// Stands for a reply whose attachments cannot be decoded.
+pub(crate) const MALFORMED_REPLY: &[u8] =
+    b"-ERR the node that ran the script sent a malformed reply\r\n";
+
 /// The default for [`Code::reply_bytes_max`].
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
@@ -104,6 +113,7 @@ impl Code {
             seed: 0,
             listings: None,
             wants_wake_up: false,
+            permissions: None,
         }
     }
 
@@ -120,10 +130,12 @@ impl Code {
     }
 
     /// Runs the commands between [`Keys::begin`] and [`Keys::end`], and returns the encoded reply. If the commands have
-    /// published messages, the caller must [`crate::publish::detach`] them from it.
+    /// published messages, the caller must [`crate::publish::detach`] them from it. After that, it must
+    /// [`crate::acl::detach`] a denial.
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> Bytes {
         keys.supply(self.listings.clone(), self.seed);
         keys.set_wants_wake_up(self.wants_wake_up);
+        keys.guard = Guard::new(self.permissions.clone());
         let mut out = Vec::new();
         if self.is_transaction {
             Reply::put_array_header(&mut out, self.commands.len());
@@ -139,7 +151,7 @@ impl Code {
             }
             reply.encode(self.protocol, &mut out);
         }
-        crate::publish::attach(&mut keys.outbox, out)
+        crate::publish::attach(&mut keys.outbox, keys.guard.attach(out))
     }
 }
 

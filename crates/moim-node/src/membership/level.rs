@@ -21,7 +21,7 @@ impl FeatureLevel {
     /// Releases 1 and 2 can read every byte on disk and on the wire.
     pub const BASE: Self = Self(1);
 
-    /// Adds steps, collections, and namespaces with one slot.
+    /// Adds steps, collections, users, and namespaces with one slot.
     pub const STEPS: Self = Self(2);
 
     /// The highest level that this version supports.

@@ -8,6 +8,7 @@
 //! | `lineage` | how a forced recovery shows in the record |
 //! | `loss` | partitions whose only copies are on removed nodes |
 //! | `settings` | the settings that all members must share |
+//! | `users` | the users that may log in |
 //!
 //! `gossip` and `peers` track which members are alive and reachable, and `ring_change` changes the
 //! record.
@@ -17,6 +18,7 @@ mod level;
 mod lineage;
 mod loss;
 mod settings;
+mod users;
 
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
@@ -25,6 +27,7 @@ pub(crate) use lineage::{are_recovered_apart, recovered_version};
 pub(crate) use loss::{Damage, LOSSES_MAX};
 pub use loss::{LOSS_WAIT_MS, Loss};
 pub use settings::{Difference, Settings};
+pub use users::{USERS_BYTES_MAX, USERS_MAX, UserChange, UserEntry, Users};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,6 +150,8 @@ pub struct Record {
     pub switching: BTreeSet<NamespaceId>,
     /// Partitions whose only copies are on removed nodes, oldest first.
     pub losses: Vec<Loss>,
+    /// The users, except for `default` as long as it is unrestricted.
+    pub users: Users,
 }
 
 impl Record {
@@ -166,6 +171,7 @@ impl Record {
             one_slot: BTreeSet::new(),
             switching: BTreeSet::new(),
             losses: Vec::new(),
+            users: Users::default(),
         }
     }
 
@@ -209,6 +215,8 @@ pub enum Change {
     Delete(NamespaceId),
     /// Gives a namespace one slot, if it is empty.
     OneSlot(NamespaceId),
+    /// Creates, changes or deletes a user.
+    User(Box<UserChange>),
     /// Raises the feature level.
     Raise(FeatureLevel),
     /// Cancels the running change and all queued ones. It holds the record's version at the time of

@@ -118,7 +118,7 @@ pub(crate) struct RingChange {
     /// The highest level of a record that this node has accepted in a vote.
     voted_level: FeatureLevel,
     switches: Switches,
-    /// Whether a switch to one slot can continue at the end of this turn.
+    /// Whether a switch to one slot or a change of a user can continue at the end of this turn.
     is_urgent: bool,
     watch: Watch,
     /// The nodes that were joining recently, and when the record last named each as joining.
@@ -165,7 +165,7 @@ impl RingChange {
         if !moves_members(&change) {
             self.policy_mono_ms = turn.now.mono_ms;
         }
-        self.is_urgent |= matches!(change, Change::OneSlot(_));
+        self.is_urgent |= matches!(change, Change::OneSlot(_) | Change::User(_));
         self.asked.push(change);
     }
 

@@ -43,6 +43,7 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
                 && !record.one_slot.contains(id)
                 && !record.switching.contains(id)
         }
+        Change::User(user) => record.users.awaits(user),
         Change::Raise(level) => record.level < *level,
         // A withdrawn change may already have votes for the next version. Deciding that version
         // settles its fate.
@@ -132,6 +133,9 @@ pub(super) fn check(
         }
         Change::Define(policy) => check_namespace(record, configured, policy),
         Change::OneSlot(_) => check_one_slot(record),
+        Change::User(user) => {
+            check_level(record, "changing users").and_then(|()| record.users.check(user))
+        }
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }
@@ -140,11 +144,15 @@ pub(super) fn check(
 }
 
 fn check_one_slot(record: &Record) -> Result<(), String> {
+    check_level(record, "slots = 'one'")
+}
+
+fn check_level(record: &Record, feature: &str) -> Result<(), String> {
     if record.level >= FeatureLevel::STEPS {
         return Ok(());
     }
     Err(format!(
-        "slots = 'one' needs feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
+        "{feature} needs feature level {}, and this cluster is at level {}: upgrade every node, then run `moim upgrade finish`",
         FeatureLevel::STEPS,
         record.level
     ))
@@ -225,6 +233,7 @@ pub(super) fn begun(
                 keep_current_copies(&mut next.namespaces);
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
+            Change::User(user) => next.users.apply(user),
             Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {
                 let known = namespace(record, configured, *id);

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
 use moim_core::{MachineId, NodeId};
 
 use super::{namespace, recovery};
-use crate::membership::{FeatureLevel, Hello, MemberInfo, Proof, Record, SECRETS_MAX};
+use crate::membership::{
+    FeatureLevel, Hello, MemberInfo, Proof, Record, SECRETS_MAX, USERS_MAX, UserEntry, Users,
+};
 
 /// The format of a record that has never changed. Release 1 knows no other.
 const RECORD_FORMAT: u8 = 1;
@@ -136,7 +138,28 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         namespace::put_ids(out, &record.one_slot);
         namespace::put_ids(out, &record.switching);
         recovery::put_losses(out, &record.losses);
+        put_users(out, &record.users);
     }
+}
+
+fn put_users(out: &mut Vec<u8>, users: &Users) {
+    out.put_varint(users.all().len() as u64);
+    for (name, entry) in users.all() {
+        out.put_length_prefixed(name.as_bytes());
+        out.put_varint(entry.created);
+        out.put_length_prefixed(&entry.rules);
+    }
+}
+
+fn users(reader: &mut Reader) -> Result<Users, DecodeError> {
+    let count = reader.count("users", USERS_MAX)?;
+    let user = |_| {
+        let (name, created) = (reader.text("user name")?, reader.varint("user's creation")?);
+        // A copy, because a slice would keep the whole frame in memory.
+        let rules = Bytes::copy_from_slice(&reader.slice("user's rules")?);
+        Ok((name, UserEntry { created, rules }))
+    };
+    (0..count).map(user).collect()
 }
 
 fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
@@ -204,6 +227,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
     if level >= FeatureLevel::STEPS {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;
+        record.users = users(reader)?;
     }
     Ok(record)
 }

@@ -224,8 +224,10 @@ fn records() -> [Message; 4] {
         namespaces: [NamespaceId(0)].into(),
         partitions: PartitionCount::DEFAULT.all().step_by(1_000).collect(),
     }];
+    let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
+    let users = [("app".to_owned(), user)].into_iter().collect();
     let raised =
-        Record { level: FeatureLevel::STEPS, one_slot, switching, losses, ..later.clone() };
+        Record { level: FeatureLevel::STEPS, one_slot, switching, losses, users, ..later.clone() };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
     [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
 }

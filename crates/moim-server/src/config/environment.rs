@@ -17,7 +17,8 @@ pub const PASSWORD_VARIABLES: [(&str, &str); 2] =
     [("MOIM_PASSWORD_FILE", "node.password_file"), ("MOIM_PASSWORD", "node.password")];
 
 /// Variables that other parts of the program read or set.
-const OTHER_VARIABLES: [&str; 4] = ["MOIM_ADDR", "MOIM_LOG", "MOIM_SERVER", "MOIM_SHARDS"];
+const OTHER_VARIABLES: [&str; 5] =
+    ["MOIM_ADDR", "MOIM_LOG", "MOIM_SERVER", "MOIM_SHARDS", "MOIM_USER"];
 
 /// Names that differ from their setting's, such as those of flags.
 const SYNONYMS: [(&str, &str); 4] = [

@@ -220,6 +220,11 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
+    /// Whether peers need a secret that the password does not give away.
+    pub(crate) fn has_own_peer_secret(&self) -> bool {
+        !self.peer_secret.is_empty() && !self.peer_secrets().contains(&self.password.as_str())
+    }
+
     /// What nodes prove to each other that they know: this one the first, others any. Empty if there is no secret.
     pub(crate) fn peer_secrets(&self) -> Vec<&str> {
         let own = if self.peer_secret.is_empty() { &self.password } else { &self.peer_secret };

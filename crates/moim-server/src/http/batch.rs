@@ -13,6 +13,7 @@ use hyper::{StatusCode, header};
 use moim_node::api::{Action, Found};
 use tokio::task::JoinSet;
 
+use super::access::Caller;
 use super::document::{Batch, BatchResults, Operation, OperationResult, Verb};
 use super::operation::{self, NamespacedKey, Wanted, Written};
 use super::problem::{Kind, Refusal};
@@ -34,14 +35,25 @@ const VALUES_BYTES_MAX: usize = 16 << 20;
 const RUNNING_MAX: usize = 64;
 
 /// Answers a batch.
-pub(super) async fn answer(site: &Rc<Site>, request: &Parts, body: &mut Incoming) -> HttpResult {
+pub(super) async fn answer(
+    site: &Rc<Site>,
+    caller: &Caller,
+    request: &Parts,
+    body: &mut Incoming,
+) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["timeout"])?;
     let timeout_ms = query.timeout_ms()?;
     let room = site.gather()?;
     check_type(request)?;
     let batch = parse(&take(site, body).await?)?;
-    let namespace: Rc<str> = batch.namespace.as_deref().unwrap_or("0").into();
-    let results = run(site, &namespace, batch.operations, timeout_ms).await?;
+    let run = Rc::new(Run {
+        site: Rc::clone(site),
+        caller: caller.clone(),
+        namespace: batch.namespace.unwrap_or_else(|| "0".to_owned()),
+        timeout_ms,
+        room: Cell::new(VALUES_BYTES_MAX),
+    });
+    let results = run_all(&run, batch.operations).await?;
     Ok(reply::json_in(room, StatusCode::OK, &BatchResults { results }))
 }
 
@@ -86,23 +98,29 @@ fn parse(body: &Bytes) -> Result<Batch, Refusal> {
     Ok(batch)
 }
 
-async fn run(
-    site: &Rc<Site>,
-    namespace: &Rc<str>,
-    operations: Vec<Operation>,
+/// What the operations of one batch share.
+struct Run {
+    site: Rc<Site>,
+    caller: Caller,
+    /// The namespace of operations that name none.
+    namespace: String,
     timeout_ms: Option<u32>,
+    /// The bytes of values that may still be returned.
+    room: Cell<usize>,
+}
+
+async fn run_all(
+    run: &Rc<Run>,
+    operations: Vec<Operation>,
 ) -> Result<Vec<OperationResult>, Refusal> {
     let mut results = vec![OperationResult::default(); operations.len()];
-    let room = Rc::new(Cell::new(VALUES_BYTES_MAX));
     let mut waiting = operations.into_iter().enumerate();
     let mut running = JoinSet::new();
     loop {
         while running.len() < RUNNING_MAX {
             let Some((at, operation)) = waiting.next() else { break };
-            let (site, namespace, room) = (Rc::clone(site), Rc::clone(namespace), Rc::clone(&room));
-            running.spawn_local(async move {
-                (at, one(&site, &namespace, operation, timeout_ms, &room).await)
-            });
+            let run = Rc::clone(run);
+            running.spawn_local(async move { (at, one(&run, operation).await) });
         }
         match running.join_next().await {
             None => return Ok(results),
@@ -112,14 +130,8 @@ async fn run(
     }
 }
 
-async fn one(
-    site: &Site,
-    namespace: &str,
-    operation: Operation,
-    timeout_ms: Option<u32>,
-    room: &Cell<usize>,
-) -> OperationResult {
-    match attempt(site, namespace, operation, timeout_ms, room).await {
+async fn one(run: &Run, operation: Operation) -> OperationResult {
+    match attempt(run, operation).await {
         Ok(result) => result,
         Err(problem) => OperationResult {
             status: problem.status,
@@ -129,17 +141,14 @@ async fn one(
     }
 }
 
-async fn attempt(
-    site: &Site,
-    namespace: &str,
-    operation: Operation,
-    timeout_ms: Option<u32>,
-    room: &Cell<usize>,
-) -> Result<OperationResult, Refusal> {
+async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Refusal> {
+    let Run { site, caller, namespace, timeout_ms, room } = run;
     let name = operation.namespace.as_deref().unwrap_or(namespace);
     let key = either("key", operation.key.as_deref(), operation.key_base64.as_deref())?;
-    let place = NamespacedKey::find(site, name, key.ok_or_else(|| missing("key or key_base64"))?)?;
-    let wanted = wanted(&operation, timeout_ms)?;
+    let key = key.ok_or_else(|| missing("key or key_base64"))?;
+    caller.check_operation(site, operation.op, name, &key)?;
+    let place = NamespacedKey::find(site, name, key)?;
+    let wanted = wanted(&operation, *timeout_ms)?;
     let context = operation.context.as_deref().map(|text| place.context(text)).transpose()?;
     match operation.op {
         Verb::Get => {

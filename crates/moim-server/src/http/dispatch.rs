@@ -1,5 +1,6 @@
 //! Answers a request: checks access, finds the route, calls its handler and adds common headers.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -7,24 +8,25 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode, header};
 
+use super::access::{AdminRequest, Caller};
 use super::guard::{self, Gate, Pass};
-use super::problem::{Kind, Refusal, respond};
+use super::problem::{Kind, Refusal, respond, status_of};
 use super::query::Query;
 use super::reply::{self, HttpReply, HttpResult};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
     batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, readiness,
-    recovery, repair, ring, ring_change, upgrade, value,
+    recovery, repair, ring, ring_change, upgrade, users, value,
 };
 use crate::clock;
 use crate::links::Cut;
 
-/// Answers one request.
-pub(super) async fn answer(site: &Rc<Site>, request: Request<Incoming>) -> HttpReply {
+/// Answers one request of the client at `from`.
+pub(super) async fn answer(site: &Rc<Site>, from: IpAddr, request: Request<Incoming>) -> HttpReply {
     let began = Instant::now();
     let (parts, body) = request.into_parts();
-    let reply = reply_to(site, &parts, body).await;
+    let reply = reply_to(site, from, &parts, body).await;
     site.traffic.durations.observe(began.elapsed());
     count(site, reply.status());
     reply
@@ -37,12 +39,14 @@ fn count(site: &Site, status: StatusCode) {
     }
 }
 
-async fn reply_to(site: &Rc<Site>, parts: &Parts, mut body: Incoming) -> HttpReply {
+async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incoming) -> HttpReply {
     let (pass, answer) = if parts.method == Method::OPTIONS {
         (Pass::default(), options(site, parts.uri.path()).await)
     } else {
-        match admitted(site, parts).await {
-            Ok((pass, route, path)) => (pass, handle(site, route, parts, &path, &mut body).await),
+        match admitted(site, from, parts).await {
+            Ok((pass, caller, route, path)) => {
+                (pass, authorized(site, &caller, route, (parts, &path), &mut body).await)
+            }
             Err(refusal) => (Pass::default(), Err(refusal)),
         }
     };
@@ -87,31 +91,49 @@ async fn options(site: &Rc<Site>, path: &str) -> HttpResult {
 /// The route of a request that may pass.
 async fn admitted<'a>(
     site: &Site,
+    from: IpAddr,
     parts: &'a Parts,
-) -> Result<(Pass, &'static Route, Vec<&'a str>), Refusal> {
+) -> Result<(Pass, Caller, &'static Route, Vec<&'a str>), Refusal> {
     let found = routes::find(parts.uri.path());
     let open =
         matches!(&found, Some((route, _)) if matches!(route.page, Page::Health | Page::Ready));
-    let pass = if open { Pass::default() } else { guarded(site, parts).await? };
+    let (pass, caller) = if open {
+        (Pass::default(), Caller::anonymous(from))
+    } else {
+        guarded(site, from, parts).await?
+    };
     let (route, path) =
         found.filter(|(route, _)| exists(site, route.page)).ok_or_else(no_such_path)?;
     if route.methods.contains(&parts.method) {
-        return Ok((pass, route, path));
+        return Ok((pass, caller, route, path));
     }
     Err(Kind::MethodNotAllowed.because(format!("{} allows {}", route.template, route.allow())))
 }
 
-async fn guarded(site: &Site, parts: &Parts) -> Result<Pass, Refusal> {
-    let settings = &site.context.settings;
+async fn guarded(site: &Site, from: IpAddr, parts: &Parts) -> Result<(Pass, Caller), Refusal> {
+    let caller = Caller::log_in(site, &parts.headers, from).await?;
     let members =
         if guard::is_browser(&parts.headers) { site.http_addresses() } else { Vec::new() };
-    let gate =
-        Gate { password: settings.password.as_deref(), hosts: &settings.hosts, members: &members };
-    let passed = gate.check(parts);
-    if matches!(&passed, Err(refusal) if refusal.status == StatusCode::UNAUTHORIZED) {
-        tokio::time::sleep(settings.password_penalty).await;
+    let (has_password, hosts) = (!caller.user.is_open(), &site.context.settings.hosts);
+    let pass = Gate { has_password, hosts, members: &members }.check(parts)?;
+    Ok((pass, caller))
+}
+
+/// Calls the route's handler if the user may use the route, and logs an administrative request.
+async fn authorized(
+    site: &Rc<Site>,
+    caller: &Caller,
+    route: &Route,
+    (request, path): (&Parts, &[&str]),
+    body: &mut Incoming,
+) -> HttpResult {
+    caller.check_route(site, route, &request.method)?;
+    let admin_request = AdminRequest::of(site, caller, route.page, request);
+    let result = handle(site, caller, route, (request, path), body).await;
+    if let Some(admin_request) = admin_request {
+        admin_request.answered(result.as_ref().map_or_else(|it| status_of(it), HttpReply::status));
     }
-    passed
+    result
 }
 
 /// The paths for experiments exist only in servers started for them.
@@ -126,23 +148,25 @@ fn no_such_path() -> Refusal {
 
 async fn handle(
     site: &Rc<Site>,
+    caller: &Caller,
     route: &Route,
-    request: &Parts,
-    path: &[&str],
+    (request, path): (&Parts, &[&str]),
     body: &mut Incoming,
 ) -> HttpResult {
     match route.page {
-        Page::Value => value::answer(site, request, path, body).await,
-        Page::Keys => keys::answer(site, request, path).await,
-        Page::Batch => batch::answer(site, request, body).await,
+        Page::Value => value::answer(site, caller, request, path, body).await,
+        Page::Keys => keys::answer(site, caller, request, path).await,
+        Page::Batch => batch::answer(site, caller, request, body).await,
         Page::Namespaces => namespaces::all(site, request),
-        Page::Namespace => namespaces::one(site, request, path, body).await,
+        Page::Namespace => namespaces::one(site, caller, request, path, body).await,
+        Page::Users => users::all(site, request),
+        Page::User => users::one(site, caller, (request, path), body).await,
         Page::Status | Page::Nodes | Page::Tasks | Page::Repair => {
             view_anywhere(site, route.page, request).await
         }
-        Page::Hot => hot::show(site, request).await,
+        Page::Hot => hot::show(site, caller, request).await,
         Page::Ring => ring::table(site, request),
-        Page::KeyOwners => ring::key_owners(site, request, path).await,
+        Page::KeyOwners => ring::key_owners(site, caller, request, path).await,
         Page::Leave | Page::Remove | Page::Weight => {
             ring_change::ask(site, route.page, (request, path), body).await
         }

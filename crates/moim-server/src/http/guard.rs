@@ -1,12 +1,10 @@
-//! Checks the password, and rejects requests that pages of other sites send through a browser.
+//! Rejects requests that pages of other sites send through a browser.
 //!
 //! A browser can reach its user's private network. A page of another site could therefore write to
 //! this server (`Origin` names that site), or make its own host name resolve to this server (`Host`
 //! names that site). Both are rejected. Other programs do not send a browser's headers and are not
 //! affected. The status page of one member may read from the others, so that it can show the cluster.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
@@ -16,8 +14,8 @@ use super::problem::{Kind, Refusal};
 /// What a guard knows beside the request.
 #[derive(Debug)]
 pub(super) struct Gate<'a> {
-    /// The password, if one is asked for.
-    pub(super) password: Option<&'a str>,
+    /// Whether the request needed a password, which a page of another site does not have.
+    pub(super) has_password: bool,
     /// Host names that are ours.
     pub(super) hosts: &'a [String],
     /// HTTP addresses of the cluster's members.
@@ -34,11 +32,10 @@ pub(super) struct Pass {
 impl Gate<'_> {
     /// Lets a request pass, or says why not.
     pub(super) fn check(&self, request: &Parts) -> Result<Pass, Refusal> {
-        self.check_password(&request.headers)?;
         let host = text(&request.headers, header::HOST)
             .or_else(|| request.uri.authority().map(Authority::as_str));
         let origin = text(&request.headers, header::ORIGIN);
-        if self.password.is_none()
+        if !self.has_password
             && is_browser(&request.headers)
             && !host.is_some_and(|at| self.is_ours(at))
         {
@@ -59,17 +56,6 @@ impl Gate<'_> {
         }
         let member = site.filter(|at| self.members.iter().any(|member| plain(member) == plain(at)));
         Ok(Pass { readable_by: member.map(|_| origin.to_owned()) })
-    }
-
-    fn check_password(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let Some(password) = self.password else { return Ok(()) };
-        let Some(credentials) = headers.get(header::AUTHORIZATION) else {
-            return Err(Kind::Unauthorized.because("send Authorization: Bearer PASSWORD"));
-        };
-        match presented(credentials.as_bytes()) {
-            Some(given) if same(&given, password.as_bytes()) => Ok(()),
-            _ => Err(Kind::Unauthorized.because("the password is wrong")),
-        }
     }
 
     fn is_ours(&self, host: &str) -> bool {
@@ -97,33 +83,6 @@ pub(super) fn is_browser(headers: &HeaderMap) -> bool {
 
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
-}
-
-/// The password in an `Authorization` header. Of bytes, as it may have other characters than those of ASCII.
-fn presented(credentials: &[u8]) -> Option<Vec<u8>> {
-    let space = credentials.iter().position(|&byte| byte == b' ')?;
-    let (scheme, rest) = (&credentials[..space], credentials[space..].trim_ascii());
-    match scheme.to_ascii_lowercase().as_slice() {
-        b"bearer" => Some(rest.to_vec()),
-        b"basic" => {
-            let pair = STANDARD.decode(rest).ok()?;
-            let colon = pair.iter().position(|&byte| byte == b':')?;
-            Some(pair[colon + 1..].to_vec())
-        }
-        _ => None,
-    }
-}
-
-/// Compares in a time that depends on the length of what was given, not on where it differs.
-fn same(given: &[u8], secret: &[u8]) -> bool {
-    if secret.is_empty() {
-        return false;
-    }
-    let mut difference = u8::from(given.len() != secret.len());
-    for (at, byte) in given.iter().enumerate() {
-        difference |= byte ^ secret[at % secret.len()];
-    }
-    std::hint::black_box(difference) == 0
 }
 
 /// The host of `host:port`.
@@ -157,7 +116,7 @@ mod tests {
         gate.check(&request.body(()).unwrap().into_parts().0)
     }
 
-    const OPEN: Gate<'_> = Gate { password: None, hosts: &[], members: &[] };
+    const OPEN: Gate<'_> = Gate { has_password: false, hosts: &[], members: &[] };
 
     #[test]
     fn programs_pass_under_any_name() {
@@ -219,27 +178,5 @@ mod tests {
             check(&gate, "PUT", &[host, ("origin", "http://localhost:8002")]).unwrap_err().status,
             403
         );
-    }
-
-    #[test]
-    fn the_password_is_asked_for() {
-        let gate = Gate { password: Some("s3cret"), ..OPEN };
-        let with = |value: &str| check(&gate, "GET", &[("authorization", value)]);
-        assert_eq!(check(&gate, "GET", &[]).unwrap_err().status, 401);
-        assert_eq!(with("Bearer s3cret"), Ok(Pass::default()));
-        assert_eq!(
-            with(&format!("Basic {}", STANDARD.encode("anyone:s3cret"))),
-            Ok(Pass::default())
-        );
-        for wrong in
-            ["Bearer s3cre", "Bearer s3crets3cret", "Bearer ", "Basic !", "Digest s3cret", "s3cret"]
-        {
-            assert_eq!(with(wrong).unwrap_err().status, 401, "{wrong}");
-        }
-        assert!(!same(b"", b""), "an empty password would let everybody in");
-        let gate = Gate { password: Some("비밀"), ..OPEN };
-        let with = |value: &str| check(&gate, "GET", &[("authorization", value)]);
-        assert_eq!(with("Bearer 비밀"), Ok(Pass::default()));
-        assert_eq!(with("Bearer 비말").unwrap_err().status, 401);
     }
 }

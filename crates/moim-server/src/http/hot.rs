@@ -11,12 +11,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::http::request::Parts;
+use moim_commands::acl::Rights;
 use moim_core::ring::{Copies, Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, HeatAnswer, Intent};
 use moim_node::heat::{self, HeatReport};
 use moim_node::{Node, Outcome, Request};
 
+use super::access::Caller;
 use super::cluster::copies;
 use super::document::{Hot, HotKey, HotNode, HotPartition};
 use super::operation::unexpected;
@@ -38,7 +40,7 @@ const TIMEOUT_MS: u32 = 1_000;
 type Reports = Vec<(NodeId, HeatAnswer)>;
 
 /// Answers `GET /v1/hot`.
-pub(super) async fn show(site: &Site, request: &Parts) -> HttpResult {
+pub(super) async fn show(site: &Site, caller: &Caller, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;
     let asked = Request {
@@ -51,14 +53,14 @@ pub(super) async fn show(site: &Site, request: &Parts) -> HttpResult {
     };
     match site.context.handle.request(asked).await {
         Outcome::Heat(reports) => {
-            Ok(reply::json(&site.context.handle.view(|node| document(node, &reports))))
+            Ok(reply::json(&site.context.handle.view(|node| document(node, caller, &reports))))
         }
         Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
         _ => Err(unexpected()),
     }
 }
 
-fn document(node: &Node, reports: &Reports) -> Hot {
+fn document(node: &Node, caller: &Caller, reports: &Reports) -> Hot {
     let ring = node.record().map(|record| &record.ring);
     let copies = copies(node);
     let heard = || reports.iter().filter_map(|(_, report)| report.as_deref().ok());
@@ -73,7 +75,13 @@ fn document(node: &Node, reports: &Reports) -> Hot {
         let policy = node.namespaces().get(namespace);
         policy.map_or_else(|| format!("#{}", namespace.0), |policy| policy.name.clone())
     };
-    let keys = hottest(heard().flat_map(|report| &report.keys).map(|key| {
+    // A pattern may match the beginning of a key and not the whole key.
+    let is_visible = |key: &&heat::HotKey| {
+        let is_whole = key.key_bytes == key.key.len() as u64;
+        caller.may_see(&name(key.namespace), &key.key)
+            && (is_whole || caller.user.permissions.covers_all_keys(Rights::NONE))
+    };
+    let keys = hottest(heard().flat_map(|report| &report.keys).filter(is_visible).map(|key| {
         // The fingerprint identifies a key even if members report it truncated.
         ((key.namespace, key.fingerprint), key.rate, key)
     }));

@@ -15,6 +15,7 @@ use moim_core::ring::PartitionCount;
 use moim_node::api::{Action, Intent, KeysPage as Page};
 use moim_node::{Outcome, Request};
 
+use super::access::Caller;
 use super::document::KeysPage;
 use super::operation::{NamespacedKey, unexpected};
 use super::percent::{self, Plus};
@@ -47,11 +48,17 @@ struct Position {
 }
 
 /// Answers a request for a page of keys.
-pub(super) async fn answer(site: &Site, request: &Parts, path: &[&str]) -> HttpResult {
+pub(super) async fn answer(
+    site: &Site,
+    caller: &Caller,
+    request: &Parts,
+    path: &[&str],
+) -> HttpResult {
     let &[namespace] = path else { return Err(unexpected()) };
     let name = percent::decode_text(namespace, Plus::Literal)
         .map_err(|error| bad_path("namespace", &error))?;
     let query = Query::parse(request.uri.query(), &["prefix", "cursor", "limit", "r"])?;
+    caller.check(site, "a listing of keys", |it| it.check_namespace(name.as_bytes()))?;
     let namespace = NamespacedKey::find(site, &name, Bytes::new())?.namespace;
     let Some(partitions) = partitions(site) else {
         let readiness = site.context.handle.view(moim_node::Node::readiness);
@@ -68,6 +75,7 @@ pub(super) async fn answer(site: &Site, request: &Parts, path: &[&str]) -> HttpR
     let room = site.gather()?;
     let listing = Listing {
         site,
+        is_visible: &|key| caller.may_see(&name, key),
         namespace,
         partitions,
         level: query.level("r")?,
@@ -96,6 +104,8 @@ fn document(keys: &[Bytes], next: Option<Position>) -> KeysPage {
 /// One page on its way.
 struct Listing<'a> {
     site: &'a Site,
+    /// Whether the user's rules cover a key.
+    is_visible: &'a dyn Fn(&[u8]) -> bool,
     namespace: NamespaceId,
     partitions: PartitionCount,
     level: Option<moim_core::quorum::Level>,
@@ -131,7 +141,8 @@ impl Listing<'_> {
     ) -> Option<Position> {
         for page in pages {
             *examined += page.keys.len();
-            keys.extend(page.keys.into_iter().filter(|key| key.starts_with(self.prefix)));
+            let is_wanted = |key: &Bytes| key.starts_with(self.prefix) && (self.is_visible)(key);
+            keys.extend(page.keys.into_iter().filter(is_wanted));
             match page.next_hash {
                 Some(hash) => return Some(Position { hash, ..at }),
                 None => at = Position { partition: at.partition + 1, hash: 0 },

@@ -107,8 +107,10 @@ fn admit(site: &Rc<Site>, stream: TcpStream, stopped: watch::Receiver<bool>) {
 /// Serves one connection to its end.
 async fn converse(site: &Rc<Site>, stream: TcpStream, mut stopped: watch::Receiver<bool>) {
     let settings = &site.context.settings;
-    let service =
-        service_fn(|request| async { Ok::<_, Infallible>(dispatch::answer(site, request).await) });
+    let Ok(from) = stream.peer_addr() else { return };
+    let service = service_fn(|request| async move {
+        Ok::<_, Infallible>(dispatch::answer(site, from.ip(), request).await)
+    });
     let io = TokioIo::new(Patient::new(stream, settings.send_patience));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

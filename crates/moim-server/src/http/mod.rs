@@ -3,10 +3,11 @@
 //! | module | contents |
 //! |---|---|
 //! | `listen` | accepts, limits and closes connections |
-//! | `guard` | the password, and protection against pages of other sites |
+//! | `access` | the request's user, and what its rules allow |
+//! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
 //! | `value`, `keys`, `batch`, `operation` | keys and values |
-//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade` | the cluster's state |
+//! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
 //! | `neighbours` | requests to the other nodes of this server |
 //! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the status page |
 //! | `openapi` | the description of this API |
@@ -17,8 +18,9 @@
 //!
 //! Input that the server does not understand is rejected, never ignored. Every size, count and wait
 //! has a limit, in [`Settings`] or beside its use. Keys and values are never logged. There is no TLS,
-//! no user accounts, no compare-and-set and no way to watch a key.
+//! no compare-and-set and no way to watch a key.
 
+mod access;
 mod batch;
 mod body;
 mod change_cancel;
@@ -50,6 +52,7 @@ mod routes;
 mod settings;
 mod site;
 mod upgrade;
+mod users;
 mod value;
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use moim_node::membership::Change;
 use moim_node::namespace::{Namespace, Slots};
 use serde_json::{Map, Value};
 
+use super::access::Caller;
 use super::body;
 use super::change_check::{Mode, check};
 use super::document;
@@ -40,6 +41,7 @@ pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
 /// Answers a request for one namespace, to make or change it, or to delete it.
 pub(super) async fn one(
     site: &Site,
+    caller: &Caller,
     request: &Parts,
     path: &[&str],
     body: &mut Incoming,
@@ -48,6 +50,9 @@ pub(super) async fn one(
     let name =
         percent::decode_text(name, Plus::Literal).map_err(|error| bad_path("namespace", &error))?;
     let is_change = request.method == Method::PUT || request.method == Method::DELETE;
+    if is_change {
+        caller.check(site, "a change of a namespace", |it| it.check_namespace(name.as_bytes()))?;
+    }
     let known: &[&str] = if is_change { &["dry_run", "force"] } else { &[] };
     let mode = Mode::of(&Query::parse(request.uri.query(), known)?)?;
     if request.method == Method::PUT {

@@ -15,17 +15,20 @@ pub(super) enum Kind {
     BadContext,
     NotServed,
     Unauthorized,
+    Forbidden,
     ForeignOrigin,
     NoSuchKey,
     NoSuchNamespace,
     NoSuchPath,
     NoSuchNode,
+    NoSuchUser,
     MethodNotAllowed,
     SlowBody,
     Conflict,
     NamespaceRefused,
     RingRefused,
     UpgradeRefused,
+    UserRefused,
     TooLarge,
     MediaType,
     TooManyRequests,
@@ -49,6 +52,7 @@ impl Kind {
             Self::Unauthorized => {
                 ("unauthorized", "A password is required", StatusCode::UNAUTHORIZED)
             }
+            Self::Forbidden => ("forbidden", "The user may not do this", StatusCode::FORBIDDEN),
             Self::ForeignOrigin => {
                 ("foreign-origin", "The request comes from another site", StatusCode::FORBIDDEN)
             }
@@ -58,6 +62,7 @@ impl Kind {
             }
             Self::NoSuchPath => ("no-such-path", "There is no such path", StatusCode::NOT_FOUND),
             Self::NoSuchNode => ("no-such-node", "There is no such node", StatusCode::NOT_FOUND),
+            Self::NoSuchUser => ("no-such-user", "There is no such user", StatusCode::NOT_FOUND),
             Self::MethodNotAllowed => (
                 "method-not-allowed",
                 "The path does not allow this method",
@@ -75,6 +80,9 @@ impl Kind {
             }
             Self::UpgradeRefused => {
                 ("upgrade-refused", "The upgrade cannot be finished", StatusCode::CONFLICT)
+            }
+            Self::UserRefused => {
+                ("user-refused", "The user change was rejected", StatusCode::CONFLICT)
             }
             Self::TooLarge => {
                 ("too-large", "A size limit is exceeded", StatusCode::PAYLOAD_TOO_LARGE)
@@ -119,9 +127,13 @@ impl Kind {
     }
 }
 
+pub(super) fn status_of(problem: &Problem) -> StatusCode {
+    StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
 /// The problem as a response.
 pub(super) fn respond(problem: &Problem) -> HttpReply {
-    let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let status = status_of(problem);
     let mut reply = reply::json_with(status, problem);
     reply::set(&mut reply, header::CONTENT_TYPE, "application/problem+json");
     if let Some(seconds) = problem.retry_after_s {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use hyper::http::request::Parts;
+use moim_commands::acl::Rights;
 use moim_core::NodeId;
 use moim_core::object::{Content, Context, Version};
 use moim_core::ring::{self, Copies};
 use moim_node::api::{Action, Intent, ReplicaCopy};
 use moim_node::{Outcome, Request};
 
+use super::access::Caller;
 use super::cluster::copies;
 use super::document::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
 use super::operation::{NamespacedKey, deadline, unexpected};
@@ -101,10 +103,20 @@ fn runs(owners: &[u16]) -> Vec<(u16, u16, u16)> {
 }
 
 /// Answers a request for what the owners of a key hold.
-pub(super) async fn key_owners(site: &Site, request: &Parts, path: &[&str]) -> HttpResult {
+pub(super) async fn key_owners(
+    site: &Site,
+    caller: &Caller,
+    request: &Parts,
+    path: &[&str],
+) -> HttpResult {
     let &[namespace, key] = path else { return Err(unexpected()) };
     let query = Query::parse(request.uri.query(), &["timeout"])?;
-    let place = value::place(site, namespace, key)?;
+    let (namespace, key) = value::decode_path(namespace, key)?;
+    caller.check(site, "an inspection of a key's copies", |permissions| {
+        permissions.check_namespace(namespace.as_bytes())?;
+        permissions.check_key(&key, Rights::READ)
+    })?;
+    let place = NamespacedKey::find(site, &namespace, key)?;
     let asked = Request {
         namespace: place.namespace,
         key: place.key.clone(),

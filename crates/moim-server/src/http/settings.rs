@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use crate::identity::PasswordDigest;
+
 /// Settings of the HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Asked of every request but those for `/healthz` and `/readyz`, as `Authorization: Bearer` or as the password
-    /// of `Basic` with any user name. `None` asks nothing.
-    pub password: Option<String>,
+    /// The password of the user `default`. Every request except for `/healthz` and `/readyz` needs it, or the name and
+    /// password of another user. With `None`, a request without credentials belongs to `default`.
+    pub password: Option<PasswordDigest>,
+    /// Whether the nodes have a secret other than that password. Only then can `default` be restricted.
+    pub has_peer_secret: bool,
     /// The credentials that a joining server needs, for `moim node add`.
     pub credentials: moim_api::document::Credentials,
     /// Names under which browsers may reach this server, beside addresses, `localhost` and members' own names. It
@@ -42,6 +46,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             password: None,
+            has_peer_secret: false,
             credentials: moim_api::document::Credentials::default(),
             hosts: Vec::new(),
             connections_max: 1_000,

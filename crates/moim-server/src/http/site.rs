@@ -14,6 +14,7 @@ use super::failure;
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
 use crate::handle::NodeHandle;
+use crate::identity::Identity;
 use crate::links::Cut;
 use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
 use crate::shards::Shard;
@@ -60,6 +61,7 @@ impl std::fmt::Debug for Context {
 /// The context, and what the HTTP server remembers.
 pub(crate) struct Site {
     pub(super) context: Rc<Context>,
+    pub(super) identity: Identity,
     pub(super) traffic: Traffic,
     pub(super) rates: RefCell<RecentTotals>,
     gatherings: Arc<Semaphore>,
@@ -84,7 +86,9 @@ impl Site {
     pub(super) fn new(context: Rc<Context>) -> Self {
         let room = || Arc::new(Semaphore::new(context.settings.gatherings_max));
         let (gatherings, reports) = (room(), room());
+        let Settings { password, has_peer_secret, .. } = &context.settings;
         Self {
+            identity: Identity::new(password.clone(), *has_peer_secret),
             context,
             traffic: Traffic::default(),
             rates: RefCell::default(),

@@ -10,7 +10,8 @@ use moim_commands::{Contents, KeyType};
 use moim_core::object::Version;
 use moim_node::api::{Action, Found};
 
-use super::document::Siblings;
+use super::access::Caller;
+use super::document::{Siblings, Verb};
 use super::operation::{self, NamespacedKey, Wanted, Written, deadline};
 use super::percent::{self, Plus};
 use super::problem::{Kind, Refusal, respond};
@@ -33,25 +34,33 @@ const SMALL_COLLECTION_BYTES_MAX: u64 = 64 << 10;
 /// Answers a request for a value.
 pub(super) async fn answer(
     site: &Site,
+    caller: &Caller,
     request: &Parts,
     path: &[&str],
     body: &mut Incoming,
 ) -> HttpResult {
     let &[namespace, key] = path else { return Err(operation::unexpected()) };
-    let place = place(site, namespace, key)?;
-    match request.method {
-        Method::PUT => put(site, request, &place, body).await,
-        Method::DELETE => delete(site, request, &place).await,
-        _ => get(site, request, &place).await,
+    let verb = match request.method {
+        Method::PUT => Verb::Put,
+        Method::DELETE => Verb::Delete,
+        _ => Verb::Get,
+    };
+    let (namespace, key) = decode_path(namespace, key)?;
+    caller.check_operation(site, verb, &namespace, &key)?;
+    let place = NamespacedKey::find(site, &namespace, key)?;
+    match verb {
+        Verb::Put => put(site, request, &place, body).await,
+        Verb::Delete => delete(site, request, &place).await,
+        Verb::Get => get(site, request, &place).await,
     }
 }
 
-/// The key that a path names.
-pub(super) fn place(site: &Site, namespace: &str, key: &str) -> Result<NamespacedKey, Refusal> {
+/// The namespace and the key that a path names.
+pub(super) fn decode_path(namespace: &str, key: &str) -> Result<(String, Bytes), Refusal> {
     let name = percent::decode_text(namespace, Plus::Literal)
         .map_err(|error| bad_path("namespace", &error))?;
     let key = percent::decode(key, Plus::Literal).map_err(|error| bad_path("key", &error))?;
-    NamespacedKey::find(site, &name, key.into())
+    Ok((name, key.into()))
 }
 
 /// The problem that a part of a path cannot be decoded.

@@ -59,6 +59,8 @@ pub(crate) struct Connection {
     pub(crate) subscriptions: Cell<[usize; 3]>,
     pub(crate) mailbox: Mailbox,
     pub(crate) blocked: Cell<Blocked>,
+    /// Whether its user's rules have changed since a blocked command was last checked.
+    pub(crate) has_new_rules: Cell<bool>,
     closing: Cell<Closing>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was woken since its task last looked: a turn answers many commands, and one call is enough.
@@ -95,7 +97,7 @@ impl Connection {
         (peer, local): (SocketAddr, SocketAddr),
     ) -> Rc<Self> {
         let now = Instant::now();
-        let session = Session::new(server.settings.password.is_none());
+        let session = Session::new(server.default_user());
         let connection = Rc::new(Self {
             server: Rc::clone(server),
             id,
@@ -118,6 +120,7 @@ impl Connection {
             subscriptions: Cell::default(),
             mailbox: Mailbox::default(),
             blocked: Cell::default(),
+            has_new_rules: Cell::default(),
             closing: Cell::new(Closing::Open),
             waker: RefCell::default(),
             awake: Cell::new(false),

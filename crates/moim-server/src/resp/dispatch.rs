@@ -172,7 +172,15 @@ impl Connection {
     }
 
     /// The reply to an outcome. Counts the hits and misses of reads.
-    pub(crate) fn answer(&self, shape: &Shape, outcome: Outcome, namespace: NamespaceId) -> Reply {
+    pub(crate) fn answer(
+        &self,
+        shape: &Shape,
+        mut outcome: Outcome,
+        namespace: NamespaceId,
+    ) -> Reply {
+        if matches!(shape, Shape::Script(_)) {
+            self.take_script_denial(&mut outcome);
+        }
         let reply_to = |outcome| shape.reply(outcome, namespace, &self.server.store);
         let reply = match (shape, outcome) {
             (Shape::Read(command), Outcome::Found(found)) => {

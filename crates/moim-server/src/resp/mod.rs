@@ -26,7 +26,7 @@
 //! | `answer`, `failure` | turning the node's outcomes into replies |
 //! | `store` | the interface to the node |
 //! | `stats`, `rate`, `slow_log` | counters, their rates, and `SLOWLOG` |
-//! | `settings`, `login` | settings and password checks |
+//! | `settings` | limits and policies |
 
 mod answer;
 mod blocking;
@@ -36,7 +36,6 @@ mod dispatch;
 mod encode;
 mod failure;
 mod flow;
-mod login;
 mod order;
 mod parse;
 mod pubsub;
@@ -59,8 +58,7 @@ mod worker;
 use moim_commands::{arguments, glob, number};
 
 pub use command::CommandReference;
-pub(crate) use command::script_runner;
-pub use login::PasswordDigest;
+pub(crate) use command::{command_kind, command_named, script_runner};
 pub use redis_server::RedisServer;
 pub use settings::{Port, RespSettings};
-pub use stats::{CommandStats, LATENCY_BOUNDS_MICROS, RespStats};
+pub use stats::{CommandStats, Denials, LATENCY_BOUNDS_MICROS, RespStats};

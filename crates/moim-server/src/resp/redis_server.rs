@@ -24,7 +24,9 @@ use super::store::Store;
 use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::worker;
+use crate::audit::Audit;
 use crate::handle::NodeHandle;
+use crate::identity::Identity;
 use crate::memory::Ledger;
 use crate::shards::Shard;
 
@@ -72,6 +74,11 @@ pub(crate) struct Rates {
 pub struct RedisServer {
     pub(crate) store: Store,
     pub(crate) settings: RespSettings,
+    pub(crate) identity: Identity,
+    /// Whether the node has had a cluster record, and so has known the users.
+    pub(crate) has_record: Cell<bool>,
+    /// Used only if the node is not part of a server.
+    own_audit: Audit,
     pub(crate) throttle: Throttle,
     pub(crate) pubsub: PubSub,
     pub(crate) waits: Waits,
@@ -106,7 +113,14 @@ pub struct RedisServer {
 impl RedisServer {
     /// The Redis ports of the node behind `handle`.
     pub fn new(handle: NodeHandle, settings: RespSettings) -> Rc<Self> {
-        Self::over(Store::Node(handle), settings)
+        let server = Self::over(Store::Node(handle), settings);
+        let listener = Rc::downgrade(&server);
+        server.store.handle().shared().record_listener.set(move |()| {
+            if let Some(server) = listener.upgrade() {
+                server.refresh_users();
+            }
+        });
+        server
     }
 
     pub(crate) fn over(store: Store, settings: RespSettings) -> Rc<Self> {
@@ -114,6 +128,9 @@ impl RedisServer {
         let chance = std::hash::RandomState::new().build_hasher().finish();
         let commands = command::all().map(|command| CommandStats::new(command.name)).collect();
         let server = Rc::new(Self {
+            identity: Identity::new(settings.password.clone(), settings.has_peer_secret),
+            has_record: Cell::new(store.record(|record| record.is_some())),
+            own_audit: Audit::default(),
             store,
             pubsub: PubSub::default(),
             waits: Waits::default(),
@@ -262,6 +279,11 @@ impl RedisServer {
     /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub and waits.
     pub(crate) fn buffers_bytes(&self) -> u64 {
         self.counted().buffers_bytes + (self.pubsub.bytes() + self.waits.bytes()) as u64
+    }
+
+    /// The log of refusals and administrative actions.
+    pub(crate) fn audit(&self) -> &Audit {
+        self.shard.get().map_or(&self.own_audit, Shard::audit)
     }
 
     /// Changes the stats.

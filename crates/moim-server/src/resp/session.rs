@@ -1,5 +1,7 @@
 //! The options that a client has chosen for its connection, and its open transaction. `RESET` clears all of them.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
@@ -7,6 +9,7 @@ use moim_node::program;
 
 use super::arguments::{Arguments, OwnedArguments};
 use super::encode::Protocol;
+use crate::identity::User;
 
 /// Keys that one connection may watch.
 pub(crate) const WATCHED_MAX: usize = 10_000;
@@ -16,6 +19,8 @@ pub(crate) const WATCHED_MAX: usize = 10_000;
 pub(crate) struct Session {
     /// Whether it has logged in, or need not.
     pub(crate) admitted: bool,
+    /// Its user, which is `default` until it logs in as another. It is replaced when the user's rules change.
+    pub(crate) user: Rc<User>,
     /// Which protocol it speaks.
     pub(crate) protocol: Protocol,
     /// Where its keys live.
@@ -66,6 +71,8 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// One of them was refused, so `EXEC` must be too.
     pub(crate) broken: bool,
+    /// Whether one of them is `SELECT`.
+    pub(crate) selects: bool,
 }
 
 impl Transaction {
@@ -76,6 +83,7 @@ impl Transaction {
         let fits = bytes <= bytes_max;
         if fits {
             self.commands.push(command);
+            self.selects |= arguments.is(0, "select");
             self.bytes = bytes;
         }
         fits
@@ -108,9 +116,10 @@ pub(crate) struct Watched {
 
 impl Session {
     /// At the start of a connection, and after `RESET`.
-    pub(crate) fn new(admitted: bool) -> Self {
+    pub(crate) fn new(default_user: Rc<User>) -> Self {
         Self {
-            admitted,
+            admitted: default_user.is_open(),
+            user: default_user,
             protocol: Protocol::default(),
             namespace: NamespaceId(0),
             read: None,

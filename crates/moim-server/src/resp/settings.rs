@@ -2,8 +2,8 @@
 
 use moim_node::namespace::PAIR_BYTES_MAX;
 
-use super::login::PasswordDigest;
 use crate::config::{Config, DurabilityKind, Memory, PipelineOrder};
+use crate::identity::PasswordDigest;
 
 /// The long timeout is this many times `node.request_timeout_ms`.
 const LONG_TIMEOUT_FACTOR: u32 = 10;
@@ -26,6 +26,8 @@ pub enum Port {
 pub struct RespSettings {
     /// The digest of the password of the user `default`; `None` (the default) lets everybody in whom `protected` does.
     pub password: Option<PasswordDigest>,
+    /// Whether the nodes have a secret other than that password. Only then can `default` be restricted.
+    pub has_peer_secret: bool,
     /// Whether clients from other machines are refused while there is no password. Default: yes. The configuration
     /// refuses such a node already; this holds when a port is forwarded to it.
     pub protected: bool,
@@ -78,6 +80,7 @@ impl Default for RespSettings {
         let pair_bytes_max = usize::try_from(PAIR_BYTES_MAX).expect("16 MiB fit into an address");
         Self {
             password: None,
+            has_peer_secret: false,
             protected: true,
             clients_max: 10_000,
             bulk_bytes_max: pair_bytes_max + (1 << 20),
@@ -109,6 +112,7 @@ impl From<&Config> for RespSettings {
         Self {
             password: (!node.password.is_empty())
                 .then(|| PasswordDigest::of(node.password.as_bytes())),
+            has_peer_secret: node.has_own_peer_secret(),
             pipeline_order: node.pipeline_order,
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,

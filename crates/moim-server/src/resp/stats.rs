@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use moim_commands::acl::Reason;
+
 use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// Upper bounds of the latency buckets, in microseconds; one more bucket holds what is above the last.
@@ -36,6 +38,8 @@ pub struct RespStats {
     pub protocol_errors: u64,
     /// Wrong passwords.
     pub login_failures: u64,
+    /// Commands that a user's rules forbade.
+    pub denials: Denials,
     /// Bytes read.
     pub input_bytes: u64,
     /// Bytes written.
@@ -68,6 +72,31 @@ pub struct RespStats {
     pub subscribers_after_gap: u64,
     /// Each command that was called.
     pub commands: Vec<CommandStats>,
+}
+
+/// Denied commands, by what the user lacked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Denials {
+    pub(crate) commands: u64,
+    pub(crate) keys: u64,
+    pub(crate) channels: u64,
+    pub(crate) namespaces: u64,
+}
+
+impl Denials {
+    pub(crate) fn count(&mut self, reason: Reason) {
+        *match reason {
+            Reason::Command => &mut self.commands,
+            Reason::Key | Reason::SortOption => &mut self.keys,
+            Reason::Channel => &mut self.channels,
+            Reason::Namespace => &mut self.namespaces,
+        } += 1;
+    }
+
+    /// The number of all of them.
+    pub fn total(self) -> u64 {
+        self.commands + self.keys + self.channels + self.namespaces
+    }
 }
 
 impl RespStats {
@@ -191,6 +220,11 @@ impl RespStats {
                 "moim_redis_login_failures_total",
                 "Logins with a wrong password.",
                 self.login_failures,
+            ),
+            counter(
+                "moim_redis_denied_commands_total",
+                "Commands that a user's rules forbade.",
+                self.denials.total(),
             ),
             counter(
                 "moim_redis_received_bytes_total",

@@ -72,6 +72,15 @@ impl Store {
         }
     }
 
+    /// The node, for changes of the cluster record.
+    pub(crate) fn handle(&self) -> &NodeHandle {
+        match self {
+            Self::Node(handle) => handle,
+            #[cfg(test)]
+            Self::Fake(_) => panic!("tests that change the cluster record need a real node"),
+        }
+    }
+
     /// The receiver of the events of pub/sub.
     pub(crate) fn channel_listener(&self) -> &ChannelListener {
         match self {

@@ -339,7 +339,9 @@ fn http_context(
         set_aside_s: session.set_aside.clone(),
         started: Instant::now(),
         settings: http::Settings {
-            password: (!node.password.is_empty()).then(|| node.password.clone()),
+            password: (!node.password.is_empty())
+                .then(|| crate::PasswordDigest::of(node.password.as_bytes())),
+            has_peer_secret: node.has_own_peer_secret(),
             credentials: credentials(node),
             connections_max: node.http_connections_max as usize,
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),

@@ -1,6 +1,6 @@
 //! Connects the nodes of one server, each of which runs on its own thread.
 //!
-//! The nodes share no state. Two of them are linked by a queue instead of a connection. The queue carries the same
+//! The nodes share no data. Two of them are linked by a queue instead of a connection. The queue carries the same
 //! messages without encoding them, and those messages have passed the same durability gate.
 //!
 //! A queue behaves like a connection. Messages arrive in order, between `PeerUp` and `PeerDown`. If the reader lets the
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 pub(crate) use self::task::ShardTask;
+use crate::audit::Audit;
 use crate::inbox::Mailbox;
 use crate::log_limit::LogLimit;
 
@@ -49,6 +50,7 @@ pub(crate) struct Shards {
     keeps_data: AtomicBool,
     /// By the greater number, then the smaller.
     pairs: Vec<Mutex<Pair>>,
+    audit: Audit,
 }
 
 /// How a node that runs is reached.
@@ -94,6 +96,7 @@ impl Shards {
             settled,
             keeps_data: AtomicBool::default(),
             pairs,
+            audit: Audit::default(),
         })
     }
 
@@ -128,6 +131,11 @@ impl Shard {
     /// Which one it is, counted from 0. The first has the ports that all share.
     pub(crate) fn number(&self) -> usize {
         self.number
+    }
+
+    /// The server's log of refusals and administrative actions.
+    pub(crate) fn audit(&self) -> &Audit {
+        &self.shards.audit
     }
 
     /// How many nodes the server has.

@@ -323,6 +323,11 @@ fn leave(cluster: &Observer, address: &str) -> Result<(), Trouble> {
 
 /// Starts a server on this machine, on the ports behind those of the others.
 fn start_server(directory: &Path, cluster: &Observer) -> Result<Started, Trouble> {
+    if cluster.node().user().is_some_and(|user| user != "default") {
+        return Err(Trouble::failed(
+            "server_dir starts servers with this command's password, which must be the cluster's: run it without --user",
+        ));
+    }
     let namespaces: Namespaces = cluster.node().get("/v1/namespaces")?;
     let fault =
         |error: io::Error| Trouble::failed(format!("server_dir {}: {error}", directory.display()));

@@ -223,6 +223,7 @@ impl Bench {
     fn connection(&self) -> Connection {
         Connection {
             addr: self.addr.clone(),
+            user: None,
             password_file: self.password_file.clone(),
             password: self.password.clone(),
             output: Output { json: false },

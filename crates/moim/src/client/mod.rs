@@ -12,6 +12,7 @@ pub(crate) mod repair;
 pub(crate) mod ring;
 pub(crate) mod status;
 pub(crate) mod upgrade;
+pub(crate) mod user;
 pub(crate) mod value;
 
 pub(crate) use moim_api::client::path;

@@ -33,7 +33,8 @@ impl Node {
             Some(address) => host_and_port(address).map_err(Trouble::usage)?,
             None => whoever_is_there(),
         };
-        let client = Client::new(address, password, REQUEST_PATIENCE);
+        let client =
+            Client::new(address, password, REQUEST_PATIENCE).with_user(connection.user.clone());
         Ok(Self { client, json: connection.output.json })
     }
 
@@ -45,7 +46,8 @@ impl Node {
     /// Another node of the same cluster, asked with the same password.
     pub(crate) fn beside(&self, address: String, patience: Duration) -> Self {
         let password = self.client.password().map(str::to_owned);
-        Self { client: Client::new(address, password, patience), json: false }
+        let user = self.user().map(str::to_owned);
+        Self { client: Client::new(address, password, patience).with_user(user), json: false }
     }
 
     /// Another node of the same cluster, asked in the same way.
@@ -56,6 +58,11 @@ impl Node {
     /// The password with which it is asked.
     pub(crate) fn password(&self) -> Option<&str> {
         self.client.password()
+    }
+
+    /// The user that asks, unless it is `default`.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.client.user()
     }
 
     /// Where it is.
@@ -139,6 +146,9 @@ impl Node {
     fn how_to_log_in(&self) -> &'static str {
         match self.client.password() {
             None => "name a file that holds it with --password-file, or set MOIM_PASSWORD",
+            Some(_) if self.user().is_some() => {
+                "the name from --user or MOIM_USER or the password is wrong, or the user is off"
+            }
             Some(_) => "the one from --password-file or MOIM_PASSWORD is not this node's",
         }
     }

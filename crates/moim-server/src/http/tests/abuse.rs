@@ -73,7 +73,8 @@ fn a_wrong_method_names_the_right_ones() {
 #[test]
 fn every_path_says_which_methods_it_takes() {
     let setup = || {
-        let settings = Settings { password: Some("p".to_owned()), ..Settings::default() };
+        let settings =
+            Settings { password: Some(crate::PasswordDigest::of(b"p")), ..Settings::default() };
         Setup { settings, ..Setup::default() }
     };
     with(setup(), |server| async move {
@@ -340,7 +341,7 @@ fn pages_of_other_sites_change_nothing() {
 #[test]
 fn a_password_is_asked_for_everywhere_but_at_the_probes() {
     let settings = Settings {
-        password: Some("s3cret".to_owned()),
+        password: Some(crate::PasswordDigest::of(b"s3cret")),
         password_penalty: Duration::from_millis(1),
         ..Settings::default()
     };

@@ -17,8 +17,8 @@ use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use moim_commands::OwnedArguments;
 use moim_commands::program::Code;
+use moim_commands::{Arguments, OwnedArguments};
 use moim_node::api::{Action, Failure};
 use moim_node::program::Program;
 use moim_node::pubsub::WaitedKeyHash;
@@ -180,8 +180,9 @@ impl<'a> Wait<'a> {
     }
 
     /// Blocks until it is this client's turn, and returns the first of its keys for which it is. Call [`Self::end_turn`]
-    /// before waiting again. The error is the reply if the wait ends otherwise.
-    pub(crate) async fn next_turn(&self) -> Result<&'a WaitedKey, Reply> {
+    /// before waiting again. The error is the reply if the wait ends otherwise, for example because new rules
+    /// forbid the client's `command`.
+    pub(crate) async fn next_turn(&self, command: Arguments<'_>) -> Result<&'a WaitedKey, Reply> {
         let (connection, waits) = (self.connection, &self.connection.server.waits);
         if connection.blocked.get() == Blocked::No {
             connection.blocked.set(Blocked::Yes);
@@ -197,7 +198,8 @@ impl<'a> Wait<'a> {
             }
         });
         let turn = poll_fn(|context| {
-            if let Some(reply) = self.interruption() {
+            if let Some(reply) = self.interruption().or_else(|| connection.recheck_blocked(command))
+            {
                 return Poll::Ready(Err(reply));
             }
             let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);

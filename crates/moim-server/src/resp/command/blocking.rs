@@ -91,7 +91,7 @@ impl Pop {
         }
         let wait = wait?;
         loop {
-            let source = wait.next_turn().await?;
+            let source = wait.next_turn(self.command.borrow()).await?;
             let finding = match self.attempt_on(source).await {
                 None => Finding::Empty,
                 // Nothing was popped, and the next probe brings another turn.

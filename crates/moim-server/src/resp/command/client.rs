@@ -171,6 +171,14 @@ fn database_number(namespace: NamespaceId, store: &Store) -> u32 {
     number.unwrap_or_else(|| (namespace.0 >> 1).max(NamespaceId::NUMBERED))
 }
 
+/// A connection's line of `CLIENT LIST`, without the line break.
+pub(super) fn description(connection: &Connection) -> String {
+    let mut text = String::new();
+    describe(connection, Instant::now(), &mut text);
+    text.pop();
+    text
+}
+
 /// One line of `CLIENT LIST`, with only Redis's fields: some versions of go-redis reject others. No keys, values or
 /// passwords.
 fn describe(connection: &Connection, now: Instant, text: &mut String) {
@@ -200,7 +208,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
     let database = database_number(session.namespace, &connection.server.store);
     let (library, version) = &session.library;
-    let user = if session.admitted { "default" } else { "(none)" };
+    let user = if session.admitted { &session.user.name } else { "(none)" };
     writeln!(
         text,
         "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
@@ -219,7 +227,9 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
 }
 
 /// Which connections `CLIENT KILL` is for.
+#[derive(Default)]
 struct Filter {
+    user: Option<String>,
     id: Option<u64>,
     peer: Option<String>,
     local: Option<String>,
@@ -229,7 +239,7 @@ struct Filter {
 
 impl Filter {
     fn parse(call: &Call<'_>) -> Result<Self, Reply> {
-        let mut filter = Self { id: None, peer: None, local: None, kind: None, skip_own: true };
+        let mut filter = Self { skip_own: true, ..Self::default() };
         if !call.len().is_multiple_of(2) {
             return Err(syntax_error());
         }
@@ -245,7 +255,9 @@ impl Filter {
                 b"TYPE" => filter.kind = Some(ClientType::parse(call, at + 1)?),
                 b"ADDR" => filter.peer = Some(call.text(at + 1)),
                 b"LADDR" => filter.local = Some(call.text(at + 1)),
-                b"USER" if call.get(at + 1) == b"default" => {}
+                b"USER" if call.server().user(call.get(at + 1)).is_some() => {
+                    filter.user = Some(call.text(at + 1));
+                }
                 b"USER" => {
                     return Err(Reply::error(format!("ERR No such user '{}'", call.text(at + 1))));
                 }
@@ -262,6 +274,7 @@ impl Filter {
             wanted.as_ref().is_none_or(|wanted| *wanted == address.to_string())
         };
         self.kind.is_none_or(|kind| kind.has(connection))
+            && self.user.as_ref().is_none_or(|name| *name == connection.session.borrow().user.name)
             && self.id.is_none_or(|id| id == connection.id)
             && is(&self.peer, connection.peer)
             && is(&self.local, connection.local)
@@ -271,7 +284,7 @@ impl Filter {
 pub(super) fn kill(call: &Call<'_>) -> Decided {
     if call.len() == 3 {
         let peer = Some(call.text(2));
-        let filter = Filter { id: None, peer, local: None, kind: None, skip_own: false };
+        let filter = Filter { peer, ..Filter::default() };
         return match kill_all(call, &filter) {
             0 => Err(Reply::error("ERR No such client")),
             _ => Ok(Step::Done(Reply::OK)),

@@ -7,10 +7,10 @@ use moim_core::NamespaceId;
 
 use super::super::connection::Closing;
 use super::super::encode::{Protocol, Reply};
-use super::super::login::DEFAULT_USER;
-use super::super::number;
 use super::super::session::{Replies, Session};
+use super::super::{failure, number};
 use super::{Call, Decided, Step, not_an_integer, syntax_error, wrong_arity};
+use crate::identity::{DEFAULT_USER, LoginError};
 
 /// The version of Redis whose behaviour is followed, and that clients are told.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
@@ -73,32 +73,26 @@ pub(super) fn auth(call: &Call<'_>) -> Decided {
                  configuration is correct?",
             ));
         }
-        2 => (DEFAULT_USER, call.get(1)),
+        2 => (DEFAULT_USER.as_bytes(), call.get(1)),
         3 => (call.get(1), call.get(2)),
         _ => return Err(syntax_error()),
     };
-    if log_in(call, user, password) { Ok(Step::Done(Reply::OK)) } else { Ok(wrong_password(call)) }
+    let login = call.connection.log_in(user, password);
+    Ok(login.map_or_else(|error| failed_login(call, &error), |()| Step::Done(Reply::OK)))
 }
 
-fn log_in(call: &Call<'_>, user: &[u8], password: &[u8]) -> bool {
-    let admitted = match &call.server().settings.password {
-        Some(digest) => digest.admits(user, password),
-        None => user == DEFAULT_USER,
+/// Answers after a delay, which makes guessing slow and does not hold up other clients.
+fn failed_login(call: &Call<'_>, error: &LoginError) -> Step {
+    let (server, store) = (call.server(), &call.server().store);
+    // Clients give up after `WRONGPASS`, but retry while a node starts.
+    let reply = match (error, store.admission()) {
+        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), store),
+        _ => Reply::error(WRONG_PASSWORD),
     };
-    if admitted {
-        call.connection.session.borrow_mut().admitted = true;
-    } else {
-        call.server().count(|stats| stats.login_failures += 1);
-    }
-    admitted
-}
-
-/// Says so after a while: who guesses, guesses slowly, and waits alone.
-fn wrong_password(call: &Call<'_>) -> Step {
-    let delay = Duration::from_millis(call.server().settings.login_delay_ms);
+    let delay = Duration::from_millis(server.settings.login_delay_ms);
     Step::Task(Box::pin(async move {
         tokio::time::sleep(delay).await;
-        Reply::error(WRONG_PASSWORD)
+        reply
     }))
 }
 
@@ -117,9 +111,9 @@ pub(super) fn hello(call: &Call<'_>) -> Decided {
     };
     let options = HelloOptions::parse(call)?;
     if let Some((user, password)) = options.login
-        && !log_in(call, user, password)
+        && let Err(error) = call.connection.log_in(user, password)
     {
-        return Ok(wrong_password(call));
+        return Ok(failed_login(call, &error));
     }
     let mut session = call.connection.session.borrow_mut();
     if !session.admitted {
@@ -203,13 +197,12 @@ pub(super) fn quit(call: &Call<'_>) -> Decided {
 
 pub(super) fn reset(call: &Call<'_>) -> Decided {
     call.connection.unsubscribe_all();
-    let open = call.server().settings.password.is_none();
     let mut session = call.connection.session.borrow_mut();
     if session.admitted {
         // Only then: a stranger gains no time by beginning anew.
         call.connection.stranger_since.set(Instant::now());
     }
-    let mut fresh = Session::new(open);
+    let mut fresh = Session::new(call.server().default_user());
     // As in Redis, its own reply is skipped if the next one was to be.
     if session.replies == Replies::SkipThis {
         fresh.replies = Replies::SkipThis;

@@ -206,6 +206,10 @@ fn stats(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("client_output_buffer_limit_disconnections", counted.subscribers_too_slow);
     lines.put("total_error_replies", counted.errors);
     lines.put("acl_access_denied_auth", counted.login_failures);
+    lines.put("acl_access_denied_cmd", counted.denials.commands);
+    lines.put("acl_access_denied_key", counted.denials.keys);
+    lines.put("acl_access_denied_channel", counted.denials.channels);
+    lines.put("acl_access_denied_db", counted.denials.namespaces);
     lines.put("moim_reads", stats.reads);
     lines.put("moim_writes", stats.writes);
     server.store.reads(|reads| {

@@ -172,16 +172,7 @@ pub(super) fn getkeys(call: &Call<'_>) -> Decided {
 pub(super) fn getkeysandflags(call: &Call<'_>) -> Decided {
     let (command, places) = keys_of(call)?;
     let keys = places.into_iter().enumerate().map(|(number, place)| {
-        let uses = match command.key_uses {
-            // What SET does depends on whether it also gives the former value.
-            [uses] if uses.contains(&"variable_flags") => {
-                let gives = (5..call.len()).any(|at| call.is(at, "GET"));
-                if gives { &["RW", "access", "update"][..] } else { &["OW", "update"][..] }
-            }
-            // The last list describes all remaining keys, or the destination of a command that may store.
-            [.., last] if number > 0 && command.more_keys.is_destination() => *last,
-            each => each.get(number).or_else(|| each.last()).copied().unwrap_or_default(),
-        };
+        let uses = moim_commands::acl::key_uses(command, call.arguments.tail(2), number);
         let uses = Reply::Set(uses.iter().map(|word| simple(word)).collect());
         Reply::Array(vec![Reply::copy(call.get(place + 2)), uses])
     });

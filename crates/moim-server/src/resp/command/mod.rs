@@ -7,6 +7,7 @@
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one signature")]
 
+mod access;
 mod acl;
 mod across;
 mod always_off;
@@ -42,6 +43,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 pub(crate) use moim_commands::Flag;
+use moim_commands::acl::Denial;
 pub(crate) use moim_commands::program::reply_too_large;
 use moim_commands::{not_an_integer, syntax_error, wrong_arity};
 use moim_node::membership::FeatureLevel;
@@ -58,13 +60,14 @@ use super::redirect;
 use super::redis_server::RedisServer;
 use super::settings::Port;
 
+pub(crate) use acl::command_kind;
 pub(crate) use config::Configuration;
 pub(crate) use data::is_deletion;
 pub(crate) use many::{Together, in_windows};
 pub(crate) use program::{Plan, code_of};
 pub use reference::CommandReference;
 pub(crate) use script::{Scripts, script_runner};
-pub(crate) use table::{Command, UNKNOWN, all, at};
+pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
 
 /// What a handler has decided.
 pub(crate) type Decided = Result<Step, Reply>;
@@ -97,6 +100,8 @@ enum Verdict {
     Run,
     Queue,
     Refuse(Reply),
+    /// The user's rules forbid it.
+    Deny(Denial),
 }
 
 impl Found {
@@ -127,6 +132,11 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
     let session = connection.session.borrow();
     if !session.admitted && !command.has(Flag::NO_AUTH) {
         return refuse(index, Reply::error("NOAUTH Authentication required."));
+    }
+    if session.user.is_restricted
+        && let Err(denial) = access::check(&connection.server, &session, command, arguments)
+    {
+        return Found { command, index, verdict: Verdict::Deny(denial) };
     }
     if command.has(Flag::SINCE_STEPS)
         && connection.server.store.feature_level() < FeatureLevel::STEPS
@@ -171,16 +181,14 @@ pub(crate) fn execute(
 ) -> Step {
     connection.session.borrow_mut().begin_command();
     let verdict = match found.verdict {
-        Verdict::Refuse(reply) => Verdict::Refuse(reply),
+        refused @ (Verdict::Refuse(_) | Verdict::Deny(_)) => refused,
         allowed => {
             redirect::check(connection, found.command, arguments).map_or(allowed, Verdict::Refuse)
         }
     };
     let step = match verdict {
-        Verdict::Run => {
-            let call = Call { command: found.command, arguments, connection };
-            (found.command.run)(&call).unwrap_or_else(Step::Done)
-        }
+        Verdict::Run => Call { command: found.command, arguments, connection }.run(),
+        Verdict::Deny(denial) => Step::Done(access::deny(connection, found.command, &denial)),
         Verdict::Queue => Step::Done(transaction::queue(connection, arguments)),
         Verdict::Refuse(reply) => {
             if let Some(transaction) = &mut connection.session.borrow_mut().transaction {
@@ -213,9 +221,7 @@ pub(crate) fn refuse_unseen(
 /// Runs a command that was checked when it was queued, and waits for its end.
 async fn run_at_once(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Reply {
     let step = match table::find(arguments) {
-        Ok((_, command)) => {
-            (command.run)(&Call { command, arguments, connection }).unwrap_or_else(Step::Done)
-        }
+        Ok((_, command)) => Call { command, arguments, connection }.run(),
         Err(reply) => Step::Done(reply),
     };
     finish(connection, step).await
@@ -239,6 +245,16 @@ async fn finish(connection: &Rc<Connection>, step: Step) -> Reply {
 }
 
 impl<'a> Call<'a> {
+    /// Runs the command's handler.
+    fn run(&self) -> Step {
+        let decided = (self.command.run)(self);
+        // Commands with keys are not administrative, and must not pay for the lookup.
+        if self.command.keys.0 == 0 && decided.is_ok() {
+            access::note_action(self);
+        }
+        decided.unwrap_or_else(Step::Done)
+    }
+
     /// An argument; the command's name is the first.
     fn get(&self, index: usize) -> &'a [u8] {
         self.arguments.get(index)

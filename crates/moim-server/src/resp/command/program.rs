@@ -1,6 +1,7 @@
 //! [`Plan`]: a program as this node sends it to the owner of its slot, and sends it again with what the owner asks for.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,11 +45,14 @@ pub(crate) fn code_of(
     commands: Vec<OwnedArguments>,
     is_transaction: bool,
 ) -> Code {
-    let server = &connection.server;
+    let (server, session) = (&connection.server, connection.session.borrow());
+    let needs_checks = session.user.is_restricted
+        && commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
     Code {
+        permissions: needs_checks.then(|| Arc::clone(&session.user.permissions)),
         commands,
         is_transaction,
-        protocol: connection.session.borrow().protocol,
+        protocol: session.protocol,
         reply_bytes_max: server.settings.output_bytes_max,
         ttl: server
             .store
@@ -155,7 +159,7 @@ impl Plan {
             let outcome = across::run(connection, &self.template, &self.program, writes).await;
             match self.supply(connection, &outcome).await {
                 Ok(true) => {}
-                Ok(false) => return self.reply(outcome, &connection.server.store),
+                Ok(false) => return self.reply(outcome, connection),
                 Err(error) => return error,
             }
         }
@@ -174,15 +178,16 @@ impl Plan {
                 Ok(false) if self.clears_keys(&outcome) => {
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
-                Ok(false) => return self.reply(outcome, &connection.server.store),
+                Ok(false) => return self.reply(outcome, connection),
                 Err(error) => return error,
             }
         }
         too_many_rounds()
     }
 
-    fn reply(&self, outcome: Outcome, store: &Store) -> Reply {
-        Shape::Program.reply(outcome, self.template.namespace, store)
+    fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
+        connection.take_script_denial(&mut outcome);
+        Shape::Program.reply(outcome, self.template.namespace, &connection.server.store)
     }
 
     /// Whether this is a script that has listed keys and then used keys of several slots, as scripts that clear a cache do.

@@ -239,16 +239,16 @@ pub(super) fn cross_slot(connection: &Connection, namespace: NamespaceId) -> Rep
     failure::with_slot_remedy(error, namespace, &connection.server.store)
 }
 
-/// Whether there is such a command.
-fn knows(arguments: Arguments<'_>) -> bool {
-    table::find(arguments).is_ok()
+/// Whether a script's user may run a command, if there is such a command.
+fn permits(keys: &Keys, arguments: Arguments<'_>) -> Option<bool> {
+    table::find(arguments).ok().map(|(_, command)| keys.permits(command, arguments))
 }
 
 /// A script engine whose scripts call this server's commands.
 pub(crate) fn script_runner(limits: Limits) -> ScriptRunner {
     let environment = Environment {
         call: call_from_script,
-        has_command: knows,
+        permits,
         wall_micros: crate::clock::wall_micros,
         redis_version: super::conversation::REDIS_VERSION,
     };
@@ -269,6 +269,9 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     }
     if command.has(Flag::NOSCRIPT) {
         return Reply::error("ERR This Redis command is not allowed from script");
+    }
+    if let Err(error) = keys.authorize(command, arguments) {
+        return error;
     }
     // Redis counts these as writes here: `PFCOUNT` may store its result, and messages are replicated.
     let counts_as_write = matches!(command.name, "pfcount" | "publish" | "spublish");

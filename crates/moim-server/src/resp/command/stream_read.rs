@@ -88,7 +88,7 @@ impl Reading {
         }
         let wait = wait?;
         loop {
-            let key = wait.next_turn().await?;
+            let key = wait.next_turn(self.command.borrow()).await?;
             match self.attempt(&indexes[key]).await {
                 Some(reply) if self.ends_wait(&reply) => return Ok(reply),
                 // The key's other waiters may have other ids or belong to other groups.

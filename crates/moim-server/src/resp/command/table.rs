@@ -80,7 +80,7 @@ const OWN: &[Command] = commands! {
 
     // Connection.
     "select" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" conversation::select, "Selects a namespace by its number or name.";
-    "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE] (0 0 0) Connection "1.0.0" conversation::auth, "Logs in with a password.";
+    "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE] (0 0 0) Connection "1.0.0" conversation::auth, "Logs in with a password, or with a user's name and password.";
     "hello" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE] (0 0 0) Connection "6.0.0" conversation::hello, "Selects the protocol version, and optionally logs in.";
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY IN_MULTI] (0 0 0) Connection "1.0.0" conversation::quit, "Closes the connection.";
     "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY ALONE IN_MULTI] (0 0 0) Connection "6.2.0" conversation::reset, "Resets the connection to its initial state.";
@@ -138,14 +138,19 @@ const OWN: &[Command] = commands! {
     "slowlog|len" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES AGG_SUM VARIES} Server "2.2.12" server::slowlog_len, "Returns the number of entries in the slow log.";
     "slowlog|reset" 2 [ADMIN LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.2.12" server::slowlog_reset, "Clears the slow log.";
     "slowlog|help" 2 [LOADING STALE] (0 0 0) Server "6.2.0" introspect::help, "Lists the subcommands.";
-    "acl" -2 [CONTAINER] (0 0 0) Server "6.0.0" refused::subcommand, "Subcommands that inspect users.";
+    "acl" -2 [CONTAINER] (0 0 0) Server "6.0.0" refused::subcommand, "Subcommands that manage users.";
     "acl|whoami" 2 [NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::whoami, "Returns the user of this connection.";
     "acl|cat" -2 [NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::cat, "Lists categories, or the commands of one.";
     "acl|list" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::list, "Lists users and their rules.";
     "acl|users" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::users, "Lists users.";
     "acl|getuser" 3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::getuser, "Describes a user.";
-    "acl|setuser" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::not_yet, "Returns an error: the only user is default.";
-    "acl|deluser" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::not_yet, "Returns an error: the only user is default.";
+    "acl|setuser" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::setuser, "Creates or changes a user on all nodes.";
+    "acl|deluser" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::deluser, "Deletes users and closes their connections on all nodes.";
+    "acl|dryrun" -4 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "7.0.0" acl::dryrun, "Checks whether a user may run a command, without running it.";
+    "acl|genpass" -2 [NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::genpass, "Returns a random password.";
+    "acl|log" -2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::log, "Lists or clears the latest refusals of this server.";
+    "acl|save" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" server::ok, "Does nothing: users are stored when they change.";
+    "acl|load" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "6.0.0" acl::load, "Returns an error: Moim has no ACL file.";
     "acl|help" 2 [LOADING STALE] (0 0 0) Server "6.0.0" introspect::help, "Lists the subcommands.";
 
     // Transactions and scripts.

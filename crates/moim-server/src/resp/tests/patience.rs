@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::harness::{Client, Ports, encode, on_loop};
-use crate::resp::{PasswordDigest, RespSettings};
+use crate::PasswordDigest;
+use crate::resp::RespSettings;
 
 /// A command that takes as long as `login_delay_ms` says.
 const SLOW: &str = "AUTH nobody x";

@@ -9,6 +9,8 @@
 //! Cases without `@` lines or `moim` in their name are about Redis alone. They also run against a real node, and, in an
 //! ignored test that is told `REDIS=127.0.0.1:6379`, against a real Redis, whose data it deletes.
 //!
+//! The cases in `tests/users/*.txt` change the cluster record, so they run only against a real node and a real Redis.
+//!
 //! `UPDATE=1 cargo test` writes what was answered into the files, to be read before it is committed.
 
 use std::collections::BTreeMap;
@@ -20,7 +22,8 @@ use moim_node::status::PeerState;
 
 use super::fake::FakeNode;
 use super::harness::{Client, Ports, encode, on_loop, words};
-use crate::resp::{PasswordDigest, RespSettings};
+use crate::PasswordDigest;
+use crate::resp::RespSettings;
 
 const SEPARATOR: &str = " ;; ";
 const ARROW: &str = " → ";
@@ -37,7 +40,7 @@ enum Against {
 /// The server under test.
 enum Server {
     Fake(Rc<FakeNode>, RespSettings),
-    Node,
+    Node(RespSettings),
     Redis(SocketAddr),
 }
 
@@ -55,7 +58,7 @@ impl Runner {
         let settings = RespSettings { login_delay_ms: 1, ..RespSettings::default() };
         let server = match against {
             Against::Fake => Server::Fake(FakeNode::new(), settings),
-            Against::Node => Server::Node,
+            Against::Node => Server::Node(settings),
             Against::Redis(address) => Server::Redis(address),
         };
         let (addresses, clients) = (BTreeMap::new(), BTreeMap::new());
@@ -65,9 +68,13 @@ impl Runner {
     /// `@as NAME`, `@port plain|cluster` (of new connections), `@advance MS`, `@peer 2|3 up|silent|down`,
     /// `@ring VERSION`, `@founding`, `@filling`, `@setting NAME=VALUE` (before the first request).
     fn steer(&mut self, words: &[&str]) {
+        match (words, &mut self.server) {
+            (["as", name], _) => return (*name).clone_into(&mut self.current),
+            (["setting", setting], Server::Node(settings)) => return set(settings, setting),
+            _ => {}
+        }
         let Server::Fake(fake, settings) = &mut self.server else { return };
         match words {
-            ["as", name] => (*name).clone_into(&mut self.current),
             ["port", "plain"] => self.port = "plain",
             ["port", "cluster"] => self.port = "cluster",
             ["advance", ms] => fake.advance(ms.parse().unwrap()),
@@ -96,7 +103,7 @@ impl Runner {
                 self.addresses.insert("plain", *address);
                 return;
             }
-            Server::Node => Ports::of_node(RespSettings::default()).await,
+            Server::Node(settings) => Ports::of_node(settings.clone()).await,
             Server::Fake(fake, settings) => Ports::of_fake(fake, settings.clone()).await,
         };
         self.addresses = BTreeMap::from([("plain", ports.plain), ("cluster", ports.cluster)]);
@@ -107,8 +114,8 @@ impl Runner {
         let address = self.addresses[self.port];
         if !self.clients.contains_key(&self.current) {
             let mut client = Client::connect(address).await;
-            if matches!(self.server, Server::Redis(_)) {
-                client.ask(&["FLUSHALL"]).await;
+            if matches!(self.server, Server::Redis(_)) && self.clients.is_empty() {
+                client.ask(&["FLUSHALL", "ACL DELUSER app other", "ACL LOG RESET"]).await;
             }
             self.clients.insert(self.current.clone(), client);
         }
@@ -136,6 +143,7 @@ fn set(settings: &mut RespSettings, setting: &str) {
     let number = || value.parse().unwrap();
     match name {
         "password" => settings.password = Some(PasswordDigest::of(value.as_bytes())),
+        "has_peer_secret" => settings.has_peer_secret = value.parse().unwrap(),
         "clients_max" => settings.clients_max = number(),
         "pipeline_max" => settings.pipeline_max = number(),
         "bulk_bytes_max" => settings.bulk_bytes_max = number(),
@@ -200,8 +208,8 @@ fn cases(text: &str) -> (Vec<&str>, Vec<(&str, Vec<&str>)>) {
     (head, cases)
 }
 
-fn files() -> Vec<PathBuf> {
-    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/resp");
+fn files(directory: &str) -> Vec<PathBuf> {
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests").join(directory);
     let mut files: Vec<_> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
@@ -212,7 +220,7 @@ fn files() -> Vec<PathBuf> {
 fn scripts_are_answered_as_written() {
     let update = std::env::var_os("UPDATE").is_some();
     let mut failures = Vec::new();
-    for file in files() {
+    for file in files("resp") {
         let text = std::fs::read_to_string(&file).unwrap();
         let (head, cases) = cases(&text);
         let mut written = head.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
@@ -235,13 +243,18 @@ fn scripts_are_answered_as_written() {
     );
 }
 
-/// Runs the cases that are about Redis alone.
-fn compare(against: Against) {
+/// Whether a case is about Redis alone.
+fn is_about_redis(name: &str, lines: &[&str]) -> bool {
+    !name.contains("moim") && lines.iter().all(|line| !line.starts_with('@'))
+}
+
+/// Runs the selected cases of a directory.
+fn compare(directory: &str, against: Against, selects: fn(&str, &[&str]) -> bool) {
     let mut failures = Vec::new();
-    for file in files() {
+    for file in files(directory) {
         let text = std::fs::read_to_string(&file).unwrap();
         for (name, lines) in cases(&text).1 {
-            if !name.contains("moim") && lines.iter().all(|line| !line.starts_with('@')) {
+            if selects(name, &lines) {
                 failures.extend(on_loop(run_case(name, &lines, against)).1);
             }
         }
@@ -251,11 +264,18 @@ fn compare(against: Against) {
 
 #[test]
 fn a_real_node_answers_the_same() {
-    compare(Against::Node);
+    compare("resp", Against::Node, is_about_redis);
+}
+
+#[test]
+fn users_and_their_rules_work_as_written() {
+    compare("users", Against::Node, |_, _| true);
 }
 
 #[test]
 #[ignore = "needs a Redis to compare with, whose data it deletes: set REDIS"]
 fn redis_answers_the_same() {
-    compare(Against::Redis(std::env::var("REDIS").unwrap().parse().unwrap()));
+    let redis = Against::Redis(std::env::var("REDIS").unwrap().parse().unwrap());
+    compare("users", redis, |name, _| !name.contains("moim"));
+    compare("resp", redis, is_about_redis);
 }

@@ -24,7 +24,7 @@ use super::super::failure;
 use super::super::order::Role;
 use super::super::session::{Transaction, WATCHED_MAX, Watched};
 use super::program::{Plan, keys_max};
-use super::{Call, Decided, Step, data, script, table};
+use super::{Call, Decided, Step, access, data, script, table};
 
 pub(super) fn multi(call: &Call<'_>) -> Decided {
     let transaction = &mut call.connection.session.borrow_mut().transaction;
@@ -150,6 +150,8 @@ impl Single {
         let mut lanes: Vec<_> =
             watched.iter().map(|it| connection.lane_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {
+            // `steps` answers a command that the user may no longer run.
+            access::recheck(connection, arguments).ok()?;
             let role = if ScriptCall::is_script(arguments) {
                 let known = script::known(&connection.server, &ScriptCall::parse(arguments).ok()?)?;
                 let role = script::role_of(&known.0);

@@ -25,7 +25,7 @@ use super::super::super::order::LaneId;
 use super::super::super::session::Watched;
 use super::super::across::Writes;
 use super::super::program::{Plan, code_of, keys_max, rules_of};
-use super::super::{Command, moves, run_at_once, script, table};
+use super::super::{Command, access, moves, run_at_once, script, table};
 use super::split::Split;
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
@@ -199,12 +199,15 @@ impl Execution<'_> {
         let connection = self.connection;
         let (_, row) = table::find(command.borrow())?;
         let template = connection.request(&[], Action::Get);
+        let denial = access::recheck(connection, command.borrow()).err();
         if row.name == "copy" {
             command = moves::without_own_database(connection, command.borrow()).unwrap_or(command);
         }
         let (arguments, mut text, mut reply) = (command.borrow(), None, None);
         let is_script = ScriptCall::is_script(arguments);
-        if matches!(row.name, "select" | "moim.level") || row.parent() == Some("script") {
+        if let Some(denial) = denial {
+            reply = Some(access::deny_queued(connection, row, &denial));
+        } else if matches!(row.name, "select" | "moim.level") || row.parent() == Some("script") {
             reply = Some(run_at_once(connection, arguments).await);
         } else if is_script {
             match script::learn(&connection.server, arguments).await {

@@ -1,0 +1,150 @@
+//! Users in a cluster: they work on every node, survive restarts and upgrades, and refusals are logged without secrets.
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, Connection, Reply, eventually, moim_binary, needs, wait_until};
+
+const ALL: [u16; 3] = [1, 2, 3];
+const PASSWORD: &str = "password-of-default";
+const WRONG_PASSWORD: &str = "a-mistyped-password";
+const FORBIDDEN_KEY: &str = "{app:1}token-of-another-app";
+
+fn log_in(cluster: &Cluster, server: u16, user: &str, password: &str) -> Result<Connection> {
+    let mut connection = Connection::open(cluster.addresses(server).redis)?;
+    connection.expect(&["AUTH", user, password])?;
+    Ok(connection)
+}
+
+fn ensure_error(reply: &Reply, beginning: &str) -> Result<()> {
+    ensure!(reply.error().is_some_and(|it| it.starts_with(beginning)), "{reply:?}");
+    Ok(())
+}
+
+/// Runs `moim` as the user `app` against server 2, which uses HTTP, and returns what it prints if it fails.
+fn failure_as_app(cluster: &Cluster, password: &str, words: &[&str]) -> Result<String> {
+    let file = cluster.write_file("app-password", password)?;
+    let login = ["--user", "app", "--password-file", &file.to_string_lossy()];
+    Ok(cluster.moim_at(2, &[words, &login].concat())?.exited_with(1)?.stderr)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_user_works_on_every_node_and_its_refusals_are_logged() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.password = Some(PASSWORD.to_owned());
+    })?;
+    let create =
+        ["user", "create", "app", "~app:*", "~{app:*}", "+@all", "-@dangerous", "+info", "-del"];
+    let password = cluster.moim_at(1, &create)?.successful()?.stdout.trim().to_owned();
+    for server in ALL {
+        log_in(&cluster, server, "app", &password)?.expect(&["INCR", "app:count"])?;
+        check_redis_refusals(&cluster, server, &password)?;
+    }
+    let refused = failure_as_app(&cluster, WRONG_PASSWORD, &["get", "app:count"])?;
+    ensure!(refused.contains("password is wrong"), "{refused}");
+    let refused = failure_as_app(&cluster, &password, &["get", FORBIDDEN_KEY])?;
+    ensure!(refused.contains("lacks access to this key"), "{refused}");
+    let refused = failure_as_app(&cluster, &password, &["namespace", "create", "carts"])?;
+    ensure!(refused.contains("lacks the rule +@admin"), "{refused}");
+    cluster.moim_at(3, &["namespace", "create", "carts"])?.successful()?;
+    check_logs(&cluster, &password)?;
+
+    cluster.kill(&ALL)?;
+    cluster.start_founders()?;
+    let connect = |server| log_in(&cluster, server, "app", &password);
+    let mut connections = ALL.into_iter().map(connect).collect::<Result<Vec<_>>>()?;
+    for connection in &mut connections {
+        let count = eventually("a read", || connection.expect(&["GET", "app:count"]))?;
+        ensure!(count.text().as_deref() == Some("3"), "{count:?}");
+    }
+    cluster.call(2, &["ACL", "DELUSER", "app"])?;
+    for connection in &mut connections {
+        wait_until("the connection is closed", || Ok(connection.call(&["PING"]).is_err()))?;
+    }
+    Ok(())
+}
+
+/// The script's slot has one owner, so on two of the three servers the script runs on another node.
+fn check_redis_refusals(cluster: &Cluster, server: u16, password: &str) -> Result<()> {
+    let mut app = log_in(cluster, server, "app", password)?;
+    ensure_error(&app.call(&["AUTH", "app", WRONG_PASSWORD])?, "WRONGPASS")?;
+    ensure_error(&app.call(&["AUTH", password, "app"])?, "WRONGPASS")?;
+    ensure_error(&app.call(&["FLUSHALL"])?, "NOPERM")?;
+    ensure_error(&app.call(&["GET", FORBIDDEN_KEY])?, "NOPERM")?;
+    let script = |command| ["EVAL", "return redis.call(ARGV[1], ARGV[2])", "1", "{app:1}", command];
+    let read = [&script("get")[..], &[FORBIDDEN_KEY]].concat();
+    ensure_error(&app.call(&read)?, "ERR The user executing the script can't access")?;
+    let delete = [&script("del")[..], &["{app:1}"]].concat();
+    ensure_error(&app.call(&delete)?, "ERR The user executing the script can't run")?;
+    app.expect(&[&script("incr")[..], &["{app:1}"]].concat()).map(drop)
+}
+
+fn check_logs(cluster: &Cluster, password: &str) -> Result<()> {
+    let on_each = [
+        "refused the login of user 'app' at 127.0.0.1 over the Redis protocol",
+        "refused the login of user '(unknown)'",
+        "refused FLUSHALL of user 'app'",
+        "refused GET of user 'app'",
+        "of user 'app' at 127.0.0.1 in a script: it needs access to a key",
+        "of user 'app' at 127.0.0.1 in a script: it needs the rule +del",
+    ];
+    let on_one = [
+        (1, "user 'default' at 127.0.0.1 over HTTP sets user 'app' to on #(hidden) ~app:*"),
+        (2, "refused the login of user 'app' at 127.0.0.1 over HTTP"),
+        (2, "refused a read of user 'app' at 127.0.0.1 over HTTP"),
+        (2, "refused PUT /v1/namespaces/{name} of user 'app'"),
+        (3, "user 'default' at 127.0.0.1 over HTTP requested PUT /v1/namespaces/carts: 201"),
+    ];
+    let expected = ALL.into_iter().flat_map(|server| on_each.map(|line| (server, line)));
+    for (server, line) in expected.chain(on_one) {
+        let what = format!("server {server} logs \"{line}\"");
+        wait_until(&what, || Ok(cluster.log(server).contains(line)))?;
+    }
+    let listed = cluster.call(1, &["ACL", "LIST"])?.to_string();
+    let hash = listed.split_once("app on #").and_then(|(_, rest)| rest.get(..64));
+    let hash = hash.with_context(|| format!("no hash in {listed}"))?;
+    for server in ALL {
+        let mut shown = cluster.log(server);
+        for path in ["/v1/users", "/v1/status", "/v1/ring/change", "/metrics"] {
+            shown += &cluster.get(server, path)?.text();
+        }
+        for secret in [PASSWORD, WRONG_PASSWORD, FORBIDDEN_KEY, password, hash] {
+            ensure!(!shown.contains(secret), "server {server} shows {secret}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_upgraded_from_release_2_keeps_its_password() -> Result<()> {
+    let (old, new) = (needs::release(2)?, moim_binary()?);
+    let cluster = Cluster::start_with(3, |server| {
+        server.program.clone_from(&old);
+        server.password = Some(PASSWORD.to_owned());
+    })?;
+    eventually("a write", || cluster.call(1, &["SET", "k", "v"]))?;
+    for server in ALL {
+        cluster.stop(server)?;
+        cluster.configure(server, |it| it.program.clone_from(&new));
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&ALL)?;
+    }
+    let create = ["ACL", "SETUSER", "app", "on", ">password-of-app", "~k", "+get"];
+    let early = cluster.redis(1)?.call(&create)?;
+    ensure!(early.error().is_some_and(|it| it.contains("moim upgrade finish")), "{early:?}");
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
+    cluster.call(1, &create)?;
+    for server in ALL {
+        ensure_error(
+            &Connection::open(cluster.addresses(server).redis)?.call(&["PING"])?,
+            "NOAUTH",
+        )?;
+        for (user, password) in [("default", PASSWORD), ("app", "password-of-app")] {
+            let read = || log_in(&cluster, server, user, password)?.expect(&["GET", "k"]);
+            ensure!(eventually("a read", read)?.text().as_deref() == Some("v"));
+        }
+        cluster.status(server)?;
+    }
+    Ok(())
+}

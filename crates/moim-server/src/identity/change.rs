@@ -1,0 +1,238 @@
+//! Creates, changes and deletes users.
+//!
+//! A change is computed from this node's cluster record, and the members apply it only if the user is still the same.
+//! Otherwise it is computed again. So concurrent changes of one user all take effect, one after the other.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use moim_node::api::Failure;
+use moim_node::membership::{Change, Record, UserChange};
+use moim_node::{Input, Node};
+use tokio::time::{Instant, sleep};
+
+use super::user::CommandLookup;
+use super::{Identity, Passwords, User};
+use crate::audit::{Actor, Audit};
+use crate::handle::NodeHandle;
+
+/// The interval at which the cluster record is checked for the change.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long a change may take. The node drops an undecided change after the same time.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest name of a user, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The most bytes of the rules in one change, and of one user's rules. They travel with each script of that user.
+const RULES_BYTES_MAX: usize = 32 << 10;
+
+/// What to do with a user.
+#[derive(Clone, Copy)]
+pub(crate) enum Edit<'a> {
+    /// Applies rules, and creates the user if it does not exist.
+    Set(&'a [Vec<u8>]),
+    /// Creates a user that must not exist yet.
+    Create(&'a [Vec<u8>]),
+    Delete,
+}
+
+impl Edit<'_> {
+    /// The most rules in one change.
+    pub(crate) const RULES_MAX: usize = 2_000;
+}
+
+/// Why a change failed.
+#[derive(Debug)]
+pub(crate) enum ChangeError {
+    /// The name or a rule is invalid.
+    Invalid(String),
+    /// The change is not possible in this cluster.
+    Refused(String),
+    /// This node cannot change the cluster record now.
+    NotReady(Failure),
+    /// The change may or may not take effect.
+    Timeout(String),
+}
+
+/// A user before and after a change.
+#[derive(Debug)]
+pub(crate) struct Changed {
+    pub(crate) before: Option<Rc<User>>,
+    pub(crate) after: Option<User>,
+}
+
+/// Changes users on behalf of one client.
+pub(crate) struct Editor<'a> {
+    pub(crate) identity: &'a Identity,
+    pub(crate) handle: &'a NodeHandle,
+    pub(crate) commands: CommandLookup,
+    pub(crate) audit: &'a Audit,
+    pub(crate) actor: Actor<'a>,
+}
+
+impl Editor<'_> {
+    /// Changes a user, and waits until all connected members have the change.
+    pub(crate) async fn edit(&self, name: &[u8], edit: Edit<'_>) -> Result<Changed, ChangeError> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            self.handle.readiness().map_err(ChangeError::NotReady)?;
+            let (changed, change) =
+                self.handle.view(|node| self.plan(node.record(), name, edit))?;
+            if let Some(change) = change {
+                self.propose(&change, changed.after.as_ref())?;
+                if !self.is_applied(&change, deadline).await? {
+                    continue;
+                }
+            }
+            let is_everywhere = |node: &Node| Ok(node.is_record_everywhere());
+            let late = "the change has taken effect, but a connected member has not confirmed it";
+            return self.wait_until(deadline, late, is_everywhere).await.map(|()| changed);
+        }
+    }
+
+    /// Computes the new user, and the change of the record if one is needed.
+    fn plan(
+        &self,
+        record: Option<&Record>,
+        name: &[u8],
+        edit: Edit<'_>,
+    ) -> Result<(Changed, Option<UserChange>), ChangeError> {
+        let before = self.identity.find(record, name);
+        let after = match (edit, &before) {
+            (Edit::Delete, Some(user)) if user.is_default() => {
+                return Err(ChangeError::Invalid(
+                    "The 'default' user cannot be removed".to_owned(),
+                ));
+            }
+            (Edit::Delete, _) => None,
+            (Edit::Create(_), Some(user)) => {
+                return Err(ChangeError::Refused(format!("user '{}' already exists", user.name)));
+            }
+            (Edit::Set(rules), Some(user)) => Some(self.with_rules((**user).clone(), rules)?),
+            (Edit::Set(rules) | Edit::Create(rules), None) => {
+                let version = record.map_or(0, |record| record.version);
+                Some(self.with_rules(User::new(checked_name(name)?, version), rules)?)
+            }
+        };
+        let change = (before.as_deref() != after.as_ref()).then(|| {
+            let name = String::from_utf8_lossy(name).into_owned();
+            let stored = after.as_ref().filter(|user| **user != *self.identity.default);
+            let before = record.and_then(|record| record.users.get(&name)).cloned();
+            UserChange { name, before, after: stored.map(User::to_entry) }
+        });
+        Ok((Changed { before, after }, change))
+    }
+
+    fn with_rules(&self, mut user: User, rules: &[Vec<u8>]) -> Result<User, ChangeError> {
+        let too_large = || {
+            ChangeError::Invalid(format!(
+                "a change may have {} rules, and a user's rules may take {RULES_BYTES_MAX} bytes: use fewer or \
+                 shorter patterns",
+                Edit::RULES_MAX
+            ))
+        };
+        if rules.len() > Edit::RULES_MAX
+            || rules.iter().map(Vec::len).sum::<usize>() > RULES_BYTES_MAX
+        {
+            return Err(too_large());
+        }
+        user.apply(rules, self.commands).map_err(ChangeError::Invalid)?;
+        if user.rules().len() > RULES_BYTES_MAX {
+            return Err(too_large());
+        }
+        if user.is_default() { self.checked_default(user) } else { Ok(user) }
+    }
+
+    fn checked_default(&self, mut user: User) -> Result<User, ChangeError> {
+        let configured = &self.identity.default.passwords;
+        // `reset` locks the user out. It gets the configured password back when it is turned on.
+        if !user.is_enabled && user.passwords == Passwords::OneOf(Vec::new()) {
+            user.passwords = configured.clone();
+        }
+        if user.passwords != *configured {
+            return Err(ChangeError::Refused(
+                "the password of the user 'default' comes from each node's configuration: change node.password_file, \
+                 or create another user"
+                    .to_owned(),
+            ));
+        }
+        if (user.is_restricted || !user.is_enabled) && !self.identity.has_peer_secret {
+            return Err(ChangeError::Refused(
+                "the user 'default' cannot be restricted or turned off, because its clients could still join the \
+                 cluster as a node: give every node a node.peer_secret_file that differs from the password"
+                    .to_owned(),
+            ));
+        }
+        Ok(user)
+    }
+
+    /// Logs a change before it is queued, because it can take effect after the client has gone.
+    fn propose(&self, change: &UserChange, after: Option<&User>) -> Result<(), ChangeError> {
+        let request = Change::User(Box::new(change.clone()));
+        self.handle.view(|node| node.check_change(&request)).map_err(ChangeError::Refused)?;
+        let name = &change.name;
+        let action = match after {
+            Some(user) => format!("sets user '{name}' to {}", user.public_rules().escape_ascii()),
+            None => format!("deletes user '{name}'"),
+        };
+        self.audit.cluster_change(self.actor, &action);
+        self.handle.input(Input::ChangeRing(request));
+        Ok(())
+    }
+
+    /// Waits until the user has changed. Returns false if another change came first.
+    async fn is_applied(
+        &self,
+        change: &UserChange,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        let request = Change::User(Box::new(change.clone()));
+        let has_changed = |node: &Node| {
+            if node.record().is_some_and(|record| !record.users.awaits(change)) {
+                return Ok(true);
+            }
+            // Changes of other users may have used up the room.
+            node.check_change(&request).map(|()| false).map_err(ChangeError::Refused)
+        };
+        let late = "the change may still take effect, but the members have not agreed on it";
+        self.wait_until(deadline, late, has_changed).await?;
+        let stored = self.handle.view(|node| node.record()?.users.get(&change.name).cloned());
+        Ok(stored == change.after)
+    }
+
+    async fn wait_until(
+        &self,
+        deadline: Instant,
+        late: &str,
+        holds: impl Fn(&Node) -> Result<bool, ChangeError>,
+    ) -> Result<(), ChangeError> {
+        while !self.handle.view(&holds)? {
+            if Instant::now() >= deadline {
+                let seconds = TIMEOUT.as_secs();
+                return Err(ChangeError::Timeout(format!(
+                    "{late} within {seconds} s; check with `moim user list` and `moim status`"
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Checks the name of a new user. Names appear in logs and in `CLIENT LIST`.
+fn checked_name(name: &[u8]) -> Result<&str, ChangeError> {
+    if name.iter().any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r')) {
+        let text = "Usernames can't contain spaces or null characters";
+        return Err(ChangeError::Invalid(text.to_owned()));
+    }
+    let is_valid = |name: &&str| {
+        (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
+    };
+    str::from_utf8(name).ok().filter(is_valid).ok_or_else(|| {
+        ChangeError::Invalid(format!(
+            "a user's name must be UTF-8 of 1 to {NAME_BYTES_MAX} bytes, without control characters"
+        ))
+    })
+}

@@ -1,0 +1,82 @@
+//! Passwords. The server keeps only their digests, and compares them in constant time.
+
+use std::fmt::Write as _;
+
+use sha2::{Digest, Sha256};
+use subtle::{Choice, ConstantTimeEq};
+
+/// The SHA-256 of a password, as in Redis. It protects a long random password, but a weak one can be guessed from it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PasswordDigest([u8; 32]);
+
+impl PasswordDigest {
+    /// The digest of a password.
+    pub fn of(password: &[u8]) -> Self {
+        Self(Sha256::digest(password).into())
+    }
+
+    /// Reads the 64 lower-case hexadecimal digits of an ACL rule.
+    pub(super) fn from_hex(digits: &[u8]) -> Option<Self> {
+        let mut digest = [0_u8; 32];
+        let is_digit = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+        if digits.len() != 2 * digest.len() || !digits.iter().all(is_digit) {
+            return None;
+        }
+        for (byte, pair) in digest.iter_mut().zip(digits.chunks(2)) {
+            *byte = u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?;
+        }
+        Some(Self(digest))
+    }
+
+    /// The digits that [`Self::from_hex`] reads.
+    pub(crate) fn to_hex(&self) -> String {
+        hex(&self.0)
+    }
+
+    /// Whether it is one of these. The time does not depend on where they differ.
+    pub(super) fn is_among(&self, digests: &[Self]) -> bool {
+        digests.iter().fold(Choice::from(0), |found, it| found | it.0.ct_eq(&self.0)).into()
+    }
+}
+
+impl std::fmt::Debug for PasswordDigest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PasswordDigest(hidden)")
+    }
+}
+
+/// A password of hexadecimal digits with at least this many random bits.
+pub(crate) fn random_password(bits: usize) -> Result<String, String> {
+    let mut bytes = vec![0; bits.div_ceil(8)];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| format!("the system provides no random numbers: {error}"))?;
+    let mut password = hex(&bytes);
+    password.truncate(bits.div_ceil(4));
+    Ok(password)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("writing to a string does not fail");
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_is_read_from_hexadecimal_and_hidden_from_debug_output() {
+        let hex = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+        let digest = PasswordDigest::of(b"secret");
+        assert_eq!(digest.to_hex(), hex);
+        assert_eq!(PasswordDigest::from_hex(hex.as_bytes()).as_ref(), Some(&digest));
+        for wrong in
+            [&hex[1..], &hex.replace('b', "g"), &hex.replace('0', "+"), &hex.to_uppercase()]
+        {
+            assert_eq!(PasswordDigest::from_hex(wrong.as_bytes()), None, "{wrong}");
+        }
+        assert!(!format!("{digest:?}").contains("2bb8"));
+    }
+}

@@ -1,0 +1,197 @@
+//! Applies a user's rules to a connection: to each command, and to its subscriptions when the user changes.
+
+use std::rc::Rc;
+
+use moim_commands::acl::{self, Denial, Reason};
+use moim_node::Outcome;
+use moim_node::pubsub::{Kind, SubscriberId};
+
+use super::super::arguments::Arguments;
+use super::super::connection::{Closing, Connection};
+use super::super::encode::Reply;
+use super::super::failure::namespace_name;
+use super::super::redis_server::RedisServer;
+use super::super::session::Session;
+use super::{Call, Command, client, table};
+use crate::audit::Actor;
+use crate::identity::{LoginError, User};
+
+/// Checks a command for a user in the connection's namespace.
+pub(super) fn check(
+    server: &RedisServer,
+    session: &Session,
+    command: &Command,
+    arguments: Arguments<'_>,
+) -> Result<(), Denial> {
+    // After a queued `SELECT`, only `EXEC` knows the namespace.
+    let is_known = session.transaction.as_ref().is_none_or(|it| !it.selects);
+    server.store.namespaces(|all| {
+        let namespace = all.get(session.namespace).filter(|_| is_known).map(|it| it.name.as_str());
+        session.user.permissions.check(command, arguments, namespace)
+    })
+}
+
+/// Checks a command again that was queued or has waited.
+pub(super) fn recheck(connection: &Connection, arguments: Arguments<'_>) -> Result<(), Denial> {
+    let session = connection.session.borrow();
+    if !session.user.is_restricted {
+        return Ok(());
+    }
+    let Ok((_, command)) = table::find(arguments) else { return Ok(()) };
+    check(&connection.server, &session, command, arguments)
+}
+
+/// Logs a command that is denied on arrival, and returns its reply. An open transaction can no longer run.
+pub(super) fn deny(connection: &Connection, command: &Command, denial: &Denial) -> Reply {
+    let is_queuing = connection.session.borrow().transaction.is_some();
+    connection.note_denial(if is_queuing { "multi" } else { "toplevel" }, command.name, denial);
+    if command.name == "exec" {
+        connection.forget_kept();
+        return Reply::error(format!(
+            "EXECABORT Transaction discarded because of: {}",
+            denial.error()
+        ));
+    }
+    if let Some(transaction) = &mut connection.session.borrow_mut().transaction {
+        transaction.broken = true;
+    }
+    Reply::error(denial.error())
+}
+
+/// Logs a command that is checked again by `EXEC` and denied, and returns its reply.
+pub(super) fn deny_queued(connection: &Connection, command: &Command, denial: &Denial) -> Reply {
+    connection.note_denial("multi", command.name, denial);
+    let reason = match denial.reason {
+        Reason::Command => "no permission to execute the command or subcommand",
+        Reason::Key => "no permission to touch the specified keys",
+        Reason::Channel => "no permission to access one of the channels used as arguments",
+        Reason::Namespace | Reason::SortOption => return Reply::error(denial.error()),
+    };
+    Reply::error(format!(
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command \
+         is no longer allowed for the following reason: {reason}"
+    ))
+}
+
+/// Logs a command that deletes many keys, or that changes the server or other connections. Its arguments are left out.
+pub(super) fn note_action(call: &Call<'_>) {
+    let session = call.connection.session.borrow();
+    let name = call.command.name;
+    let action = match name {
+        "flushdb" => {
+            let namespace = namespace_name(session.namespace, &call.server().store);
+            format!("runs FLUSHDB in namespace '{namespace}'")
+        }
+        "acl|log" if call.is(2, "RESET") => "runs ACL LOG RESET".to_owned(),
+        "flushall" | "script|flush" | "config|set" | "config|resetstat" | "client|kill"
+        | "client|unblock" | "slowlog|reset" => format!("runs {}", spelled(name)),
+        _ => return,
+    };
+    call.server().audit().action(call.connection.actor(&session.user, "toplevel"), &action);
+}
+
+fn spelled(command: &str) -> String {
+    command.to_ascii_uppercase().replace('|', " ")
+}
+
+impl Connection {
+    pub(super) fn actor<'a>(&self, user: &'a User, context: &'static str) -> Actor<'a> {
+        Actor { user: Some(&user.name), address: self.peer.ip(), context }
+    }
+
+    /// Makes the connection a user's, if the password is right.
+    pub(super) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<(), LoginError> {
+        let server = &self.server;
+        match server.store.record(|record| server.identity.log_in(record, name, password)) {
+            Ok(user) => {
+                self.session.borrow_mut().admitted = true;
+                self.set_user(user, Closing::AfterReplies);
+                Ok(())
+            }
+            Err(error) => {
+                if let LoginError::Rejected(user) = &error {
+                    server.count(|stats| stats.login_failures += 1);
+                    let (user, address) = (user.as_deref(), self.peer.ip());
+                    let actor = Actor { user, address, context: "toplevel" };
+                    server.audit().failed_login(actor, client::description(self));
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Replaces the connection's user. As in Redis, a subscriber that may no longer use one of its channels is closed.
+    fn set_user(&self, user: Rc<User>, closing: Closing) {
+        let is_forbidden = |kind| {
+            let id = SubscriberId(self.id);
+            let names = self.server.store.subscriptions(|all| all.names_of(id, kind));
+            let check = |name| user.permissions.check_channel(name, kind == Kind::Pattern);
+            names.iter().any(|name| check(name).is_err())
+        };
+        if user.is_restricted && self.is_subscriber() && Kind::ALL.into_iter().any(is_forbidden) {
+            self.unsubscribe_all();
+            self.close(closing);
+        }
+        self.session.borrow_mut().user = user;
+        self.has_new_rules.set(true);
+        self.wake();
+    }
+
+    /// The reply for a blocked command, if the user's rules have changed and now forbid it.
+    pub(crate) fn recheck_blocked(&self, command: Arguments<'_>) -> Option<Reply> {
+        let denial = self.has_new_rules.take().then(|| recheck(self, command).err())??;
+        self.note_denial("toplevel", self.seen.command.get(), &denial);
+        Some(Reply::error(denial.error()))
+    }
+
+    /// Removes the denial that a script has met from its outcome, and logs it.
+    pub(crate) fn take_script_denial(&self, outcome: &mut Outcome) {
+        if let Outcome::Ran(Some(reply)) = outcome
+            && let Some(denial) = acl::detach(reply)
+        {
+            self.note_denial("lua", "", &denial);
+        }
+    }
+
+    /// Counts and logs a denied command. A script's command is not known here, so its name is empty.
+    pub(super) fn note_denial(&self, context: &'static str, command: &str, denial: &Denial) {
+        self.server.count(|stats| stats.denials.count(denial.reason));
+        let request = if command.is_empty() { "a command".to_owned() } else { spelled(command) };
+        let (session, client) = (self.session.borrow(), client::description(self));
+        self.server.audit().denial(self.actor(&session.user, context), &request, denial, client);
+    }
+}
+
+impl RedisServer {
+    /// The user of a connection that has not logged in.
+    pub(crate) fn default_user(&self) -> Rc<User> {
+        self.store.record(|record| self.identity.default_user(record))
+    }
+
+    /// The user with this name.
+    pub(super) fn user(&self, name: &[u8]) -> Option<Rc<User>> {
+        self.store.record(|record| self.identity.find(record, name))
+    }
+
+    /// Gives all connections their users' current rules, and closes those of deleted users. Called for each new record.
+    pub(crate) fn refresh_users(&self) {
+        let is_first_record = !self.has_record.replace(true);
+        self.each(|connection| {
+            let session = connection.session.borrow();
+            let (old, is_admitted) = (Rc::clone(&session.user), session.admitted);
+            drop(session);
+            // A client that deletes or restricts its own user still gets the reply.
+            let is_editor = matches!(connection.seen.command.get(), "acl|setuser" | "acl|deluser");
+            let closing = if is_editor { Closing::AfterReplies } else { Closing::Now };
+            match self.user(old.name.as_bytes()).filter(|new| new.created == old.created) {
+                Some(new) if Rc::ptr_eq(&new, &old) => {}
+                // Without a record, this node could not know that `default` is off.
+                Some(new) if is_first_record && is_admitted && !new.is_enabled => {
+                    connection.close(closing);
+                }
+                Some(new) => connection.set_user(new, closing),
+                None => connection.close(closing),
+            }
+        });
+    }
+}
