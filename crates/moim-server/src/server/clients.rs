@@ -340,7 +340,7 @@ fn http_context(
         started: Instant::now(),
         settings: http::Settings {
             password: (!node.password.is_empty())
-                .then(|| crate::PasswordDigest::of(node.password.as_bytes())),
+                .then(|| crate::identity::PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
             credentials: credentials(node),
             connections_max: node.http_connections_max as usize,
