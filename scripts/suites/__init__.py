@@ -1,0 +1,1 @@
+"""Shared parts of `redis-suite` and `redis-py-suite`."""
