@@ -35,6 +35,7 @@ enum Requirement {
     Admin,
 }
 
+#[expect(clippy::match_same_arms, reason = "a table with related routes on each line")]
 fn requirement(page: Page, method: &Method) -> Requirement {
     use Requirement::{Admin, Command, Login};
     match page {
