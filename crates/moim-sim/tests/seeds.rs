@@ -291,6 +291,10 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
     ),
     (303_277, "a write at LOCAL_QUORUM was restamped after a read at QUORUM had returned it"),
     (304_736, "a ring change dropped the only copy of a failed step halfway through its repair"),
+    (
+        312_998,
+        "a step's first write evicted its second key, whose old version then stayed in the Merkle tree",
+    ),
 ];
 
 #[test]

@@ -139,8 +139,8 @@ impl Slots {
         debug_assert!(owners.iter().enumerate().all(is_new), "one owner's copy would count twice");
         let slot = |&owner: &NodeId| Slot { owner, vote: Vote::Waiting, fallback: None };
         let by_owner = owners.iter().map(slot).collect();
-        let (refused, late, doubtful) = (Vec::new(), false, false);
-        Self { by_owner, quotas, shown_globally: None, refused, late, doubtful }
+        let (shown_globally, refused, late, doubtful) = (None, Vec::new(), false, false);
+        Self { by_owner, quotas, shown_globally, refused, late, doubtful }
     }
 
     /// Makes quotas of data centres also consider reads that ask the `owners` of all data centres.

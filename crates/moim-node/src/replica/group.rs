@@ -178,30 +178,35 @@ impl Replica {
         let (from, fallback_for, objects) = match group.writes {
             Writes::Sent { from, fallback_for, objects } => (from, fallback_for, objects),
             Writes::Wanted(wanted) => {
-                let writes = wanted.into_iter().map(|write| {
-                    let (held, _) = self.take_pinned(&write.admitted.target.data_key, turn);
-                    (write, held)
-                });
-                let writes = writes.collect();
-                return self.make_siblings(writes, turn);
+                let keys: Vec<Bytes> =
+                    wanted.iter().map(|write| write.admitted.target.data_key.clone()).collect();
+                let held = keys.iter().map(|key| self.pinned_header(key, turn).0);
+                let writes = wanted.into_iter().zip(held).collect();
+                self.make_siblings(writes, turn);
+                for key in &keys {
+                    turn.store.unpin(key);
+                }
+                return;
             }
         };
         let (mut results, mut reveals) = (Vec::with_capacity(objects.len()), NOTHING);
         for (op, target, incoming) in objects {
-            let (held, batch) = self.take_pinned(&target.data_key, turn);
+            let key = target.data_key.clone();
+            let (held, batch) = self.pinned_header(&key, turn);
             let (result, batch) =
                 self.join_write((target, fallback_for), (held.as_ref(), batch), incoming, turn);
+            turn.store.unpin(&key);
             results.push((op, result));
             reveals = reveals.max(batch);
         }
         answer(from, results.into_iter(), reveals, turn);
     }
 
-    /// Unpins a key, and returns its header and the batch that wrote it.
-    fn take_pinned(&mut self, key: &Bytes, turn: &mut Turn) -> (Option<Header>, BatchId) {
+    /// Returns the header of a pinned key and the batch that wrote it. The key must stay pinned until
+    /// it is written, because writing another key may evict it, and the Merkle trees need its old header.
+    fn pinned_header(&mut self, key: &Bytes, turn: &mut Turn) -> (Option<Header>, BatchId) {
         let (held, batch) =
             turn.store.header(key, &mut turn.stats).expect("the key is pinned in memory");
-        turn.store.unpin(key);
         (self.unless_left_over(held, key, turn), batch)
     }
 
