@@ -295,6 +295,9 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
         312_998,
         "a step's first write evicted its second key, whose old version then stayed in the Merkle tree",
     ),
+    (311_042, "a node that was cut off during a switch to one slot was expected to accept writes"),
+    (311_562, "the check did not allow for two deletions with the same timestamp"),
+    (314_844, "a simulated server that joined early did not dial the other joiner"),
 ];
 
 #[test]

@@ -61,11 +61,17 @@ pub fn check_versions(operations: &[&Operation], levels: Levels, findings: &mut 
     }
 }
 
-/// Whether both go back to writes of one moment, and not surely to the same: whose is the later one is decided by who made them,
-/// which clients are not told. What came back in spite of that is judged by real time.
+/// Whether the two versions may go back to different writes with the same timestamp. The writers' ids then decide the order, and
+/// clients do not see those. The check by real time still applies.
 fn is_tied(operations: &[&Operation], earlier: &Operation, base: Hlc, other: Hlc) -> bool {
     let wrote_then = |of: &Operation| reported(of) == Some(((base, base), false));
-    base == other && operations.iter().any(|write| wrote_then(write) && earlier.before(write))
+    if base != other {
+        return false;
+    }
+    let writes: Vec<&Operation> = operations.iter().copied().filter(|it| wrote_then(it)).collect();
+    let may_be_another =
+        |write: &&Operation| earlier.before(write) || writes.len() > 1 && !write.before(earlier);
+    writes.iter().any(may_be_another)
 }
 
 /// The version that a request reports, in the order of versions, and whether it is a read's: first by the write to which it

@@ -39,6 +39,10 @@ impl World {
         let node = self.servers[entry.coordinator].node.as_ref()?;
         let record = node.record().filter(|record| record.next.is_none())?;
         let policy = node.namespaces().get(namespace(&entry.key))?;
+        // A node rejects writes until it learns how a switch to one slot has ended, which it cannot while it is cut off.
+        if record.switching.contains(&policy.id()) {
+            return None;
+        }
         let partition = record.partition_of(policy.id(), entry.key.name.as_bytes());
         let owners = record.ring.holders_of(partition, &policy.n);
         let owners = owners.filter_map(|owner| self.index_of(owner));

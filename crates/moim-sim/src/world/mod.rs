@@ -138,6 +138,8 @@ pub(crate) struct World {
     common: Common,
     watch: Watch,
     network: Network,
+    /// When each machine is first due to start and to dial the others.
+    first_start_us: Vec<u64>,
     /// Pairs that were told not to dial before a time.
     banned_until_us: std::collections::BTreeMap<Link, u64>,
     /// Machines that can connect only to each other.
@@ -230,6 +232,7 @@ impl World {
             common: Common { nodes: plan.nodes, namespaces, options, lowest },
             watch: Watch::default(),
             network: Network::new(random.fork("network"), manners),
+            first_start_us: Vec::new(),
             banned_until_us: std::collections::BTreeMap::new(),
             walled_off: std::collections::BTreeSet::new(),
             clients: Client::crew(&plan, &random.fork("crew")),
@@ -286,11 +289,17 @@ impl World {
         for node in 0..self.servers.len() {
             let at_us = self.chance.faults.between(0, self.plan.starts_us);
             self.queue.plan(at_us, Event::Sequel(Sequel::Start(node)));
-            for peer in node + 1..self.servers.len() {
-                self.queue.plan(at_us, Event::Dial { link: (node, peer) });
-            }
+            self.first_start_us.push(at_us);
+            self.begin_dialling(node, at_us);
         }
         self.queue.plan(1_000_000, Event::Compact);
+    }
+
+    /// From `at_us` on, a machine keeps dialling those with higher numbers.
+    fn begin_dialling(&mut self, node: usize, at_us: u64) {
+        for peer in node + 1..self.servers.len() {
+            self.queue.plan(at_us, Event::Dial { link: (node, peer) });
+        }
     }
 
     /// True time, in microseconds.

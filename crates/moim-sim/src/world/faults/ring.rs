@@ -27,6 +27,9 @@ impl World {
         self.count_fault("joins");
         self.servers[spare].part = Part::Joiner;
         self.start(spare);
+        if self.now_us < self.first_start_us[spare] {
+            self.begin_dialling(spare, self.now_us);
+        }
     }
 
     /// An operator asks for a node that has joined to leave.
