@@ -36,7 +36,7 @@ pub(super) fn document(contents: &Contents) -> Collection {
             document.fields = elements().map(|it| (text(it.name()), text(it.value()))).collect();
         }
         Kind::List | Kind::Counter => {
-            document.items = elements().map(|item| text(item.value())).collect()
+            document.items = elements().map(|item| text(item.value())).collect();
         }
         Kind::Set => document.members = elements().map(|member| text(member.name())).collect(),
         Kind::Stream => {

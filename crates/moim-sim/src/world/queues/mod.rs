@@ -7,7 +7,7 @@
 
 mod requests;
 
-use moim_core::object::Object;
+use moim_core::object::{Collection, Object};
 use moim_core::quorum::Level;
 use moim_node::Outcome;
 use moim_node::membership::FeatureLevel;
@@ -214,7 +214,8 @@ impl Act<'_> {
         let keys = [STREAM, LIST, COUNTER].map(|name| self.key(name));
         let are_equal = |world: &World, key: &Key| {
             let copies = world.copies_of(key, &key.name);
-            let digest = |held: &Option<Object>| held.as_ref()?.collection(0).map(|it| it.digest());
+            let digest =
+                |held: &Option<Object>| held.as_ref()?.collection(0).map(Collection::digest);
             copies.windows(2).all(|pair| digest(&pair[0].1) == digest(&pair[1].1))
         };
         for _ in 0..SETTLING_US_MAX / PROBE_US {

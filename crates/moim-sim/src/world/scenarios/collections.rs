@@ -154,7 +154,9 @@ fn a_fallback_that_reaches_no_owner_does_not_begin_a_collection() {
         };
         assert!(!ask(&mut world, 0, Call::Delete { covers: None }, 3).has_failed());
         let owners = world.copies_of(&key, "k");
-        let fallback = (0..).find(|node| owners.iter().all(|(owner, _)| owner != node)).unwrap();
+        let fallback = (0..world.servers.len())
+            .find(|node| owners.iter().all(|(owner, _)| owner != node))
+            .unwrap();
         world.cut_off(fallback, 8 * SECOND_US);
         wait(&mut world, 5 * SECOND_US);
         let added = ask(&mut world, fallback, Call::Change(Change::Add(1)), 1);
