@@ -25,7 +25,6 @@ pub(super) const FAMILY: Family = Family {
         "( XRANGE | XREVRANGE ) <stream> <id-bound> <id-bound> ( COUNT <count> )*",
         "XDEL <stream> ( <id> )+",
         "XTRIM <log> ( MAXLEN ( = )? <count> | MINID ( = )? <id> | LIMIT <count> )+",
-        "XSETID <log> <id> ( ENTRIESADDED ( -1 | 0 | 1000 ) | MAXDELETEDID ( 0 | 1-0 | x ) )*",
         "XREAD ( COUNT <count> )* STREAMS ( <stream> <read-id> | <stream> <stream> <read-id> <read-id> )",
         "XGROUP CREATE <log> <group> <read-id> ( MKSTREAM | ENTRIESREAD <count> )*",
         "( XGROUP SETID <log> <group> ( <id-bound> | $ ) ( ENTRIESREAD <count> )? \
@@ -39,6 +38,10 @@ pub(super) const FAMILY: Family = Family {
         "XAUTOCLAIM <log> <group> <consumer> <idle> <id-bound> ( COUNT ( 0 | 1 | 2 | 100 ) | JUSTID )*",
         "( DEL | TYPE | OBJECT ENCODING | LLEN | GET ) <stream>",
         "( RENAME <log> <log> | COPY <log> <log> ( REPLACE )? )",
+    ],
+    // Moim rejects some ids that Redis 7.0 accepts. Redis must then not get the command, which is impossible inside a script.
+    outside_scripts: &[
+        "XSETID <log> <id> ( ENTRIESADDED ( -1 | 0 | 1000 ) | MAXDELETEDID ( 0 | 1-0 | x ) )*",
     ],
     // Damage could turn a timeout into a long one, so `BLOCK` appears only here.
     sequences: &[

@@ -220,6 +220,18 @@ const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
+        name: "LPOS rejects the rank -2^63, as Redis 7.2 does",
+        section: ("redis-compatibility.md", "Differences in results"),
+        rule: Rule::OtherReply(|command, _, subject| {
+            let is_lowest_rank = |pair: &[Bytes]| {
+                pair[0].eq_ignore_ascii_case(b"RANK") && pair[1][..] == *b"-9223372036854775808"
+            };
+            command.is("LPOS")
+                && command.arguments.windows(2).any(is_lowest_rank)
+                && subject.as_error().is_some_and(|error| error.contains("value is out of range"))
+        }),
+    },
+    Intended {
         name: "the error for an oversized value names max_pair_bytes",
         section: ("redis-compatibility.md", "Redis's own tests"),
         rule: Rule::OtherReply(|_, reference, subject| {
