@@ -5,9 +5,6 @@ use bytes::Bytes;
 use crate::work::Work;
 use crate::{Contents, Expiry, Hash, KeyType, Keys, Kind, Reply, Stream};
 
-/// Each element of a collection counts at least this many bytes against the pair limit, in addition to its own.
-const ELEMENT_BYTES_MIN: usize = 12;
-
 /// A value of any type. A collection other than a stream has at least one element.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
@@ -97,8 +94,7 @@ impl Keys {
     ) -> Result<(), Reply> {
         if !matches!(content, Content::String(_)) {
             // A short payload can hold a million elements. They are rejected before time and memory go into their tree.
-            let bytes = key.len() + content.bytes() + ELEMENT_BYTES_MIN * content.elements();
-            self.check_pair(bytes as u64)?;
+            self.check_written_elements(content.elements() as u64)?;
             Work::Change.charge(self, content.elements())?;
         }
         let contents = match content {

@@ -61,6 +61,16 @@ impl Thresholds {
     }
 }
 
+/// The encoding of a collection that is too large for every compact one.
+pub fn of_large(kind: Kind) -> &'static str {
+    match kind {
+        Kind::List => "quicklist",
+        Kind::Stream => "stream",
+        Kind::SortedSet => "skiplist",
+        _ => "hashtable",
+    }
+}
+
 /// The encoding of a string.
 pub fn of_string(string: &[u8]) -> &'static str {
     match number::integer(string) {

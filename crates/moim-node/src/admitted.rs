@@ -45,6 +45,8 @@ pub(crate) struct AdmittedRequest {
     pub(crate) begun: Hlc,
     /// Whether the request's reads count as a use of the key.
     pub(crate) is_use: bool,
+    /// Whether a read brings the elements of a large collection to this node.
+    pub(crate) wants_elements: bool,
     /// Set for a write that replicas must store together with the other writes of its step.
     pub(crate) group: Option<GroupId>,
     /// Whether the write only removes data, so that replicas may store it in the margin of a full disk.

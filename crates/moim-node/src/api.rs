@@ -66,6 +66,9 @@ pub enum Action {
     Get,
     /// Like [`Self::Get`], but does not count as a use of the key.
     Peek,
+    /// Like [`Self::Get`], which returns only the stub of a large collection. This also brings its elements to this
+    /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::program::COPIED_BYTES_MAX).
+    Fetch,
     /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`].
     Idle,
     /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions
@@ -192,7 +195,7 @@ pub struct Found {
     /// The live versions. Only a `siblings` namespace can have more than one. A collection has one
     /// version, with its times and an empty value.
     pub versions: Vec<Version>,
-    /// The hash, set, sorted set or list, if the key holds one.
+    /// The hash, set, sorted set or list, if the key holds one. A large one may lack its elements.
     pub collection: Option<Collection>,
     /// Whether a replica that the result depended on had to read its disk, or was so slow that
     /// another replica was asked instead.
@@ -280,6 +283,9 @@ pub enum ReplicaError {
     /// The replica's siblings and the incoming ones together are too large for one object. Each
     /// side keeps its own.
     TooLarge,
+    /// The replica does not have the elements of a large collection yet. Loading or fetching them has failed, or has
+    /// outlasted the request.
+    CatchUp,
 }
 
 impl fmt::Display for ReplicaError {
@@ -297,6 +303,7 @@ impl fmt::Display for ReplicaError {
             Self::DiskFull => f.write_str("its disk is full, it takes no new values"),
             Self::Forgotten => f.write_str("refuses a version that was replaced long ago"),
             Self::TooLarge => f.write_str("cannot store the merged siblings: too large"),
+            Self::CatchUp => f.write_str("has not loaded or fetched a large collection yet"),
             Self::Unsupported => f.write_str("does not understand the request (older version)"),
             Self::HintsFull(limit_bytes) => {
                 write!(f, "its hint store is full ({limit_bytes} bytes)")

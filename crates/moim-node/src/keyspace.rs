@@ -13,12 +13,21 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Reader};
 use moim_core::merkle::{Cell, CellId, Place, Slice, Trees};
-use moim_core::object::{Object, expiry_of};
+use moim_core::object::{Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
 /// The length of the prefix before the user's key.
 pub const PREFIX_BYTES: usize = 2 + 4 + 4;
+
+/// The length of the partition and the namespace, with which a data key starts.
+const PLACE_BYTES: usize = 2 + 4;
+
+/// The start of the keys of all rows. No cluster has this many partitions.
+const ROWS: &[u8] = &[0xff, 0xff];
+
+/// The start of the meta keys that mark staged rows.
+const META_STAGED: &[u8] = b"staged/";
 
 /// The meta key of the cluster record.
 pub const META_RECORD: &[u8] = b"record";
@@ -125,8 +134,49 @@ pub(crate) fn partitions_range(first: Partition, last: Partition) -> (Bytes, Byt
 
 /// Returns the exclusive end of all data keys.
 pub fn data_end() -> Bytes {
-    // No cluster has this many partitions.
-    Bytes::from_static(&[0xff, 0xff])
+    Bytes::from_static(ROWS)
+}
+
+/// Returns the prefix of the rows with this id, which belong to the large collection at `data_key`. Rows sort after all
+/// data keys: `0xffff | partition (u16) | namespace (u32) | id (u128) | name of the row`.
+pub fn rows_prefix(data_key: &[u8], id: u128) -> Vec<u8> {
+    [ROWS, &data_key[..PLACE_BYTES], &id.to_be_bytes()].concat()
+}
+
+pub(crate) fn row_key(prefix: &[u8], name: &[u8]) -> Bytes {
+    [prefix, name].concat().into()
+}
+
+/// Returns the start and exclusive end of the rows with this prefix.
+pub fn rows_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    (row_key(prefix, &[]), row_key(prefix, &[0xff; size_of::<RowName>() + 1]))
+}
+
+/// Returns the range of the rows that belong to a range of whole trees.
+pub(crate) fn rows_of_trees(from: &[u8], to: &[u8]) -> (Bytes, Bytes) {
+    (row_key(ROWS, &from[..PLACE_BYTES]), row_key(ROWS, &to[..PLACE_BYTES]))
+}
+
+/// Returns the tree that a row belongs to, or `None` if the key is not that of a row.
+pub fn place_of_row(persisted: &[u8]) -> Option<Place> {
+    place_of(persisted.strip_prefix(ROWS)?).map(|(place, ..)| place)
+}
+
+/// Returns the meta key that marks the rows with this prefix as staged.
+pub(crate) fn staged_key(prefix: &[u8]) -> Bytes {
+    row_key(META_STAGED, prefix)
+}
+
+/// Returns the start and exclusive end of all markers of staged rows.
+pub fn staged_range() -> (Bytes, Bytes) {
+    (staged_key(&[]), staged_key(&[0xff; 4]))
+}
+
+/// Returns the prefix and the id of the rows that a marker stands for.
+pub(crate) fn staged_rows(marker: &[u8]) -> Option<(&[u8], u128)> {
+    let prefix = marker.strip_prefix(META_STAGED)?;
+    let id = prefix.strip_prefix(ROWS)?.get(PLACE_BYTES..)?.try_into().ok()?;
+    Some((prefix, u128::from_be_bytes(id)))
 }
 
 /// Returns the smallest key that sorts after a persisted key.

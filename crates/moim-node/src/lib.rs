@@ -65,6 +65,7 @@ pub mod rate_limiter;
 pub mod recovery;
 mod replica;
 mod ring_change;
+mod rows;
 mod stability;
 pub mod status;
 mod store;

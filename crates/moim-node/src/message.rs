@@ -81,6 +81,39 @@ pub struct WriteBack {
     pub budget_ms: u32,
 }
 
+/// A step in fetching the elements of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CatchUpMessage {
+    /// Asks for a page of elements.
+    Request(OpId, PageRequest),
+    /// The page, or `None` if the sender has no state that includes the wanted one.
+    Page(OpId, Option<ElementPage>),
+}
+
+/// A request for one page of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PageRequest {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// The stub of the state to send.
+    pub wanted: Bytes,
+    /// The stub of a state that the asking node has, so that the page need not repeat its elements.
+    pub known: Option<Bytes>,
+    /// The rank of the page's first element.
+    pub from: u64,
+}
+
+/// One page of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElementPage {
+    /// The stub of the state that is sent. The first page may be of a later state than the wanted one.
+    pub stub: Bytes,
+    /// The encoded elements ([`moim_core::object::Collection::page`]).
+    pub elements: Bytes,
+}
+
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -146,6 +179,8 @@ pub enum Message {
     DiskFull(bool),
     /// The result of each write of a [`Message::WriteGroup`].
     WriteGroupReply(Vec<(OpId, WriteResult)>),
+    /// A step in fetching the elements of a large collection.
+    CatchUp(Box<CatchUpMessage>),
     /// Asks a replica for its copy of a key.
     Read {
         /// The id to reply with.

@@ -188,6 +188,7 @@ impl Namespace {
                 Conflict::Lww if level < FeatureLevel::STEPS => Collections::NeedsUpgrade,
                 Conflict::Lww => Collections::Allowed,
             },
+            ..Rules::default()
         }
     }
 

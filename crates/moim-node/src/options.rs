@@ -62,6 +62,18 @@ pub struct Options {
     /// A value of at least this many bytes is evicted before its header. The cache entry and the
     /// header take about a quarter of this size.
     pub cached_value_large_bytes: usize,
+    /// A collection whose elements take more than this many bytes is *large*. It is stored as one
+    /// row for each element, and its writes travel as deltas.
+    pub large_collection_bytes: u64,
+    /// The most memory that the decoded elements of one collection may take, in bytes. Must not
+    /// exceed [`Self::large_cache_bytes`].
+    pub collection_bytes_max: u64,
+    /// The size of the pages in which a large collection is fetched, loaded and staged, in bytes.
+    /// It bounds the length of a turn.
+    pub catch_up_page_bytes: u64,
+    /// The maximum size of the requests that wait for the elements of large collections, in bytes.
+    /// Further ones are rejected as overload.
+    pub catch_up_waiting_bytes_max: u64,
     /// The disk usage above which the server reports [`crate::api::DiskRoom::Low`], in percent. The
     /// node uses it only in error messages. Must be well below 100, because compactions need room.
     pub disk_used_percent_max: u8,
@@ -160,6 +172,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// The part of a cache of this size that large collections may take.
+    pub const fn large_cache_bytes(cache_bytes: u64) -> u64 {
+        cache_bytes / 8 * 7
+    }
+
     /// The default settings.
     pub(crate) const DEFAULT: Self = Self {
         request_timeout_ms: 1_000,
@@ -183,6 +200,10 @@ impl Options {
         clock_bound_ahead_ms: 500,
         cache_bytes: 256 << 20,
         cached_value_large_bytes: 768,
+        large_collection_bytes: 16 << 10,
+        collection_bytes_max: Self::large_cache_bytes(256 << 20),
+        catch_up_page_bytes: 256 << 10,
+        catch_up_waiting_bytes_max: 32 << 20,
         disk_used_percent_max: 90,
         checks_join_room: false,
         unsynced_bytes_max: 64 << 20,
@@ -333,6 +354,12 @@ pub enum Mutation {
     LateReadersJoin,
     /// The writes of a step travel key by key, so a crash can leave some of them unwritten.
     StepsKeyByKey,
+    /// A replica applies a delta although its copy is not the state that the delta was made from.
+    DeltaOnAnyState,
+    /// A node that fetches a large collection takes its first page for all of it.
+    PagesUnaccounted,
+    /// The rows of removed elements stay on disk.
+    RowsLeftBehind,
     /// An element is ordered by its own time instead of its base, so it outlives a `DEL` that it has not seen.
     ElementsRankedByTime,
     /// A new collection replaces one that another node has started concurrently.
@@ -370,7 +397,7 @@ pub enum Mutation {
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 45] = [
+pub const MUTATIONS: [Mutation; 48] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -399,6 +426,9 @@ pub const MUTATIONS: [Mutation; 45] = [
     Mutation::MovedAtOnce,
     Mutation::LateReadersJoin,
     Mutation::StepsKeyByKey,
+    Mutation::DeltaOnAnyState,
+    Mutation::PagesUnaccounted,
+    Mutation::RowsLeftBehind,
     Mutation::ElementsRankedByTime,
     Mutation::CollectionsOutrank,
     Mutation::EmptiedIsDeleted,

@@ -7,7 +7,7 @@ use moim_commands::program::{Access, Code, ScriptCall, keys_of};
 use moim_commands::publish::{Publication, detach};
 use moim_commands::{Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
-use moim_core::object::Context;
+use moim_core::object::{Collection, Context};
 
 use crate::api::{Failure, Found, Outcome};
 
@@ -18,8 +18,8 @@ pub const BASE_KEYS_MAX: usize = 1_024;
 /// that they exist.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
-/// The approximate memory that a decoded element takes in addition to its bytes.
-pub(crate) const DECODED_ELEMENT_BYTES: u64 = 160;
+/// The most bytes of a collection that a node fetches for a client, in order to work on all its elements.
+pub const COPIED_BYTES_MAX: u64 = 16 << 20;
 
 /// Commands that take effect together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +118,7 @@ impl Found {
     /// The state that commands see for the key.
     pub fn held(&self) -> Held {
         match (&self.collection, &self.versions[..]) {
+            (Some(collection), _) if !collection.has_elements() => omitted(collection),
             (Some(collection), _) => Held::Collection(collection.contents()),
             (None, []) => Held::Missing,
             (None, [version]) => version.value().map_or(Held::Missing, |bytes| {
@@ -127,22 +128,54 @@ impl Found {
         }
     }
 
+    /// Like [`Self::held`], but omits a large collection that this node would have to index first.
+    pub fn held_if_cheap(&self) -> Held {
+        match &self.collection {
+            Some(collection) if collection.is_large() && !collection.is_indexed() => {
+                omitted(collection)
+            }
+            _ => self.held(),
+        }
+    }
+
+    /// Whether the key holds a large collection whose elements only an [`Action::Fetch`](crate::api::Action::Fetch)
+    /// would bring.
+    pub fn lacks_elements(&self) -> bool {
+        self.collection.as_ref().is_some_and(|it| !it.has_elements())
+            && !self.is_too_large_to_copy()
+    }
+
+    /// Whether the key holds a collection with more than [`COPIED_BYTES_MAX`].
+    pub fn is_too_large_to_copy(&self) -> bool {
+        self.collection
+            .as_ref()
+            .is_some_and(|it| it.is_large() && it.size().bytes > COPIED_BYTES_MAX)
+    }
+
     /// Like [`Self::held`], but omits the value if the program's keys take more than [`KEPT_BYTES_MAX`]. `kept_bytes`
     /// counts the memory of the keys that were loaded so far.
     pub fn held_within(&self, kept_bytes: &mut u64) -> Held {
-        if let Some(collection) = self.collection.as_ref().filter(|_| *kept_bytes > KEPT_BYTES_MAX)
-            && let Some(kind) = collection.kind()
-        {
-            return Held::OmittedCollection { kind, expires_ms: collection.expires_ms() };
+        match &self.collection {
+            // It is in the cache already.
+            Some(collection) if collection.is_large() && collection.is_indexed() => {
+                return self.held();
+            }
+            Some(collection) if *kept_bytes > KEPT_BYTES_MAX => return omitted(collection),
+            _ => {}
         }
         let held = self.held();
-        *kept_bytes += held.bytes();
         if let Held::Collection(contents) = &held {
-            *kept_bytes += contents.len() as u64 * DECODED_ELEMENT_BYTES;
+            *kept_bytes += contents.size().memory_bytes();
             return held;
         }
+        *kept_bytes += held.bytes();
         if *kept_bytes > KEPT_BYTES_MAX { held.omitted() } else { held }
     }
+}
+
+fn omitted(collection: &Collection) -> Held {
+    let expires_ms = collection.expires_ms();
+    collection.kind().map_or(Held::Missing, |kind| Held::OmittedCollection { kind, expires_ms })
 }
 
 /// Removes the messages that programs have published from their replies, and passes them to

@@ -234,6 +234,10 @@ pub struct NodeStats {
     pub cache_hits: u64,
     /// Objects that had to be read from disk.
     pub cache_misses: u64,
+    /// Large collections whose rows were read from disk.
+    pub collections_loaded: u64,
+    /// Large collections that were fetched from other nodes.
+    pub collections_fetched: u64,
     /// The current size of the cache, in bytes.
     pub cache_bytes: u64,
     /// The current number of cached objects.

@@ -15,23 +15,24 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use moim_core::NodeId;
 use moim_core::merkle::{Place, Slice, Trees};
-use moim_core::object::Header;
+use moim_core::object::{Header, Location, Object};
 use moim_storage::{Batch, Family, Write};
 
 use crate::api::{BatchId, Effect, Found, ReadId};
-use crate::cache::{Cache, CacheEntry, CachePosition, CachedObject, IndexedCollections};
+use crate::cache::{
+    Cache, CacheEntry, CachePosition, CachedObject, IndexedCollections, LargeCollections,
+};
 use crate::keyspace::{self, META_BATCH};
 use crate::options::Options;
+use crate::rows::{Rows, StoredRows};
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
-
-/// Decoded collections take at most one part in this many of the cache.
-const INDEXED_SHARE: u64 = 4;
 
 /// The resolution of a key's last-read time, in milliseconds. At this resolution, 32 bits last for
 /// 13 years.
@@ -70,8 +71,10 @@ const PURGED_PER_TURN: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Store {
     cache: Cache,
-    /// The decoded forms of large collections. They count towards `bytes_max`.
+    /// The decoded elements of collections that are stored whole, and of large ones. Both count towards `bytes_max`.
     pub(crate) indexed: IndexedCollections,
+    pub(crate) large: LargeCollections,
+    rows: Rows,
     bytes_max: u64,
     next_read: u64,
     written: u64,
@@ -99,9 +102,12 @@ struct UnsyncedBatch {
 impl Store {
     /// Creates an empty store. Batch numbers continue after `stored`, the last batch on disk.
     pub(crate) fn new(seed: u64, options: &Options, stored: BatchId) -> Self {
+        let large_bytes = Options::large_cache_bytes(options.cache_bytes);
         Self {
             cache: Cache::new(seed, options.cached_value_large_bytes),
-            indexed: IndexedCollections::new(options.cache_bytes / INDEXED_SHARE),
+            indexed: IndexedCollections::new(options.cache_bytes - large_bytes),
+            large: LargeCollections::new(options, large_bytes),
+            rows: Rows::default(),
             bytes_max: options.cache_bytes,
             next_read: 1,
             written: 0,
@@ -122,8 +128,14 @@ impl Store {
         for &place in &places {
             self.trees.drop_place(place);
         }
+        let is_dropped =
+            |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
+        self.large.forget_all(is_dropped);
+        self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
         for (from, to) in keyspace::data_ranges(places.iter().copied()) {
-            self.write(Write::DeleteRange { family: Family::Data, from, to });
+            let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));
+            self.write(Write::DeleteRange { family, from, to });
+            self.batch.push(Write::DeleteRange { family, from: rows.0, to: rows.1 });
         }
         let mut all = self.dropped.take().map(|dropped| dropped.places).unwrap_or_default();
         all.extend(places.into_iter().map(|place| (place, self.next_batch)));
@@ -286,9 +298,8 @@ impl Store {
     /// have been looked up in this turn.
     pub(crate) fn put(&mut self, key: Bytes, stored: StoredObject) -> BatchId {
         self.note_size(&stored);
-        let value = stored.encoded.clone();
         self.written += 1;
-        self.replace(&key, Some(stored));
+        let value = self.replace(&key, Some(stored)).expect("an object has a record");
         self.write(Write::Put { family: Family::Data, key, value });
         self.evict();
         self.next_batch
@@ -307,8 +318,8 @@ impl Store {
         self.next_batch
     }
 
-    /// Replaces the cached object of a key, and updates the Merkle trees to match.
-    fn replace(&mut self, key: &Bytes, stored: Option<StoredObject>) {
+    /// Replaces the cached object of a key, and updates the Merkle trees and the rows to match. Returns the key's record.
+    fn replace(&mut self, key: &Bytes, mut stored: Option<StoredObject>) -> Option<Bytes> {
         let at = self.find_again(key);
         debug_assert!(at.is_some(), "the key was not looked up before the write");
         let held = at.and_then(|at| self.cache.get(at).object.header());
@@ -316,14 +327,56 @@ impl Store {
             let new = stored.as_ref().map(|stored| &stored.header);
             self.trees.change(place, (user_key, hash), held.as_ref(), new);
         }
+        let is_large = |header: &Header| header.large().is_some();
+        if held.as_ref().is_some_and(is_large)
+            || stored.as_ref().is_some_and(|it| is_large(&it.header))
+        {
+            stored = self.replace_rows(key, held.as_ref(), stored);
+        }
+        let record = stored.as_ref().map(|stored| stored.encoded.clone());
         let (is_used, object, batch) =
             (stored.is_some(), CachedObject::of(stored), self.next_batch);
-        let Some(at) = at else { return self.cache.insert(key, object, batch) };
+        let Some(at) = at else {
+            self.cache.insert(key, object, batch);
+            return record;
+        };
         self.cache.replace(at, object);
         self.cache.get_mut(at).batch = batch;
         if is_used {
             self.cache.note_use(at);
         }
+        record
+    }
+
+    /// Replaces the rows of a key that is or becomes a large collection. Returns the object to store, which is a stub
+    /// in place of a large collection.
+    fn replace_rows(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        stored: Option<StoredObject>,
+    ) -> Option<StoredObject> {
+        let old = held.and_then(Header::large).and_then(|old| {
+            Some(StoredRows { id: old.location()?.rows, state: self.large.find(old.digest()) })
+        });
+        let new = stored.as_ref().and_then(|stored| stored.header.large());
+        let rows = self.write_rows(|rows, writes| rows.replace(key, (old, new), writes));
+        let Some((new, rows)) = new.zip(rows) else {
+            self.large.forget(key);
+            return stored;
+        };
+        self.large.keep_stored(key, new);
+        let stub = new.to_stub(Location { node: self.large.node, rows });
+        let encoded = Object::Collection(stub.clone()).encode();
+        Some(StoredObject { header: Header::Collection(stub), encoded })
+    }
+
+    /// Adds the writes that `change` makes to this turn's batch.
+    pub(crate) fn write_rows<R>(&mut self, change: impl FnOnce(&mut Rows, &mut Batch) -> R) -> R {
+        let start = self.batch.len();
+        let result = change(&mut self.rows, &mut self.batch);
+        self.batch_bytes += self.batch[start..].iter().map(|it| it.bytes() as u64).sum::<u64>();
+        result
     }
 
     fn note_size(&mut self, stored: &StoredObject) {
@@ -351,6 +404,7 @@ impl Store {
         stats: &mut NodeStats,
     ) {
         self.purge();
+        self.write_rows(|rows, writes| rows.discard(|_, until_ms| until_ms <= mono_ms, writes));
         if let Some(passed_ms) = self.trees.take_passed() {
             for write in keyspace::passed_writes(passed_ms) {
                 self.write(write);
@@ -384,6 +438,12 @@ impl Store {
     /// Sets the Merkle trees that were loaded from disk.
     pub(crate) fn with_trees(self, trees: Trees) -> Self {
         Self { trees, ..self }
+    }
+
+    /// Sets the node and the run that the stubs of large collections name.
+    pub(crate) fn with_origin(mut self, node: NodeId, run: u64, options: &Options) -> Self {
+        self.large.node = node;
+        Self { rows: Rows::new(run, options.mutation), ..self }
     }
 
     /// The Merkle trees over all objects, including this turn's writes.
@@ -441,7 +501,7 @@ impl Store {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.bytes() + self.indexed.bytes()
+        self.cache.bytes() + self.indexed.bytes() + self.large.bytes()
     }
 
     pub(crate) fn objects(&self) -> u64 {

@@ -57,6 +57,11 @@ impl StoredObject {
         Ok(Self { header, encoded })
     }
 
+    /// Returns its encoded size, including the elements of a large collection.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.encoded.len() as u64 + self.header.large().map_or(0, |large| large.size().bytes)
+    }
+
     /// Returns the object with its values.
     pub(crate) fn whole(&self) -> Object {
         match &self.header {

@@ -77,16 +77,21 @@ impl Stage {
 
     /// Owners compare only the heads of collections. This checks that copies with equal heads have equal elements.
     fn compare_collections(&mut self) {
+        if let Some(what) = self.world.oversized.take() {
+            self.fail(Property::WritesStaySmall, what);
+        }
+        if let Some(what) = self.world.orphaned_rows() {
+            self.fail(Property::DeletedIsGone, what);
+        }
         for key in self.keys.clone().into_iter().filter(|key| key.usage.layout().is_some()) {
             let copies = self.world.copies_of(&key, &key.name).into_iter();
             let held: Vec<Object> = copies
                 .filter_map(|(_, held)| held)
                 .filter(|held| held.collection(0).is_some())
                 .collect();
-            if held
-                .windows(2)
-                .any(|pair| pair[0].digest() == pair[1].digest() && pair[0] != pair[1])
-            {
+            let differ =
+                |pair: &[Object]| pair[0].digest() == pair[1].digest() && pair[0] != pair[1];
+            if held.windows(2).any(differ) || held.iter().any(|held| held.stub().is_some()) {
                 self.fail(
                     Property::CopiesConverge,
                     format!("the owners of {key} hold different elements: {held:?}"),

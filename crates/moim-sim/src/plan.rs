@@ -27,6 +27,9 @@ const RIVALS: u32 = 300;
 /// Runs of a thousand in which clients run programs on several keys.
 const STEPS: u32 = 200;
 
+/// The size of a page of a large collection, in bytes. A page has two or three elements, and a dozen are staged.
+const PAGE_BYTES: u64 = 40;
+
 /// Runs of a thousand, of those with rivals or collections, in which clients rest for a while.
 const LULLS: u32 = 300;
 
@@ -210,6 +213,8 @@ pub struct Plan {
     pub sync_us: (u64, u64),
     /// Decoded objects that a node keeps in memory, in bytes.
     pub cache_bytes: u64,
+    /// The size above which a collection is large, in bytes, if it is set so low that the clients reach it.
+    pub large_collection_bytes: Option<u64>,
     /// Pairs of a clock beyond which nodes prune it.
     pub clock_pairs_max: usize,
     /// Whether the storage engine with a commit log runs beside each disk, and must recover the same from every crash.
@@ -285,6 +290,11 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
     rests.then(|| Lull { made: operations / 2, lasts_us: rivals.between(LULL_US.0, LULL_US.1) })
 }
 
+/// In half of the runs with collections, a few elements make a collection large.
+fn draw_threshold(workload: Workload, random: &mut Random) -> Option<u64> {
+    (workload == Workload::Collections && random.chance(500)).then(|| *random.pick(&[0, 30, 60]))
+}
+
 /// Whether a profile is about ring changes, so that every run of it has some.
 fn needs_changes(profile: Profile) -> bool {
     matches!(profile, Profile::LostMembers | Profile::FullDisks | Profile::Cancellations)
@@ -353,6 +363,7 @@ impl Plan {
             ]),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
+            large_collection_bytes: draw_threshold(workload, &mut random.fork("large collections")),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             upgrades,
@@ -438,6 +449,9 @@ impl Plan {
         if cache_bytes < 1 << 20 {
             // Its values are small, and those that leave memory before their headers have to be among them.
             options.cached_value_large_bytes = 0;
+        }
+        if let Some(bytes) = self.large_collection_bytes {
+            (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
         }
         if !self.tight {
             return options;

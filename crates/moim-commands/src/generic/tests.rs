@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use crate::testing::{WRONG_TYPE, check, command, run};
-use crate::{Content, Keys, OwnedArguments, Refusal, Reply, Rules, payload};
+use crate::{Content, Keys, OwnedArguments, Reply, Rules, payload};
 
 #[test]
 fn renames_and_copies_carry_the_expiry() {
@@ -86,16 +86,16 @@ fn generic_commands_work_on_every_type() {
 }
 
 #[test]
-fn restore_accepts_a_collection_up_to_the_pair_limit() {
+fn restore_accepts_a_collection_up_to_its_memory_limit() {
     for (name, content) in collections() {
-        let pair_bytes = 1 + holding(&content).collection(b"k").unwrap().unwrap().bytes();
+        let bytes = holding(&content).collection(b"k").unwrap().unwrap().size().memory_bytes();
         let words = [b"RESTORE", &b"k"[..], b"0", &payload::encode(&content)];
-        let restore = |pair_bytes_max| {
-            let mut keys = Keys::new(Rules { pair_bytes_max, ..Rules::default() });
+        let restore = |collection_bytes_max| {
+            let mut keys = Keys::new(Rules { collection_bytes_max, ..Rules::default() });
             run(&mut keys, &OwnedArguments::of(&words))
         };
-        assert_eq!(restore(pair_bytes), Ok(Reply::OK), "{name}");
-        assert!(matches!(restore(pair_bytes - 1), Err(Refusal::TooLarge { .. })), "{name}");
+        assert_eq!(restore(bytes), Ok(Reply::OK), "{name}");
+        assert!(format!("{:?}", restore(bytes - 1)).contains("OOM the collection"), "{name}");
     }
 }
 

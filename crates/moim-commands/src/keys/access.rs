@@ -58,8 +58,18 @@ impl Keys {
         Err(self.refuse(Refusal::TooLarge { pair_bytes, limit_bytes }))
     }
 
-    /// Checks the limits for a value of `length` bytes, saves the key's entry for an undo, and marks it as edited.
+    /// Checks the limits for a string of `length` bytes, saves the key's entry for an undo, and marks it as edited.
     pub(super) fn prepare_write(&mut self, key: &[u8], length: u64) -> Result<&mut Entry, Reply> {
+        self.prepare_write_of(key, length, length)
+    }
+
+    /// Like [`Self::prepare_write`], for a value of which `pair_length` bytes count against the pair limit.
+    pub(super) fn prepare_write_of(
+        &mut self,
+        key: &[u8],
+        length: u64,
+        pair_length: u64,
+    ) -> Result<&mut Entry, Reply> {
         self.admit(key)?;
         let number = self.run.number;
         let before = self.entries.get(key).cloned();
@@ -68,8 +78,12 @@ impl Keys {
         }
         // A value that does not grow may exceed the limit: it was accepted under a higher one.
         let held_length = before.as_ref().map_or(0, |entry| entry.held.bytes());
-        if length > held_length {
-            self.check_pair(key.len() as u64 + length)?;
+        let held_pair_length = match &before {
+            Some(Entry { held: Held::Collection(it), .. }) => it.largest_written_bytes(),
+            _ => held_length,
+        };
+        if pair_length > held_pair_length {
+            self.check_pair(key.len() as u64 + pair_length)?;
         }
         if before.as_ref().is_some_and(|entry| entry.written_in == number) {
             self.run.written_bytes = self.run.written_bytes + length - held_length;

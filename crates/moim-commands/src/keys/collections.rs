@@ -11,6 +11,12 @@ use crate::{Expiry, Reply, wrong_type};
 /// The work of copying one element, in nanoseconds.
 const COPY_NS: u64 = 100;
 
+/// The work of storing one new element, in nanoseconds.
+const STORE_NS: u64 = 1_000;
+
+/// The most elements that one program may write. Its replicas must store them within the timeout of a request.
+const WRITTEN_ELEMENTS_MAX: u64 = 1 << 17;
+
 /// A collection as a command sees it: a [`Hash`](struct@Hash), [`Set`], [`SortedSet`], [`List`], or [`Contents`] of any type.
 pub trait View {
     /// Returns the elements and the record of their changes.
@@ -41,7 +47,7 @@ macro_rules! view {
                 self.0.is_empty()
             }
 
-            /// Returns the bytes that the elements count against the pair limit.
+            /// Returns the bytes of the elements.
             pub fn bytes(&self) -> u64 {
                 self.0.bytes()
             }
@@ -121,6 +127,7 @@ impl Keys {
             return self.delete(key).map(drop);
         }
         if !contents.is_new() {
+            self.check_written_elements(contents.len() as u64)?;
             self.spend(COPY_NS * contents.len() as u64)?;
         }
         let mut contents = contents.detached();
@@ -145,9 +152,41 @@ impl Keys {
         if self.fetch(key)?.is_some_and(|entry| !entry.loaded) {
             self.note_unread(key);
         }
-        let entry = self.prepare_write(key, contents.bytes())?;
+        self.check_growth(key, &contents)?;
+        let entry =
+            self.prepare_write_of(key, contents.written().bytes, contents.largest_written_bytes())?;
         (entry.held, entry.changed) = (Held::Collection(contents), true);
         Ok(())
+    }
+
+    /// Checks the limits on the memory of a collection, and on the elements that one program writes.
+    fn check_growth(&mut self, key: &[u8], contents: &Contents) -> Result<(), Reply> {
+        let (size, written) = match self.entries.get(key).map(|entry| &entry.held) {
+            Some(Held::Collection(held)) => (held.size(), held.written()),
+            _ => Default::default(),
+        };
+        let (bytes, limit_bytes) =
+            (contents.size().memory_bytes(), self.rules.collection_bytes_max);
+        if bytes > limit_bytes && bytes > size.memory_bytes() {
+            return Err(self.refuse_with(format!(
+                "OOM the collection would take {bytes} bytes of memory, and one collection may take {limit_bytes}; \
+                 nothing was changed. Remove elements, use several keys, or raise node.memory_bytes on all servers"
+            )));
+        }
+        let more = contents.written().elements.saturating_sub(written.elements);
+        self.run.written_elements += more;
+        self.check_written_elements(self.run.written_elements)?;
+        self.spend(STORE_NS * more)
+    }
+
+    pub(crate) fn check_written_elements(&mut self, elements: u64) -> Result<(), Reply> {
+        if elements <= WRITTEN_ELEMENTS_MAX {
+            return Ok(());
+        }
+        Err(self.refuse_with(format!(
+            "TOOLARGE a command, script or transaction may write {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
+             more; nothing was changed. Add or copy the elements in smaller batches"
+        )))
     }
 
     fn check_collections(&mut self) -> Result<(), Reply> {

@@ -104,6 +104,7 @@ struct Run {
     written_bytes: u64,
     /// The part of `written_bytes` that replaces collections which earlier runs wrote.
     rewritten_bytes: u64,
+    written_elements: u64,
     work_ns: u64,
     script_ns: u64,
     wants_wake_up: bool,

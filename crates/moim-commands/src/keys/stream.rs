@@ -6,8 +6,8 @@ use moim_core::object::stream::{IdLane, Stream};
 use super::{Keys, View};
 use crate::{Reply, wrong_type};
 
-/// The most bytes by which deliveries may take a stream beyond the pair limit.
-const DELIVERY_BYTES_MAX: u64 = 4 << 20;
+/// The most bytes by which deliveries may take a stream beyond the limit of a collection.
+const DELIVERY_BYTES_MAX: u64 = 16 << 20;
 
 impl View for Stream {
     fn into_contents(self) -> Contents {
@@ -23,17 +23,17 @@ impl Keys {
             .transpose()
     }
 
-    /// Saves a stream whose entries were delivered or claimed. It may grow to twice the pair limit, so
-    /// that consumers can still drain a stream that producers have filled.
+    /// Saves a stream whose entries were delivered or claimed. It may exceed the limit of a collection, so that consumers
+    /// can still drain a stream that producers have filled.
     pub(crate) fn save_deliveries(&mut self, key: &[u8], stream: Stream) -> Result<(), Reply> {
-        let limit_bytes = self.rules.pair_bytes_max;
-        let raised_bytes = limit_bytes + limit_bytes.min(DELIVERY_BYTES_MAX);
-        // A refusal must name the namespace's own limit.
-        if key.len() as u64 + stream.contents().bytes() <= raised_bytes {
-            self.limit_pairs(raised_bytes);
+        let limit_bytes = self.rules.collection_bytes_max;
+        let raised_bytes = limit_bytes.saturating_add(limit_bytes.min(DELIVERY_BYTES_MAX));
+        // A refusal must name the usual limit.
+        if stream.contents().size().memory_bytes() <= raised_bytes {
+            self.rules.collection_bytes_max = raised_bytes;
         }
         let saved = self.save(key, stream);
-        self.limit_pairs(limit_bytes);
+        self.rules.collection_bytes_max = limit_bytes;
         saved
     }
 

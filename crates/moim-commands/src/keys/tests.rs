@@ -66,8 +66,9 @@ fn a_write_beyond_the_pair_limit_undoes_its_whole_run() {
     keys.end().unwrap();
     keys.begin(NOW_MS);
     push(&mut keys, "b").unwrap();
-    push(&mut keys, "c").unwrap_err();
-    let refusal = Refusal::TooLarge { pair_bytes: 40, limit_bytes: 30 };
+    push(&mut keys, "c").unwrap();
+    push(&mut keys, "an item of 19 bytes").unwrap_err();
+    let refusal = Refusal::TooLarge { pair_bytes: 32, limit_bytes: 30 };
     assert_eq!(keys.end(), Err(Unfinished::Refused(refusal)));
     keys.begin(NOW_MS);
     assert!(keys.list(b"k").unwrap().iter().eq(["a"]));

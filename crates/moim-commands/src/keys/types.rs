@@ -71,11 +71,11 @@ impl Held {
         }
     }
 
-    /// The bytes that count against the pair limit.
+    /// The bytes that writing this state takes. Of a collection, only the new elements are written.
     pub fn bytes(&self) -> u64 {
         match self {
             Self::Value(value) => value.bytes.len() as u64,
-            Self::Collection(contents) => contents.bytes(),
+            Self::Collection(contents) => contents.written().bytes,
             Self::Missing
             | Self::Omitted { .. }
             | Self::OmittedCollection { .. }
@@ -155,8 +155,10 @@ pub enum Collections {
 pub struct Rules {
     /// How long values live.
     pub ttl: TtlPolicy,
-    /// The most bytes of a key and its value together.
+    /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
+    /// The most memory that the decoded elements of one collection may take, in bytes.
+    pub collection_bytes_max: u64,
     /// The slot that all keys must hash to; `None` allows any key.
     pub slot: Option<Slot>,
     /// Whether a key must be read even if it is only overwritten, as in a `siblings` namespace.
@@ -171,6 +173,7 @@ impl Default for Rules {
         Self {
             ttl,
             pair_bytes_max: 1 << 20,
+            collection_bytes_max: u64::MAX,
             slot: None,
             reads_before_writes: false,
             collections: Collections::Allowed,

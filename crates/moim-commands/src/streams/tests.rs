@@ -204,12 +204,14 @@ fn an_idle_consumer_rarely_writes() {
 
 #[test]
 fn a_full_stream_can_still_be_drained() {
-    let mut keys = Keys::new(Rules { pair_bytes_max: 1_000, ..Rules::default() });
+    let mut keys = Keys::new(Rules { collection_bytes_max: 8_000, ..Rules::default() });
     run_all(&mut keys, &["XGROUP CREATE s g 0 MKSTREAM"]);
     let refusal = (0..100).find_map(|_| run(&mut keys, &command("XADD s * f v")).err());
-    assert!(matches!(refusal, Some(Refusal::TooLarge { limit_bytes: 1_000, .. })));
-    let refusal = run(&mut keys, &command("XREADGROUP GROUP g c STREAMS s >"));
-    assert!(matches!(refusal, Err(Refusal::TooLarge { limit_bytes: 1_000, .. })));
+    let names_limit = |refusal: Option<Refusal>| format!("{refusal:?}").contains("may take 8000;");
+    assert!(names_limit(refusal));
+    let long_name = "c".repeat(100);
+    let read = command(&format!("XREADGROUP GROUP g {long_name} STREAMS s >"));
+    assert!(names_limit(run(&mut keys, &read).err()));
     let drain =
         ["XREADGROUP GROUP g c COUNT 5 STREAMS s >", "XACK s g 1000000-0", "XDEL s 1000000-0"];
     assert_eq!(run_all(&mut keys, &drain), Reply::Integer(1));

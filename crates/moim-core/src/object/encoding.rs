@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::collection::{KIND_COLLECTION, KIND_REMNANT};
+use super::collection::{KIND_COLLECTION, KIND_LARGE};
 use super::{Collection, Content, Header, Object, SIBLINGS_MAX, Siblings, Stamp, Version};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
@@ -57,7 +57,10 @@ pub fn hlc_of(encoded: &[u8]) -> Hlc {
 /// Whether an encoded object is a single value or a collection with elements, as opposed to a tombstone, a bare header
 /// or siblings. Reads only the kind byte.
 pub fn is_plain_value(encoded: &[u8]) -> bool {
-    matches!(encoded.get(1), Some(&(KIND_VALUE | KIND_REVISED_VALUE | KIND_COLLECTION)))
+    matches!(
+        encoded.get(1),
+        Some(&(KIND_VALUE | KIND_REVISED_VALUE | KIND_COLLECTION | KIND_LARGE))
+    )
 }
 
 fn fixed_u64(encoded: &[u8], at: usize) -> u64 {
@@ -99,7 +102,7 @@ impl Object {
         match kind {
             KIND_VALUE..=KIND_REVISED_DROPPED => Err(DecodeError::Truncated("object header")),
             KIND_SIBLINGS | KIND_SIBLINGS_AGELESS => decode_siblings(reader, kind, written),
-            KIND_COLLECTION..=KIND_REMNANT => {
+            KIND_COLLECTION..=KIND_LARGE => {
                 Collection::decode(reader, kind, expires_ms, written).map(Self::Collection)
             }
             _ => Err(DecodeError::Invalid("object kind")),

@@ -33,6 +33,9 @@ mod laws;
 mod pruning;
 
 pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
+pub use collection::{
+    Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
+};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
@@ -71,9 +74,14 @@ pub enum JoinResult {
     Merged(Object),
 }
 
-/// Only one of the two objects is [`Siblings`]. One of them must belong to another namespace, which is a peer's mistake.
+/// The reason that two objects cannot be joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KindMismatch;
+pub enum JoinError {
+    /// Only one of them is [`Siblings`]. One of them must belong to another namespace, which is a peer's mistake.
+    KindMismatch,
+    /// They must be merged, and one of them is a large collection whose elements are not in memory.
+    NeedsElements,
+}
 
 /// The space that can be reclaimed from a stored object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +95,7 @@ pub enum Reclaim {
 
 impl<V> Object<V> {
     /// Joins `incoming` into `self`.
-    pub fn join<W>(&self, incoming: &Object<W>) -> Result<JoinResult, KindMismatch> {
+    pub fn join<W>(&self, incoming: &Object<W>) -> Result<JoinResult, JoinError> {
         match (self, incoming) {
             (Self::Lww(held), Object::Lww(new)) => {
                 Ok(match held.precedence().cmp(&new.precedence()) {
@@ -96,14 +104,14 @@ impl<V> Object<V> {
                 })
             }
             (Self::Siblings(held), Object::Siblings(new)) => Ok(held.join(new)),
-            (Self::Collection(held), Object::Collection(new)) => Ok(held.join(new)),
-            (Self::Collection(held), Object::Lww(new)) => Ok(held.join_version(new)),
-            (Self::Lww(held), Object::Collection(new)) => Ok(match new.join_version(held) {
+            (Self::Collection(held), Object::Collection(new)) => held.join(new),
+            (Self::Collection(held), Object::Lww(new)) => held.join_version(new),
+            (Self::Lww(held), Object::Collection(new)) => Ok(match new.join_version(held)? {
                 JoinResult::Unchanged => JoinResult::Incoming,
                 JoinResult::Incoming => JoinResult::Unchanged,
                 merged @ JoinResult::Merged(_) => merged,
             }),
-            (Self::Siblings(_), _) | (_, Object::Siblings(_)) => Err(KindMismatch),
+            (Self::Siblings(_), _) | (_, Object::Siblings(_)) => Err(JoinError::KindMismatch),
         }
     }
 
@@ -127,6 +135,19 @@ impl<V> Object<V> {
             Self::Collection(collection) => collection.is_live(wall_ms).then_some(collection),
             Self::Lww(_) | Self::Siblings(_) => None,
         }
+    }
+
+    /// Returns the collection, if the object is a large one.
+    pub fn large(&self) -> Option<&Collection> {
+        match self {
+            Self::Collection(collection) if collection.is_large() => Some(collection),
+            _ => None,
+        }
+    }
+
+    /// Returns the collection, if the object is a large one whose elements are not in memory.
+    pub fn stub(&self) -> Option<&Collection> {
+        self.large().filter(|large| !large.has_elements())
     }
 
     /// Returns the creation time of the first version that is live at `wall_ms`, in Unix milliseconds.
@@ -231,7 +252,8 @@ impl Object {
     }
 
     /// Returns what can be reclaimed at `wall_ms`: the values whose expiry slice has passed. If replicas reclaimed them
-    /// sooner, each at its own moment, their Merkle trees would differ.
+    /// sooner, each at its own moment, their Merkle trees would differ. A large collection stays, because its stub is
+    /// needed to delete its rows.
     pub fn reclaim(&self, wall_ms: u64) -> Reclaim {
         let is_due = |version: &Version| Slice::of(version).has_passed(wall_ms);
         match self {
@@ -243,6 +265,7 @@ impl Object {
             }
             Self::Collection(collection)
                 if collection.kind().is_some()
+                    && !collection.is_large()
                     && Slice::of(&collection.summary()).has_passed(wall_ms) =>
             {
                 Reclaim::Shrink(Self::Collection(collection.remnant()))

@@ -1,4 +1,5 @@
-//! Keeps recently used large collections decoded and indexed, so that a command does not have to decode them again.
+//! Keeps recently used collections decoded and indexed, so that a command does not have to decode them again. Large
+//! collections, which are stored as rows, have a cache of their own.
 //!
 //! The cache holds one state of each collection, and uses it only for an object with the same digest. So it needs no
 //! invalidation. It does not know keys: a collection is identified by its first writer, because an epoch belongs to one key.
@@ -7,8 +8,6 @@ use std::collections::BTreeMap;
 
 use moim_core::clock::Actor;
 use moim_core::object::{Collection, Contents};
-
-use crate::program::DECODED_ELEMENT_BYTES;
 
 /// Smaller collections are decoded for each use, which takes a few microseconds.
 const ENCODED_BYTES_MIN: usize = 2 << 10;
@@ -42,9 +41,9 @@ impl IndexedCollections {
         self.bytes
     }
 
-    /// Returns an equal collection, which is indexed if it is large.
+    /// Returns an equal collection, which is indexed if that is worth it.
     pub(crate) fn get(&mut self, collection: &Collection, encoded_bytes: usize) -> Collection {
-        if encoded_bytes < ENCODED_BYTES_MIN {
+        if encoded_bytes < ENCODED_BYTES_MIN || collection.is_large() {
             return collection.clone();
         }
         let (indexed, source_bytes) = match self.take(collection) {
@@ -82,7 +81,7 @@ impl IndexedCollections {
 
     fn insert(&mut self, collection: Collection, source_bytes: u64) {
         let contents = collection.contents();
-        let bytes = source_bytes + contents.bytes() + contents.len() as u64 * DECODED_ELEMENT_BYTES;
+        let bytes = source_bytes + contents.size().memory_bytes();
         let is_worth_keeping = !contents.is_empty() && bytes <= self.bytes_max;
         let Some(identity) = identity(&collection).filter(|_| is_worth_keeping) else { return };
         self.remove(identity);

@@ -14,6 +14,7 @@
 
 mod index;
 mod indexed;
+mod large;
 mod object;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use moim_storage::heap::{SHARED_BYTES, block_bytes};
 use self::index::Index;
 pub(crate) use self::index::Tag;
 pub(crate) use self::indexed::IndexedCollections;
+pub(crate) use self::large::LargeCollections;
 pub(crate) use self::object::CachedObject;
 use crate::api::BatchId;
 use std::hash::{BuildHasher as _, Hasher as _};

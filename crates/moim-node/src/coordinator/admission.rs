@@ -83,6 +83,7 @@ impl Coordinator {
             started_mono_ms,
             begun: turn.clock.last(),
             is_use: !matches!(request.action, Action::Peek),
+            wants_elements: matches!(request.action, Action::Fetch),
             group: None,
             frees_room: false,
             counts_misses: true,
@@ -251,7 +252,7 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Result<(), Failure> {
     let copies = sets.in_force;
     let asked = match action {
-        Action::Get | Action::Peek => [Some((Intent::Read, r)), None],
+        Action::Get | Action::Peek | Action::Fetch => [Some((Intent::Read, r)), None],
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
         Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
             [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
@@ -283,6 +284,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         Action::Update(update) => update.bytes_at_least(),
         Action::Get
         | Action::Peek
+        | Action::Fetch
         | Action::Idle
         | Action::Delete { .. }
         | Action::Run(_)

@@ -99,6 +99,7 @@ impl CopyState {
 
 /// A read in progress.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct ReadOp {
     pub(super) job: Job,
     /// Later reads of the same key, which wait for the next quorum read.
@@ -117,6 +118,8 @@ pub(crate) struct ReadOp {
     late_mono_ms: Option<u64>,
     /// Whether no further fallback can be asked.
     pub(super) alone: bool,
+    /// Whether the read waits for the elements of a large collection.
+    pub(super) is_fetching: bool,
     /// This node, if its own copy must be part of the result whenever it is available.
     own: Option<NodeId>,
 }
@@ -202,6 +205,7 @@ impl ReadOp {
             from_disk: false,
             late_mono_ms: None,
             alone,
+            is_fetching: false,
             own,
         }
     }
@@ -483,7 +487,7 @@ impl ReadOp {
     }
 
     /// The join of all objects received.
-    pub(super) fn joined(&self) -> Option<Cow<'_, DigestedObject>> {
+    pub(super) fn joined(&self, turn: &mut Turn) -> Option<Cow<'_, DigestedObject>> {
         let held = self.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Object(Some(held)) => Some(Cow::Borrowed(&**held)),
             _ => None,
@@ -491,7 +495,9 @@ impl ReadOp {
         held.reduce(|a, b| match a.stored.header.join(&b.stored.header) {
             Ok(JoinResult::Incoming) => b,
             Ok(JoinResult::Merged(object)) => {
-                Cow::Owned(DigestedObject::new(StoredObject::new(object)))
+                let stored =
+                    turn.store.large.encode_merged(&self.admitted().target.data_key, &object);
+                Cow::Owned(DigestedObject::new(stored.unwrap_or_else(|| StoredObject::new(object))))
             }
             Ok(JoinResult::Unchanged) | Err(_) => a,
         })

@@ -20,6 +20,7 @@
 //! | `relay` | sending a write to another data centre only once |
 //! | `read` | quorum reads, write-back and read repair |
 //! | `holders` | the replies to a read, and the choice of its next step |
+//! | `elements` | letting a read wait for the elements of a large collection |
 //! | `operations` | the table of operations in progress |
 //! | `sharing` | concurrent reads of one key share a quorum read |
 //! | `hedge` | when a slow read asks another replica |
@@ -33,6 +34,7 @@
 
 mod admission;
 mod counting;
+mod elements;
 mod fallback;
 mod full_disks;
 mod heat;
@@ -285,7 +287,7 @@ impl Coordinator {
         }
         match action {
             Action::Get => self.read_or_share(job, turn),
-            Action::Peek => self.begin_read(job, turn),
+            Action::Peek | Action::Fetch => self.begin_read(job, turn),
             Action::Idle => self.begin_idle(job, turn),
             Action::Put { value, expiry, context } => {
                 self.begin_put(job, (value, expiry), context, turn);

@@ -249,6 +249,7 @@ impl Coordinator {
         loop {
             let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
             match read.step() {
+                _ if read.is_fetching => return,
                 ReadStep::Wait => {
                     let asked = || read.count(|reply| matches!(reply, HolderReply::Asked(..)));
                     debug_assert!(asked() > 0, "the read is waiting but has asked no replica");
@@ -266,6 +267,7 @@ impl Coordinator {
                 }
                 ReadStep::Fetch(nodes) => return self.fetch(id, &nodes, turn),
                 ReadStep::Done if read.leave_out_early(turn) => {}
+                ReadStep::Done if read.fetch_elements(id, turn) => return,
                 ReadStep::Done => return self.read_done(id, turn),
                 ReadStep::Impossible => return self.read_failed(id, turn),
             }
@@ -342,9 +344,9 @@ impl Coordinator {
         self.observe_late(&read, turn);
         let joined = match turn.options.mutation {
             Some(Mutation::RepairResurrects) => {
-                Self::resurrected(&read, turn).map(Cow::Owned).or_else(|| read.joined())
+                Self::resurrected(&read, turn).map(Cow::Owned).or_else(|| read.joined(turn))
             }
-            _ => read.joined(),
+            _ => read.joined(turn),
         };
         let joined = joined.as_deref();
         if let Some(began_wall_ms) = read.sampled_wall_ms {
@@ -482,6 +484,12 @@ impl Coordinator {
     }
 
     fn answer_unread(&mut self, read: ReadOp, waited_ms: u32, turn: &mut Turn) {
+        if read.is_fetching {
+            let admitted = &read.job.admitted;
+            let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+            let outcome = unavailable(Intent::Read, admitted.r, (admitted.needs_r(), 0), missing);
+            return self.finish(read.job.origin, outcome, turn);
+        }
         let counts = (read.job.admitted.needs_r(), read.answered());
         let missing = read.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Failed(why) => Some((holder.node, why.clone())),

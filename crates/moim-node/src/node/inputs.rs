@@ -62,6 +62,7 @@ impl Node {
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
             // Every turn ends by advancing the steps and the deliveries.
             Timer::Updates | Timer::Channels => {}
+            Timer::CatchUp => self.replica.on_catch_up_tick(turn),
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
@@ -112,6 +113,10 @@ impl Node {
             Task::RetryWrite(owner, lacking) => {
                 self.replica.add_write_retry(owner, *lacking, turn);
             }
+            Task::Fetch(op, holder, stub) => self.replica.fetch_for_read((op, holder), *stub, turn),
+            Task::Fetched(op, holder, whole) => {
+                self.coordinator.on_fetched((op, holder), whole, turn)
+            }
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
@@ -153,6 +158,7 @@ impl Node {
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
             Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
             Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
+            Message::CatchUp(message) => self.replica.on_catch_up(from, *message, turn),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);
@@ -381,6 +387,9 @@ impl Node {
         turn.listed(id);
         if self.replica.awaits_hints(id) {
             return self.replica.on_hints_listed(page, turn);
+        }
+        if self.replica.awaits_rows(id) {
+            return self.replica.on_rows(id, page, turn);
         }
         if self.replica.awaits_removal_page(id) {
             return self.replica.on_removal_page(page, turn);

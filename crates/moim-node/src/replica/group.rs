@@ -4,15 +4,16 @@
 //! Joining a write needs the header of the replica's copy. A group therefore waits until the
 //! headers of all its keys are in memory, and pins them there meanwhile. In a `siblings` namespace,
 //! the coordinator's own replica first creates the new versions, and it waits for the headers in
-//! the same way.
+//! the same way. A group also waits for the elements of large collections (`catch_up`).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::object::Header;
+use moim_core::object::{Collection, Header};
 
+use super::catch_up::{Need, Waiter};
 use super::{HintRequest, Replica, Work};
 use crate::api::{BatchId, ReplicaError};
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
@@ -42,6 +43,8 @@ struct Group {
     arrived: Hlc,
     /// The number of keys that are being read.
     awaited: usize,
+    /// The copies that are large collections. The group keeps their elements in memory until it is stored.
+    kept: BTreeMap<usize, Header>,
 }
 
 #[derive(Debug)]
@@ -97,7 +100,8 @@ impl Replica {
         writes.targets().for_each(|target| turn.store.pin(&target.data_key));
         self.groups.last += 1;
         let (number, arrived) = (self.groups.last, turn.clock.last());
-        self.groups.waiting.insert(number, Group { writes, until_mono_ms, arrived, awaited: 0 });
+        let group = Group { writes, until_mono_ms, arrived, awaited: 0, kept: BTreeMap::new() };
+        self.groups.waiting.insert(number, group);
         self.advance_group(number, turn);
     }
 
@@ -173,8 +177,49 @@ impl Replica {
         }
     }
 
+    /// Continues a group that has waited for elements. They may be those of the write at a position.
+    pub(super) fn resume_group(
+        &mut self,
+        number: u64,
+        fetched: Option<(usize, Collection)>,
+        turn: &mut Turn,
+    ) {
+        let writes = self.groups.waiting.get_mut(&number).map(|group| &mut group.writes);
+        if let (Some(Writes::Sent { objects, .. }), Some((at, whole))) = (writes, fetched) {
+            objects[at].2.header = Header::Collection(whole);
+        }
+        self.advance_group(number, turn);
+    }
+
+    /// Returns the first write of a group that has to wait for elements. The deltas of all writes are applied at once,
+    /// because the deltas of later groups depend on them.
+    fn first_need(
+        &self,
+        group: &mut Group,
+        turn: &mut Turn,
+    ) -> Option<(usize, Target, Need, usize)> {
+        let Writes::Sent { objects, .. } = &mut group.writes else { return None };
+        let (mut first, mut bytes) = (None, 0);
+        for (at, (_, target, incoming)) in objects.iter_mut().enumerate() {
+            let key = &target.data_key;
+            let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
+            if let Some(filled) = held.as_ref().and_then(|held| turn.store.large.filled(held)) {
+                group.kept.insert(at, filled);
+            }
+            let need = Need::of_join(key, held.as_ref(), incoming, turn);
+            first = first.or_else(|| need.map(|need| (at, target.clone(), need)));
+            bytes += incoming.encoded.len();
+        }
+        first.map(|(at, target, need)| (at, target, need, bytes))
+    }
+
     fn store_group(&mut self, number: u64, turn: &mut Turn) {
-        let Some(group) = self.groups.waiting.remove(&number) else { return };
+        let Some(mut group) = self.groups.waiting.remove(&number) else { return };
+        if let Some((at, target, need, bytes)) = self.first_need(&mut group, turn) {
+            let limits = (group.until_mono_ms, bytes);
+            self.groups.waiting.insert(number, group);
+            return self.await_elements(&target, (need, Waiter::Group(number, at)), limits, turn);
+        }
         let (from, fallback_for, objects) = match group.writes {
             Writes::Sent { from, fallback_for, objects } => (from, fallback_for, objects),
             Writes::Wanted(wanted) => {

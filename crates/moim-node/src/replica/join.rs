@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use moim_core::NodeId;
-use moim_core::object::{Header, JoinResult, Version};
+use moim_core::object::{Header, JoinError, JoinResult, Version};
 
 use super::Replica;
 use super::refusal::Admission;
@@ -27,6 +27,8 @@ impl Replica {
         turn: &mut Turn,
     ) -> (WriteResult, BatchId) {
         turn.clock.observe(incoming.header.written());
+        let filled = held.and_then(|held| turn.store.large.filled(held));
+        let held = filled.as_ref().or(held);
         match Self::admit_incoming(&target, held, &mut incoming, turn) {
             Admission::Join => {}
             Admission::Known => return (WriteResult::Stored, batch),
@@ -36,10 +38,12 @@ impl Replica {
             Ok(JoinResult::Incoming) => (incoming, WriteResult::Stored),
             // A version that merges has removed only some elements of a collection, so the others
             // supersede it.
-            Ok(JoinResult::Merged(both)) => match StoredObject::readable(&both) {
-                Some(both) => (both, self.verdict(held, &incoming.header, turn)),
-                None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
-            },
+            Ok(JoinResult::Merged(both)) => {
+                match turn.store.large.encode_merged(&target.data_key, &both) {
+                    Some(both) => (both, self.verdict(held, &incoming.header, turn)),
+                    None => return (WriteResult::Refused(ReplicaError::TooLarge), NOTHING),
+                }
+            }
             Ok(JoinResult::Unchanged) => {
                 return (self.verdict(held, &incoming.header, turn), batch);
             }
@@ -79,7 +83,10 @@ impl Replica {
         turn: &Turn,
     ) -> Result<JoinResult, ReplicaError> {
         let Some(held) = held else { return Ok(JoinResult::Incoming) };
-        let joined = held.join(incoming).map_err(|_differ| ReplicaError::Namespace)?;
+        let joined = held.join(incoming).map_err(|error| match error {
+            JoinError::KindMismatch => ReplicaError::Namespace,
+            JoinError::NeedsElements => ReplicaError::CatchUp,
+        })?;
         let is_remnant = matches!(held, Header::Collection(held) if held.is_remnant());
         Ok(match joined {
             _ if is_remnant && turn.options.mutation == Some(Mutation::RemnantsPrevail) => {

@@ -13,11 +13,13 @@
 //! | `sibling` | creating a new version of a `siblings` object |
 //! | `recent` | recently accepted versions, and the ones that they replaced |
 //! | `loads` | work that is waiting for a disk read |
+//! | `catch_up` | work that is waiting for the elements of a large collection |
 //! | `listing` | listing keys and counting values |
 //! | `leftovers` | removing the data of partitions that have moved away |
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
 
+mod catch_up;
 mod forget;
 mod group;
 mod handoff;
@@ -42,13 +44,14 @@ pub(crate) use handoff::HintRequest;
 use crate::admitted::OwnWrite;
 use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
-use crate::message::{Message, OpId, ReadPart, ReadResult, WriteBack, WriteResult};
+use crate::message::{Message, OpId, PageRequest, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
 use crate::turn::Turn;
 use crate::turn::{NOTHING, NewSibling, Purpose};
+use catch_up::CatchUps;
 use group::Groups;
 use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
 use leftovers::Leftovers;
@@ -62,6 +65,7 @@ use removal::Removal;
 pub(crate) struct Replica {
     loads: Loads,
     groups: Groups,
+    catch_ups: CatchUps,
     recent: RecentVersions,
     hints: Ledger,
     write_retries: WriteRetries,
@@ -96,6 +100,10 @@ pub(crate) enum Work {
     GroupKey { number: u64, target: Target },
     /// Send the copy, or its digest, to `asker`.
     Read { asker: Asker, target: Target, want: ReadPart, is_use: bool, from_disk: bool },
+    /// Run the work that waits for the elements of a large collection.
+    CatchUp { target: Target },
+    /// Send the first page of the copy, which is a large collection.
+    Supply { asker: Asker, target: Target, request: Box<PageRequest> },
     /// Create a new sibling version.
     MakeSibling(Box<NewSibling>),
     /// Send a hinted object to an owner.
@@ -114,6 +122,8 @@ impl Work {
             | Self::Merge { target, .. }
             | Self::Read { target, .. }
             | Self::GroupKey { target, .. }
+            | Self::Supply { target, .. }
+            | Self::CatchUp { target }
             | Self::Release { target }
             | Self::Forget { target } => &target.data_key,
             Self::MakeSibling(write) => &write.admitted.target.data_key,
@@ -135,6 +145,8 @@ impl Work {
             Self::Join { .. }
                 | Self::Confirm { .. }
                 | Self::GroupKey { .. }
+                | Self::CatchUp { .. }
+                | Self::Supply { .. }
                 | Self::Read { want: ReadPart::Digest, .. }
         )
     }
@@ -145,12 +157,14 @@ impl Work {
             Self::Join { asker, .. }
             | Self::Confirm { asker, .. }
             | Self::Merge { asker, .. }
+            | Self::Supply { asker, .. }
             | Self::Read { asker, .. } => asker.until_mono_ms,
             Self::MakeSibling(write) => write.admitted.deadline_mono_ms,
             // Background work has no deadline, and a group checks its own.
             Self::HandOff(_)
             | Self::Release { .. }
             | Self::Forget { .. }
+            | Self::CatchUp { .. }
             | Self::GroupKey { .. } => u64::MAX,
         }
     }
@@ -162,6 +176,7 @@ impl Replica {
         Self {
             loads: Loads::new(seed),
             groups: Groups::default(),
+            catch_ups: CatchUps::default(),
             recent: RecentVersions::default(),
             hints: Ledger::new(),
             write_retries: WriteRetries::default(),
@@ -175,18 +190,16 @@ impl Replica {
     /// The earliest start time of anything that this replica may still send: write retries, hints,
     /// and incoming objects that are waiting for a disk read.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
-        let sources = [
-            self.write_retries.oldest(),
-            self.hints.oldest(),
-            self.loads.oldest(),
-            self.groups.oldest(),
-        ];
+        let sources = [self.write_retries.oldest(), self.hints.oldest(), self.oldest_load()];
         sources.into_iter().flatten().min()
     }
 
-    /// The start time of the oldest disk read that work is waiting for.
+    /// The start time of the oldest disk read or transfer that work is waiting for.
     pub(crate) fn oldest_load(&self) -> Option<Hlc> {
-        self.loads.oldest().into_iter().chain(self.groups.oldest()).min()
+        [self.loads.oldest(), self.groups.oldest(), self.catch_ups.oldest()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 
@@ -446,6 +459,8 @@ impl Replica {
             Work::Merge { asker, .. } => Self::answer_exchange(asker, Err(why), NOTHING, turn),
             Work::Read { asker, .. } => Self::refuse_read(asker, why, turn),
             Work::GroupKey { number, .. } => self.refuse_group(number, &why, turn),
+            Work::CatchUp { target } => self.refuse_catch_up(&target.data_key, &why, turn),
+            Work::Supply { asker, .. } => Self::send_page(asker, None, NOTHING, turn),
             Work::MakeSibling(write) => Self::not_made(&write, why, turn),
             Work::HandOff(handoff) => self.handoff_failed(&handoff, turn),
             Work::Release { target } => self.release_failed(&target, turn),
@@ -463,6 +478,7 @@ impl Replica {
         turn: &mut Turn,
     ) {
         let held = self.unless_left_over(held, work.data_key(), turn);
+        let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { asker, target, incoming, fallback_for } => {
                 let (result, reveals) =
@@ -489,6 +505,10 @@ impl Replica {
             }
             Work::Confirm { asker, .. } => Self::refuse_write(asker, ReplicaError::DiskFull, turn),
             Work::GroupKey { number, .. } => self.on_group_key(number, turn),
+            Work::CatchUp { target } => self.advance_catch_up(&target.data_key, turn),
+            Work::Supply { asker, target, request } => {
+                self.supply_own((asker, target, request), (held, batch), turn);
+            }
             work => unreachable!("the work needs more than a header: {work:?}"),
         }
     }
@@ -520,10 +540,13 @@ impl Replica {
     fn run(&mut self, work: Work, stored: Option<StoredObject>, batch: BatchId, turn: &mut Turn) {
         let stored = self.unless_left_over(stored, work.data_key(), turn);
         let held = stored.as_ref().map(|stored| &stored.header);
+        let Some(work) = self.unless_lacking(work, held, turn) else { return };
         match work {
             Work::Join { .. }
             | Work::Confirm { .. }
             | Work::GroupKey { .. }
+            | Work::CatchUp { .. }
+            | Work::Supply { .. }
             | Work::Read { want: ReadPart::Digest, .. } => {
                 self.run_on_header(work, held, batch, turn);
             }

@@ -153,6 +153,7 @@ impl Turn {
             peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
             clock_bounds: vec![ClockBound::stored(bound_ms)],
             store: Store::new(boot.seed, &boot.options, stored_batch)
+                .with_origin(own, boot.run, &boot.options)
                 .with_trees(boot.stored_trees.into_trees()),
             gate: Gate::new(speaks_early(&boot.options), stored_batch),
             epochs: Epochs::new(boot.run),

@@ -3,11 +3,12 @@
 
 use moim_core::NodeId;
 use moim_core::clock::{Hlc, VersionVector};
-use moim_core::object::Context;
+use moim_core::object::{Collection, Context};
 
 use crate::admitted::{AdmittedRequest, NewVersion};
-use crate::api::{BatchId, Outcome};
+use crate::api::{BatchId, Outcome, ReplicaError};
 use crate::membership::Record;
+use crate::message::OpId;
 use crate::stored::StoredObject;
 use crate::target::Target;
 
@@ -24,6 +25,10 @@ pub(crate) enum Task {
     /// Asks the replica to retry a write that an owner missed. The time is the start of the
     /// request.
     RetryWrite(NodeId, Box<(Target, StoredObject, Hlc)>),
+    /// Asks the replica for the elements of a stub that a read has got from this holder. The time is the read's deadline.
+    Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
+    /// Gives the coordinator those elements.
+    Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
     /// Asks for a message to be published. A script has published it, and its step is acknowledged.
     Publish(crate::pubsub::Publication),
     /// Tells all parts to adopt a newer cluster record, which is now durable.

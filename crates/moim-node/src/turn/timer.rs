@@ -21,6 +21,8 @@ pub(crate) enum Timer {
     Updates,
     /// Resume the delivery of messages to subscribers, which had used up its turn's budget.
     Channels,
+    /// Continue the transfers of large collections.
+    CatchUp,
     /// Ping quiet peers and update their states.
     PeerTick,
     /// Increment the heartbeat and gossip it.

@@ -294,6 +294,7 @@ pub(super) fn put_why(out: &mut Vec<u8>, why: &ReplicaError) {
         ReplicaError::DiskFull => (8, 0),
         ReplicaError::HintsFull(limit_bytes) => (9, *limit_bytes),
         ReplicaError::TooLarge => (10, 0),
+        ReplicaError::CatchUp => (11, 0),
         ReplicaError::Forgotten => (16, 0),
     };
     out.put_u8(code);
@@ -314,6 +315,7 @@ pub(super) fn why(reader: &mut Reader) -> Result<ReplicaError, DecodeError> {
         8 => ReplicaError::DiskFull,
         9 => ReplicaError::HintsFull(detail),
         10 => ReplicaError::TooLarge,
+        11 => ReplicaError::CatchUp,
         16 => ReplicaError::Forgotten,
         // Code 7, and reasons from newer versions.
         _ => ReplicaError::Unsupported,

@@ -52,6 +52,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         }
         Action::Get
         | Action::Peek
+        | Action::Fetch
         | Action::Idle
         | Action::Inspect
         | Action::Keys { .. }

@@ -20,7 +20,10 @@ use crate::exchange::{
 use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
-use crate::message::{GroupedWrite, KeyEntries, ReadPart, RelayedWrite, ValueSums, WriteGroup};
+use crate::message::{
+    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, PageRequest, ReadPart, RelayedWrite,
+    ValueSums, WriteGroup,
+};
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
 use crate::recovery::{RecoveryMessage, Standing};
@@ -71,6 +74,7 @@ fn failures() -> Vec<Failure> {
         ReplicaError::DiskFull,
         ReplicaError::Forgotten,
         ReplicaError::TooLarge,
+        ReplicaError::CatchUp,
     ];
     let missing = whys.into_iter().map(|why| (NodeId(7), why)).collect();
     vec![
@@ -274,6 +278,13 @@ pub(super) fn messages() -> Vec<Message> {
         hint(op),
         write_back(op),
         Message::DiskFull(true),
+        catch_up(CatchUpMessage::Page(OpId(1), None)),
+        catch_up(CatchUpMessage::Page(
+            OpId(2),
+            Some(ElementPage { stub: "s".into(), elements: "e".into() }),
+        )),
+        catch_up(CatchUpMessage::Request(OpId(3), page_request(None))),
+        catch_up(CatchUpMessage::Request(OpId(4), page_request(Some("known".into())))),
         Message::DiskFull(false),
         relay(op),
         write_group(op, None),
@@ -741,4 +752,18 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
         frame.split_off(FRAME_FRONT_BYTES)
     });
     assert_eq!(frames[1], [&frames[0][..], &[1]].concat());
+}
+
+fn catch_up(message: CatchUpMessage) -> Message {
+    Message::CatchUp(Box::new(message))
+}
+
+fn page_request(known: Option<Bytes>) -> PageRequest {
+    PageRequest {
+        namespace: NamespaceId(3),
+        key: "k".into(),
+        wanted: "wanted".into(),
+        known,
+        from: 300,
+    }
 }

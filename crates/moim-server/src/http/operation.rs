@@ -9,6 +9,7 @@ use moim_core::clock::Hlc;
 use moim_core::object::{Collection, Context, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Intent};
+use moim_node::program::COPIED_BYTES_MAX;
 use moim_node::{Outcome, Request};
 
 use super::document::Sibling;
@@ -101,7 +102,14 @@ pub(super) async fn read(
     place: &NamespacedKey,
     wanted: Wanted,
 ) -> Result<Found, Refusal> {
-    match site.context.handle.request(place.request(Action::Get, wanted)).await {
+    let mut outcome = site.context.handle.request(place.request(Action::Get, wanted)).await;
+    if matches!(&outcome, Outcome::Found(found) if found.lacks_elements()) {
+        outcome = site.context.handle.request(place.request(Action::Fetch, wanted)).await;
+    }
+    match outcome {
+        Outcome::Found(found) if found.is_too_large_to_copy() => Err(Kind::TooLarge.because(format!(
+            "the key holds a collection of more than {COPIED_BYTES_MAX} bytes; read it in parts over the Redis protocol"
+        ))),
         Outcome::Found(found) => Ok(found),
         Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
         _ => Err(unexpected()),

@@ -56,6 +56,8 @@ node_metrics! {
     // Cache and disk.
     cache_hits => counter("moim_cache_hits_total", "Lookups that found the object in the cache.");
     cache_misses => counter("moim_cache_misses_total", "Lookups that had to read the object from disk.");
+    collections_loaded => counter("moim_collections_loaded_total", "Large collections that were read from disk into memory.");
+    collections_fetched => counter("moim_collections_fetched_total", "Large collections that were fetched from other nodes.");
     cache_bytes => gauge("moim_cache_bytes", "Bytes in the object cache.");
     cache_objects => gauge("moim_cache_objects", "Objects in the object cache.");
     commits => counter("moim_commits_total", "Batches submitted to the disk.");

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Unfinished, is_cross_slot, reply_too_large};
-use moim_commands::{Keys, OwnedArguments, wrong_type};
+use moim_commands::{Keys, OwnedArguments, Refusal, wrong_type};
 use moim_core::object::Version;
 use moim_core::{NamespaceId, clock::Hlc};
 use moim_node::Outcome;
@@ -85,26 +85,28 @@ impl Shape {
     }
 }
 
-/// Runs a command that reads one key on what a quorum read has found.
+/// Runs a command that reads one key on what a quorum read has found. Returns `None` if it needs the elements of a large
+/// collection, so that the slot's owner must run it.
 pub(crate) fn read(
     command: &OwnedArguments,
     found: &Found,
     server: &RedisServer,
-) -> Result<Reply, Outcome> {
+) -> Option<Result<Reply, Outcome>> {
     let arguments = command.borrow();
-    let Some(row) = moim_commands::table::find(arguments) else { return Ok(mismatch()) };
+    let Some(row) = moim_commands::table::find(arguments) else { return Some(Ok(mismatch())) };
     let mut keys = Keys::default();
-    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held()));
+    row.key_places(arguments).for_each(|at| keys.load(arguments.bytes(at), found.held_if_cheap()));
     keys.begin(server.store.now().wall_ms);
     keys.seed(server.draw());
     let bytes_max = server.settings.output_bytes_max;
     let reply = row.call(&mut keys, arguments);
-    match keys.end() {
+    Some(match keys.end() {
+        Err(Unfinished::Refused(Refusal::Omitted)) => return None,
         Ok(()) if reply.weight() > bytes_max => Ok(reply_too_large(bytes_max)),
         Ok(()) => Ok(reply),
         Err(Unfinished::Refused(refusal)) => Err(outcome_of(refusal)),
         Err(Unfinished::Unread(_)) => Ok(mismatch()),
-    }
+    })
 }
 
 /// The reply to an outcome that no request of this kind has.

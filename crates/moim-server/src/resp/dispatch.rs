@@ -45,6 +45,14 @@ impl Job {
     /// Runs the job outside the lanes, for a command that has the connection to itself.
     pub(crate) async fn run(self, connection: &Rc<Connection>) -> Reply {
         let namespace = self.request.namespace;
+        if let Shape::Read(command) = &self.shape {
+            let outcome = connection.server.store.request(self.request.clone()).await;
+            let outcome = match connection.read(command, self.request, outcome) {
+                Ok(reply) => return reply,
+                Err(program) => connection.server.store.request(*program).await,
+            };
+            return connection.answer(&self.shape, outcome, namespace);
+        }
         let outcome = connection.server.store.request(self.request).await;
         match self.shape {
             Shape::Script(plan) => plan.resume(connection, outcome).await,
@@ -143,8 +151,50 @@ impl Connection {
 
     fn send(self: &Rc<Self>, lane: LaneId, Queued { job, to }: Queued) {
         let (connection, Job { request, shape, role }) = (Rc::clone(self), job);
+        if let Shape::Read(command) = shape {
+            return self.send_read(lane, (request, command), (role, to));
+        }
         let reply = move |outcome| connection.conclude(lane, (shape, role, to), outcome);
         self.server.store.submit(request, Box::new(reply));
+    }
+
+    /// Starts a command that reads one key. It keeps its lane if the slot's owner has to run it.
+    fn send_read(
+        self: &Rc<Self>,
+        lane: LaneId,
+        (request, command): (Request, OwnedArguments),
+        (role, to): (Role, Destination),
+    ) {
+        let (connection, read) = (Rc::clone(self), request.clone());
+        let reply = move |outcome| match connection.read(&command, read, outcome) {
+            Ok(reply) => {
+                connection.deliver(role, to, reply);
+                connection.advance_lane(lane);
+            }
+            Err(program) => {
+                let job = Job { request: *program, shape: Shape::Program, role };
+                connection.send(lane, Queued { job, to });
+            }
+        };
+        self.server.store.submit(request, Box::new(reply));
+    }
+
+    /// Runs a command on the outcome of its `read`. If it needs the elements of a large collection, returns the request
+    /// that runs it on the slot's owner instead.
+    fn read(
+        &self,
+        command: &OwnedArguments,
+        read: Request,
+        outcome: Outcome,
+    ) -> Result<Reply, Box<Request>> {
+        let reply_to = |outcome| Shape::Program.reply(outcome, read.namespace, &self.server.store);
+        let Outcome::Found(found) = &outcome else { return Ok(reply_to(outcome)) };
+        if let Some(result) = answer::read(command, found, &self.server) {
+            return Ok(result.unwrap_or_else(reply_to));
+        }
+        let code = code_of(self, read.namespace, vec![command.clone()], false);
+        let program = Program::new(vec![read.key.clone()], code, Vec::new());
+        Err(Box::new(Request { action: Action::Run(Box::new(program)), ..read }))
     }
 
     /// Answers the last job that ran in a lane, and starts the next ones.
@@ -181,13 +231,7 @@ impl Connection {
         if matches!(shape, Shape::Script(_)) {
             self.take_script_denial(&mut outcome);
         }
-        let reply_to = |outcome| shape.reply(outcome, namespace, &self.server.store);
-        let reply = match (shape, outcome) {
-            (Shape::Read(command), Outcome::Found(found)) => {
-                answer::read(command, &found, &self.server).unwrap_or_else(reply_to)
-            }
-            (_, outcome) => reply_to(outcome),
-        };
+        let reply = shape.reply(outcome, namespace, &self.server.store);
         match (shape, &reply) {
             (Shape::Value | Shape::StringOrNull, Reply::Null | Reply::Bulk(_)) => {
                 self.count_read(reply != Reply::Null);

@@ -201,6 +201,8 @@ fn options(config: &Config) -> Options {
         ping_interval_ms: node.ping_interval_ms,
         silence_ms: node.silence_ms,
         cache_bytes: memory.objects_bytes,
+        collection_bytes_max: Options::large_cache_bytes(memory.objects_bytes),
+        catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,
         disk_used_percent_max: node.disk_used_percent_max,
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
         unsynced_bytes_max: memory.unsynced_bytes,

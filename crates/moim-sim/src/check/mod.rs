@@ -91,6 +91,8 @@ pub enum Property {
     DeletionsLeaveNoFragment,
     /// An item comes after the items that were in the list when it was pushed.
     PushesKeepOrder,
+    /// The bytes that a write of a large collection stores do not grow with the collection.
+    WritesStaySmall,
     /// A collection keeps all its elements until its latest deadline.
     RefreshedKeysStayWhole,
     /// A consumer group of a stream gets every acknowledged entry at least once.
@@ -159,6 +161,7 @@ impl Property {
             Self::RemovedStaysAway => "removed elements stay away",
             Self::DeletionsLeaveNoFragment => "deletions leave no fragment",
             Self::PushesKeepOrder => "pushes keep their order",
+            Self::WritesStaySmall => "writes of large collections stay small",
             Self::RefreshedKeysStayWhole => "refreshed keys stay whole",
             Self::GroupsGetEveryEntry => "groups get every entry",
             Self::IdsAreUnique => "generated ids are unique",

@@ -79,10 +79,7 @@ impl World {
         let copies = &policy.expect("these workloads delete no namespace").n;
         let partition = record.partition_of(namespace, key);
         let data_key = keyspace::data_key(partition, namespace, key);
-        let copy = |node: usize| {
-            let held = self.servers[node].disk.get(Family::Data, &data_key);
-            (node, held.and_then(|held| Object::decode(held).ok()))
-        };
+        let copy = |node: usize| (node, self.servers[node].disk.object(&data_key));
         let owners = record.ring.holders_of(partition, copies);
         owners.filter_map(|owner| self.index_of(owner)).map(copy).collect()
     }

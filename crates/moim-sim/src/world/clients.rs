@@ -110,7 +110,12 @@ impl World {
             Some(Context::Lww(version)) => version,
             Some(Context::Siblings(_)) | None => Hlc::ZERO,
         };
-        let action = self.sendable(action(&call, context, &key, id), coordinator);
+        let action = match call {
+            Call::Change(collection::Change::Get) if self.plan.large_collection_bytes.is_some() => {
+                Action::Fetch
+            }
+            _ => self.sendable(action(&call, context, &key, id), coordinator),
+        };
         let first = match &action {
             Action::Run(program) => program.keys[0].clone(),
             Action::Pipeline(programs) => programs[0].keys[0].clone(),

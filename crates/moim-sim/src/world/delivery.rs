@@ -96,6 +96,7 @@ impl World {
         match effect {
             Effect::Commit(id, batch) => {
                 self.note_dropped_keys(node, &batch);
+                self.check_written_bytes(node, &batch);
                 self.servers[node].disk.commit(id, batch);
             }
             Effect::Load(id, family, key) => self.load(node, id, (family, key)),
@@ -212,6 +213,9 @@ impl World {
         if let Message::WriteGroup(group) = &message {
             let is_hint = group.fallback_for.is_some();
             self.count(if is_hint { "groups sent to fallbacks" } else { "groups sent to owners" });
+        }
+        if let Message::CatchUp(_) = &message {
+            self.count("messages for catching up");
         }
         let link = (node, peer);
         for delivery in self.network.send(self.now_us, link, connection, message) {

@@ -21,6 +21,7 @@
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
+//! | `rows` | checking how large collections are stored |
 //! | `fallbacks` | finding the requests that fallbacks took part in |
 //! | `old_disks` | tracking nodes that serve from an outdated disk |
 //! | `clocks` | checking that version vectors are pruned |
@@ -45,6 +46,7 @@ mod old_disks;
 mod pubsub;
 mod queue;
 mod queues;
+mod rows;
 #[cfg(test)]
 mod scenarios;
 mod server;
@@ -180,6 +182,8 @@ pub(crate) struct World {
     disk_lost_us: Option<u64>,
     /// What broke the world itself: a node that does not boot.
     pub(crate) broken: Option<String>,
+    /// The first write whose size depended on the size of a large collection.
+    pub(crate) oversized: Option<String>,
     chance: Chance,
     /// How often each kind of fault struck.
     pub(crate) faults: std::collections::BTreeMap<&'static str, u64>,
@@ -256,6 +260,7 @@ impl World {
             hour_off: None,
             disk_lost_us: None,
             broken: None,
+            oversized: None,
             chance: Chance {
                 turns: random.fork("turns"),
                 disks: random.fork("disks"),

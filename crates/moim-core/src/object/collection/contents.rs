@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
 use super::place::Place;
 use super::sum::{Amount, Sum};
@@ -30,6 +31,14 @@ pub struct Contents {
     /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
     pub(super) delta: Option<Delta>,
     changes: u64,
+    written: Written,
+}
+
+/// The elements that were put since the contents were read or created, including those that were replaced again.
+#[derive(Clone, Copy, Debug, Default)]
+struct Written {
+    size: Size,
+    largest_bytes: u64,
 }
 
 /// The difference between contents and the stored collection that they were read from.
@@ -67,6 +76,7 @@ impl Contents {
             expires_ms,
             delta: None,
             changes: 0,
+            written: Written::default(),
         }
     }
 
@@ -81,25 +91,23 @@ impl Contents {
     }
 
     /// Returns the contents as they are read after they were written, and have resulted in the elements `stored`.
-    /// Returns `None` if the contents are new, or if some of those elements are hidden. It also does so for a stream,
-    /// because reading a stream applies merge rules to all its records.
+    /// Returns `None` if the contents are new.
     pub(super) fn once_stored(mut self, stored: Elements) -> Option<Self> {
-        let touched = self.delta.take()?.touched;
-        let stored_len = stored.partition_point(|element| element.kind().is_some());
-        if self.kind == Kind::Stream || stored_len != self.len() {
-            return None;
-        }
+        let delta = self.delta.take()?;
         // A written item has a final place, so all ranks are looked up before any item is replaced.
         let rank_of = |element: &Arc<Element>| {
             let (rank, found) = find(&self.elements, element.key());
             found.map(|_| rank)
         };
-        for rank in touched.iter().filter_map(rank_of).collect::<Vec<_>>() {
-            let written = stored.get(rank)?;
+        let ranks: Vec<usize> = delta.touched.iter().filter_map(rank_of).collect();
+        // The write has added one element for each of these ranks, and perhaps a deadline after them.
+        let added = delta.stored.changes_to(&stored, Element::storage_order).added;
+        for (rank, written) in ranks.into_iter().zip(added) {
             let pending = self.elements.replace(rank, Arc::clone(written));
             self.record(Some(&pending), Some(written));
         }
-        Some(Self { delta: Some(Delta::of(stored)), changes: 0, ..self })
+        let (delta, written) = (Some(Delta::of(stored)), Written::default());
+        Some(Self { delta, changes: 0, written, ..self })
     }
 
     /// Returns the same values as new contents, for another key. This takes O(n), unless the contents are new already.
@@ -110,7 +118,7 @@ impl Contents {
         }
         let copy = |element: &Element| Arc::new(Element::pending(element.body.clone()));
         let elements: Vec<_> = self.range(0..self.len()).map(copy).collect();
-        Self::of(self.kind, elements.into(), self.expires_ms)
+        Self { written: self.written, ..Self::of(self.kind, elements.into(), self.expires_ms) }
     }
 
     /// Returns the type.
@@ -138,9 +146,28 @@ impl Contents {
         self.delta.as_ref().map_or(!self.is_empty(), |delta| delta.adds_elements)
     }
 
-    /// Returns the bytes that the elements count against the pair limit.
+    /// Returns the bytes of the elements (see [`Size::bytes`]).
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the size of the elements.
+    pub fn size(&self) -> Size {
+        Size { elements: self.len() as u64, bytes: self.bytes }
+    }
+
+    /// Returns an upper bound on the size of the elements that writing the contents adds.
+    pub fn written(&self) -> Size {
+        let (all, put) = (self.size(), self.written.size);
+        if self.is_new() {
+            return all;
+        }
+        Size { elements: put.elements.min(all.elements), bytes: put.bytes.min(all.bytes) }
+    }
+
+    /// Returns the bytes of the largest element that was put since the contents were read or created.
+    pub fn largest_written_bytes(&self) -> u64 {
+        self.written.largest_bytes
     }
 
     /// Returns a number that grows with every change.
@@ -297,6 +324,12 @@ impl Contents {
         let bytes = |element: Option<&Arc<Element>>| element.map_or(0, |element| element.bytes());
         self.bytes = self.bytes + bytes(new) - bytes(old);
         self.changes += 1;
+        self.written.size.elements += u64::from(new.is_some());
+        self.written.size.bytes += bytes(new);
+        // An element that does not grow may have been accepted under a higher limit.
+        if bytes(new) > bytes(old) {
+            self.written.largest_bytes = self.written.largest_bytes.max(bytes(new));
+        }
         if let (Some(delta), Some(element)) = (&mut self.delta, old.or(new)) {
             delta.adds_elements |= new.is_some();
             if let (rank, None) = find(&delta.touched, element.key()) {

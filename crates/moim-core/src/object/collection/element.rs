@@ -10,7 +10,7 @@ use super::sum::Sum;
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::Stamp;
 
-/// The bytes that an element counts against the pair limit, in addition to its name and value.
+/// The bytes that an element counts, in addition to its name and value.
 const OVERHEAD_BYTES: u64 = 12;
 
 /// The type of a collection.
@@ -216,7 +216,7 @@ impl Element {
         by_score.then_with(|| self.name().cmp(other.name()))
     }
 
-    /// Returns the bytes that the element counts against the pair limit. This is close to its encoded size.
+    /// Returns the bytes that the element counts against limits. This is close to its encoded size.
     pub(super) fn bytes(&self) -> u64 {
         let extra = match &self.body {
             Body::Scored { .. } => 8,

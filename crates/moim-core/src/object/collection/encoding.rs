@@ -20,7 +20,9 @@ use crate::object::encoding::{FORMAT, actor, put_actor, put_stamp, read_stamp};
 pub(in crate::object) const KIND_COLLECTION: u8 = 18;
 /// A collection without elements. It has a kind of its own, so that the sweep for tombstones finds it without decoding.
 const KIND_EMPTIED: u8 = 19;
-pub(in crate::object) const KIND_REMNANT: u8 = 20;
+const KIND_REMNANT: u8 = 20;
+/// The stub of a large collection.
+pub(in crate::object) const KIND_LARGE: u8 = 21;
 
 /// The low five bits of an element's tag are its type. The other types and the two highest bits are not assigned yet.
 const TAG_FIELD: u8 = 1;
@@ -41,6 +43,7 @@ pub(super) fn digest(head: &Head) -> u128 {
 impl Collection {
     fn object_kind(&self) -> u8 {
         match self.kind() {
+            Some(_) if self.is_large() => KIND_LARGE,
             Some(_) => KIND_COLLECTION,
             None if self.is_remnant() => KIND_REMNANT,
             None => KIND_EMPTIED,
@@ -49,7 +52,8 @@ impl Collection {
 
     pub(in crate::object) fn encode(&self) -> Bytes {
         let head = &self.0.head;
-        let mut bytes = vec![FORMAT, self.object_kind()];
+        let mut bytes = Vec::with_capacity(256);
+        bytes.put_slice(&[FORMAT, self.object_kind()]);
         bytes.put_u64(self.expires_ms());
         bytes.put_u64(self.written().as_u64());
         match &self.0.storage {
@@ -60,6 +64,10 @@ impl Collection {
             Storage::Encoded(elements) => {
                 put_head(&mut bytes, head);
                 bytes.put_slice(elements);
+            }
+            Storage::Large(large) => {
+                put_head(&mut bytes, head);
+                self.put_stub(&mut bytes, large);
             }
             Storage::Remnant => {
                 put_rank(&mut bytes, head.mark);
@@ -86,6 +94,9 @@ impl Collection {
             let digest = reader.u128("remnant digest")?;
             reader.finish()?;
             Self::remnant_of(mark, rank, digest, expires_ms)
+        } else if kind == KIND_LARGE {
+            let head = head(&mut reader)?;
+            Self::decode_stub(reader, head, expires_ms)?
         } else {
             let mut head = head(&mut reader)?;
             let elements = reader.rest();
@@ -195,7 +206,7 @@ fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     Ok(head)
 }
 
-fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
+pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
     let tag = match element.body {
         Body::Field { .. } => TAG_FIELD,
         Body::Member { .. } => TAG_MEMBER,
@@ -242,7 +253,7 @@ fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
 }
 
 /// Returns the position of the element's writer, and the element.
-fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Element), DecodeError> {
+pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Element), DecodeError> {
     let tag = reader.u8("element tag")?;
     let at = reader.count("element writer", head.writers.len() - 1)?;
     let writer = &head.writers[at];

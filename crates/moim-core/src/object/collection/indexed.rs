@@ -13,13 +13,21 @@ impl Collection {
     }
 
     /// Like [`Self::indexed`], for a collection that [`Self::revise`] has made from `written`. This takes O(log n) for
-    /// each changed element, unless it is a stream or concurrent writes have left hidden elements.
+    /// each changed element.
     #[must_use]
     pub fn indexed_after(&self, written: Contents) -> Self {
         written.once_stored(self.elements()).map_or_else(|| self.indexed(), |it| self.keeping(it))
     }
 
+    /// Whether it keeps its contents.
+    pub fn is_indexed(&self) -> bool {
+        self.has_elements() && matches!(self.whole().0.storage, Storage::Indexed(_))
+    }
+
     fn keeping(&self, contents: Contents) -> Self {
+        if let Some(large) = self.large() {
+            return self.with_whole(large, self.whole().keeping(contents));
+        }
         if self.kind().is_none() {
             return self.clone();
         }

@@ -6,50 +6,53 @@ use std::sync::Arc;
 use super::contents::Elements;
 use super::head::{Head, Rank};
 use super::{Collection, Element, Outline, Storage};
-use crate::object::{JoinResult, Object, Version};
+use crate::object::{JoinError, JoinResult, Object, Version};
 
 impl Collection {
     /// Joins `incoming` into `self`.
-    pub(in crate::object) fn join(&self, incoming: &Self) -> JoinResult {
+    pub(in crate::object) fn join(&self, incoming: &Self) -> Result<JoinResult, JoinError> {
         if self.is_remnant() || incoming.is_remnant() {
-            return if self.prevails_over(incoming) {
-                JoinResult::Unchanged
-            } else {
-                JoinResult::Incoming
-            };
+            let prevails = self.prevails_over(incoming);
+            return Ok(if prevails { JoinResult::Unchanged } else { JoinResult::Incoming });
         }
         if self.digest() == incoming.digest() {
-            return JoinResult::Unchanged;
+            return Ok(JoinResult::Unchanged);
         }
         let (ours, theirs) = (&self.0.head, &incoming.0.head);
         match (ours.covers(theirs), theirs.covers(ours)) {
-            (true, false) => return JoinResult::Unchanged,
-            (false, true) => return JoinResult::Incoming,
-            _ => {}
+            (true, false) => return Ok(JoinResult::Unchanged),
+            (false, true) => return Ok(JoinResult::Incoming),
+            _ if self.has_elements() && incoming.has_elements() => {}
+            _ => return Err(JoinError::NeedsElements),
         }
         let merged = self.merge(incoming);
-        match merged.digest() {
+        Ok(match merged.digest() {
             digest if digest == self.digest() => JoinResult::Unchanged,
             digest if digest == incoming.digest() => JoinResult::Incoming,
             _ => JoinResult::Merged(Object::Collection(merged)),
-        }
+        })
     }
 
     /// Joins a version into `self`. The version removes the writes that it outranks, and becomes the mark.
-    pub(in crate::object) fn join_version<V>(&self, version: &Version<V>) -> JoinResult {
+    pub(in crate::object) fn join_version<V>(
+        &self,
+        version: &Version<V>,
+    ) -> Result<JoinResult, JoinError> {
         let mark = Rank::of(version);
         let writers = &self.0.head.writers;
-        if self.is_remnant() {
+        Ok(if self.is_remnant() {
             if self.0.rank <= mark { JoinResult::Incoming } else { JoinResult::Unchanged }
         } else if Some(mark) <= self.0.head.mark {
             JoinResult::Unchanged
         } else if writers.iter().all(|writer| writer.rank() <= mark) {
             JoinResult::Incoming
+        } else if !self.has_elements() {
+            return Err(JoinError::NeedsElements);
         } else {
             let head = Head { mark: Some(mark), writers: writers.clone() };
             let marked = Self::normalized(head, self.elements().iter().cloned().collect());
             JoinResult::Merged(Object::Collection(marked))
-        }
+        })
     }
 
     /// Decides between two states of which at least one is a remnant. A remnant does not know which elements it had, so

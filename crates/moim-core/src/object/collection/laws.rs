@@ -7,7 +7,7 @@ use super::testing::{Cluster, Write, join};
 use crate::object::{Object, expiry_of, hlc_of};
 
 #[derive(Clone, Debug)]
-enum Event {
+pub(super) enum Event {
     Write(usize, Write),
     Send(usize, usize),
     Restart(usize),
@@ -16,7 +16,7 @@ enum Event {
     Wait(u64),
 }
 
-fn any_write() -> impl Strategy<Value = Write> {
+pub(super) fn any_write() -> impl Strategy<Value = Write> {
     let name = || prop::sample::select(&["a", "b", "c"][..]);
     prop_oneof![
         1 => Just(Write::Set),
@@ -36,7 +36,7 @@ fn any_write() -> impl Strategy<Value = Write> {
     ]
 }
 
-fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Value = Vec<Event>> {
+pub(super) fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Value = Vec<Event>> {
     let event = prop_oneof![
         12 => (0_usize..3, write).prop_map(|(at, write)| Event::Write(at, write)),
         6 => (0_usize..3, 0_usize..3).prop_map(|(from, to)| Event::Send(from, to)),
@@ -49,7 +49,7 @@ fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Value = Vec<Eve
 }
 
 /// Plays a history. Returns the cluster, and every state that a replica has had.
-fn play(events: &[Event]) -> (Cluster, Vec<Object>) {
+pub(super) fn play(events: &[Event]) -> (Cluster, Vec<Object>) {
     let (mut cluster, mut states) = (Cluster::new(), Vec::new());
     for event in events {
         match *event {

@@ -24,6 +24,7 @@
 //! | `stream` | the records of a stream, and their merge rules |
 //! | `revise` | turning changed contents into the next collection |
 //! | `encoding` | the binary format |
+//! | `large` | storing and sending the elements apart from the head |
 
 mod contents;
 mod counter;
@@ -32,6 +33,7 @@ mod encoding;
 mod head;
 mod indexed;
 mod join;
+mod large;
 mod place;
 mod revise;
 pub mod stream;
@@ -48,7 +50,8 @@ mod tests;
 pub use contents::Contents;
 pub use counter::Increments;
 pub use element::{Element, Kind};
-pub(super) use encoding::{KIND_COLLECTION, KIND_REMNANT};
+pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
+pub use large::{Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection};
 pub use revise::Author;
 pub use sum::Amount;
 
@@ -86,6 +89,8 @@ enum Storage {
     Encoded(Bytes),
     /// The same, within the contents that commands read.
     Indexed(Box<Contents>),
+    /// The elements are stored and sent apart from the head.
+    Large(Box<large::Large>),
     /// The elements were reclaimed.
     Remnant,
 }
@@ -198,9 +203,9 @@ impl Collection {
     }
 
     /// Returns the elements that readers see, even if they have expired. This takes O(n), unless the collection is
-    /// [indexed](Self::indexed).
+    /// [indexed](Self::indexed). The collection must [have its elements](Self::has_elements).
     pub fn contents(&self) -> Contents {
-        if let Storage::Indexed(contents) = &self.0.storage {
+        if let Storage::Indexed(contents) = &self.whole().0.storage {
             return Contents::clone(contents);
         }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
@@ -224,6 +229,7 @@ impl Collection {
             Storage::Decoded(elements) => elements.clone(),
             Storage::Encoded(bytes) => encoding::decode_elements(&self.0.head, bytes.clone()),
             Storage::Indexed(contents) => contents.stored(),
+            Storage::Large(_) => self.whole().elements(),
             Storage::Remnant => Elements::default(),
         }
     }
@@ -232,7 +238,8 @@ impl Collection {
 impl PartialEq for Collection {
     fn eq(&self, other: &Self) -> bool {
         let identity = |it: &Self| (it.digest(), it.is_remnant(), it.expires_ms());
-        identity(self) == identity(other) && self.elements() == other.elements()
+        let have_elements = self.has_elements() && other.has_elements();
+        identity(self) == identity(other) && (!have_elements || self.elements() == other.elements())
     }
 }
 

@@ -4,6 +4,7 @@
 //! collection costs the same at any size. The tree does not compare items: callers keep them sorted, and search with
 //! [`Tree::partition_point`].
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -187,6 +188,84 @@ impl<T: Clone> Tree<T> {
             (Node::Leaf(items), Node::Leaf(more)) => items.extend(more),
             (Node::Branch(children), Node::Branch(more)) => children.extend(more),
             _ => unreachable!("all leaves are at the same depth"),
+        }
+    }
+}
+
+/// The items in which two sorted trees differ, in order.
+pub(super) struct Changes<'tree, T> {
+    /// The items that only the old tree has, with their ranks in it.
+    pub(super) removed: Vec<(usize, &'tree T)>,
+    pub(super) added: Vec<&'tree T>,
+}
+
+/// A position in a tree. The items come first, then the subtrees from the last list to the first.
+struct Cursor<'tree, T> {
+    items: &'tree [T],
+    subtrees: Vec<&'tree [Tree<T>]>,
+    rank: usize,
+}
+
+impl<'tree, T> Cursor<'tree, T> {
+    fn new(tree: &'tree Tree<T>) -> Self {
+        Self { items: &[], subtrees: vec![std::slice::from_ref(tree)], rank: 0 }
+    }
+
+    /// Returns the subtree that starts at this position.
+    fn subtree(&self) -> Option<&'tree Tree<T>> {
+        self.subtrees.last().filter(|_| self.items.is_empty())?.first()
+    }
+
+    fn take_subtree(&mut self) -> &'tree Tree<T> {
+        let siblings = self.subtrees.pop().and_then(<[_]>::split_first);
+        let (first, rest) = siblings.expect("a subtree starts here");
+        self.subtrees.extend(Some(rest).filter(|rest| !rest.is_empty()));
+        first
+    }
+
+    fn descend(&mut self) {
+        match &*self.take_subtree().node {
+            Node::Leaf(items) => self.items = items,
+            Node::Branch(children) => self.subtrees.push(children),
+        }
+    }
+
+    fn take_item(&mut self) -> (usize, &'tree T) {
+        self.rank += 1;
+        (self.rank - 1, self.items.split_off_first().expect("an item is here"))
+    }
+}
+
+impl<T> Tree<Arc<T>> {
+    /// Compares this tree with `new`. Both must be sorted by `order`. Nodes that they share are skipped.
+    pub(super) fn changes_to<'tree>(
+        &'tree self,
+        new: &'tree Self,
+        order: impl Fn(&T, &T) -> Ordering,
+    ) -> Changes<'tree, Arc<T>> {
+        let (mut old, mut new) = (Cursor::new(self), Cursor::new(new));
+        let mut changes = Changes { removed: Vec::new(), added: Vec::new() };
+        loop {
+            match (old.subtree(), new.subtree()) {
+                (Some(a), Some(b)) if Arc::ptr_eq(&a.node, &b.node) => {
+                    old.rank += old.take_subtree().len;
+                    new.take_subtree();
+                }
+                (Some(a), Some(b)) if a.len < b.len => new.descend(),
+                (Some(_), _) => old.descend(),
+                (None, Some(_)) => new.descend(),
+                (None, None) => match (old.items.first(), new.items.first()) {
+                    (None, None) => return changes,
+                    (Some(a), Some(b)) if Arc::ptr_eq(a, b) || order(a, b).is_eq() => {
+                        old.take_item();
+                        new.take_item();
+                    }
+                    (Some(a), b) if b.is_none_or(|b| order(a, b).is_lt()) => {
+                        changes.removed.push(old.take_item());
+                    }
+                    _ => changes.added.push(new.take_item().1),
+                },
+            }
         }
     }
 }

@@ -43,6 +43,14 @@ pub(super) fn revised(
     if turn.options.mutation == Some(Mutation::OwnCopyAssumed) {
         turn.epochs.confirm((key, node), &collection);
     }
+    if collection.can_be_large() && turn.store.large.is_large(contents.bytes(), held) {
+        let before = held.and_then(Header::large).filter(|_| !contents.is_new());
+        return turn.store.large.encode_write(
+            key,
+            &collection.indexed_after(contents.clone()),
+            before,
+        );
+    }
     if let Some(Header::Collection(read)) = held {
         turn.store.indexed.note_write(read, &collection, contents.clone());
     }

@@ -149,7 +149,7 @@ impl Coordinator {
             && turn.feature_level() >= FeatureLevel::STEPS
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
-        // A collection is stored whole, so even a write that removes elements needs room.
+        // Even a write that only removes elements of a collection needs room.
         let frees_room = turn.is_any_full() && only_shrinks_collections(&edits);
         step.awaited = edits.len();
         let is_alone = edits.len() == 1;

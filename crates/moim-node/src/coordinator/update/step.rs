@@ -191,6 +191,7 @@ impl Step {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
+        let rules = Rules { collection_bytes_max: turn.options.collection_bytes_max, ..rules };
         let id_lane = if turn.placement.is_first_of(admitted.target.partition)
             || turn.options.mutation == Some(Mutation::IdsShareLane)
         {
@@ -301,8 +302,13 @@ impl Step {
         self.awaited -= 1;
     }
 
-    fn load(&mut self, at: usize, stored: Option<StoredObject>, turn: &mut Turn) {
+    fn load(&mut self, at: usize, mut stored: Option<StoredObject>, turn: &mut Turn) {
         let part = &mut self.parts[at];
+        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored
+            && it.is_large()
+        {
+            *it = turn.store.large.indexed(&part.target.data_key, it);
+        }
         let key = part.target.shared_key();
         let found = turn.store.found(stored.as_ref(), turn.now.wall_ms);
         let held = found.held_within(&mut self.kept_bytes);

@@ -9,6 +9,7 @@ use moim_storage::{Family, Write};
 use super::Delivery;
 use crate::api::{BatchId, ReplicaError};
 use crate::message::{Message, WriteResult};
+use crate::namespace::PAIR_BYTES_MAX;
 use crate::options::Mutation;
 use crate::rate_limiter::{Grant, Reason};
 use crate::replica::{Replica, Work};
@@ -52,7 +53,9 @@ impl Replica {
                 return;
             };
             let Some(target) = turn.placement.target_of(&next.key) else { return };
-            let granted = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Hint, next.bytes);
+            // A large collection may be offered several times, while its owner fetches it only once.
+            let bytes = next.bytes.min(PAIR_BYTES_MAX);
+            let granted = turn.rate_limiter.grant(turn.now.mono_ms, Reason::Hint, bytes);
             if let Grant::Wait(wait_ms) = granted {
                 return self.hand_off_later(owner, wait_ms, turn);
             }

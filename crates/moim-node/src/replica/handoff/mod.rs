@@ -373,7 +373,7 @@ impl Replica {
             }
         };
         record.oldest = record.oldest.min(oldest_stamp(&stored.header));
-        record.object_bytes = u32::try_from(stored.encoded.len()).unwrap_or(u32::MAX);
+        record.object_bytes = u32::try_from(stored.total_bytes()).unwrap_or(u32::MAX);
         if let Some(owner) = fallback_for.or_else(|| owners.first().copied()) {
             record.add_target(owner);
         }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
-use moim_core::object::{Header, JoinResult, Object};
+use moim_core::object::{Header, JoinError, JoinResult, Object};
 use moim_storage::Reclaim;
 
 use super::Delivery;
@@ -55,8 +55,14 @@ struct WriteRetry {
 
 impl WriteRetry {
     fn object_bytes(&self) -> u64 {
-        self.stored.encoded.len() as u64
+        bytes_of(&self.stored)
     }
+}
+
+/// The memory that an object keeps in use.
+fn bytes_of(stored: &StoredObject) -> u64 {
+    let elements = stored.header.large().filter(|large| large.has_elements());
+    stored.encoded.len() as u64 + elements.map_or(0, |large| large.size().memory_bytes())
 }
 
 /// The write retries for one owner.
@@ -142,7 +148,10 @@ impl WriteRetries {
                 self.by_begun.insert((begun, node, id));
                 retry.begun = begun;
             }
+            let is_large = retry.stored.header.large().or_else(|| stored.header.large()).is_some();
             let joined = match retry.stored.header.join(&stored.header) {
+                // A merged large collection would have no stub yet. The sender's copy usually includes both.
+                Ok(JoinResult::Merged(_)) | Err(JoinError::NeedsElements) if is_large => stored,
                 Ok(JoinResult::Incoming) => stored,
                 Ok(JoinResult::Merged(object)) => match StoredObject::readable(&object) {
                     Some(both) => both,
@@ -153,7 +162,7 @@ impl WriteRetries {
                 Ok(JoinResult::Unchanged) | Err(_) => return,
             };
             let before_bytes = retry.object_bytes();
-            self.bytes = self.bytes + joined.encoded.len() as u64 - before_bytes;
+            self.bytes = self.bytes + bytes_of(&joined) - before_bytes;
             retry.stored = joined;
             // The object in flight is older. A new id keeps its reply from ending the updated
             // retry.
@@ -166,7 +175,7 @@ impl WriteRetries {
         }
         self.next += 1;
         let id = RetryId(self.next);
-        self.bytes += RETRY_OVERHEAD_BYTES + stored.encoded.len() as u64;
+        self.bytes += RETRY_OVERHEAD_BYTES + bytes_of(&stored);
         self.count += 1;
         let target = target.apart();
         queue.by_key.insert(target.data_key.clone(), id);
@@ -383,9 +392,19 @@ impl Replica {
     pub(crate) fn add_write_retry(
         &mut self,
         node: NodeId,
-        (target, stored, begun): (Target, StoredObject, Hlc),
+        (target, mut stored, begun): (Target, StoredObject, Hlc),
         turn: &mut Turn,
     ) {
+        // The retry need not keep the elements of a large collection in memory if this node's copy can supply them.
+        if let Some((large, location)) =
+            stored.header.large().and_then(|it| Some((it, it.location()?)))
+            && turn
+                .store
+                .peek_header(&target.data_key)
+                .is_some_and(|own| own.covers(&stored.header))
+        {
+            stored.header = Header::Collection(large.to_stub(location));
+        }
         self.write_retries.add(node, &target, stored, (turn.now.wall_ms, begun));
         self.write_retries.trim(&turn.options, &mut turn.stats);
         self.offer_later(node, turn.options.task_retry_ms, turn);
@@ -467,12 +486,17 @@ impl Replica {
         result: &WriteResult,
         turn: &mut Turn,
     ) {
+        // The state of a large collection may be gone, so its retry is left to anti-entropy.
+        turn.stats.tasks_dropped +=
+            u64::from(*result == WriteResult::Refused(ReplicaError::CatchUp));
         match result {
             // Siblings that are too large together stay so until a client resolves them, and that
             // write goes to all owners.
             WriteResult::Stored
             | WriteResult::Superseded { .. }
-            | WriteResult::Refused(ReplicaError::Forgotten | ReplicaError::TooLarge) => {
+            | WriteResult::Refused(
+                ReplicaError::Forgotten | ReplicaError::TooLarge | ReplicaError::CatchUp,
+            ) => {
                 self.write_retries.delivered(node, retry, &mut turn.stats);
                 self.offer_write_retries(node, turn);
             }

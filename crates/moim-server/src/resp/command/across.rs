@@ -15,7 +15,7 @@ use moim_commands::{
 use moim_core::NamespaceId;
 use moim_core::object::Contents;
 use moim_node::api::{Action, Expiry};
-use moim_node::program::{Program, Watched, outcome_of};
+use moim_node::program::{COPIED_BYTES_MAX, Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
 
 use super::super::connection::Connection;
@@ -123,17 +123,22 @@ async fn run_once(
 ) -> Result<Run, Outcome> {
     let store = &connection.server.store;
     let mut keys = Keys::new(rules_of(store, template.namespace));
-    let (mut seen, mut kept_bytes) = (BTreeMap::new(), 0);
+    let (mut seen, mut kept_bytes, mut has_too_large) = (BTreeMap::new(), 0, false);
     let mut unread = program.keys.clone();
     for _ in 0..READS_MAX {
         let since_ms = store.now().wall_ms;
-        let read = |key: &Bytes| Request { key: key.clone(), action: Action::Get, ..*template };
+        let read = |key: &Bytes| Request { key: key.clone(), action: Action::Fetch, ..*template };
         let (reads, mut names) = (unread.iter().map(read).collect(), unread.into_iter());
         let load = |outcome| {
             let (Outcome::Found(found), Some(key)) = (&outcome, names.next()) else {
                 return Err(outcome);
             };
-            let held = found.held_within(&mut kept_bytes);
+            let held = if found.is_too_large_to_copy() {
+                has_too_large = true;
+                found.held_if_cheap().omitted()
+            } else {
+                found.held_within(&mut kept_bytes)
+            };
             seen.insert(key.clone(), Watched::new(0, found, since_ms));
             keys.load(key, held);
             Ok(())
@@ -142,12 +147,24 @@ async fn run_once(
         match run_here(&connection.server, &program.code, &mut keys).await {
             Ok(reply) => return Ok(Run { seen, reply, edits: keys.into_edits().collect() }),
             Err(Unfinished::Unread(more)) => unread = more,
+            Err(Unfinished::Refused(Refusal::Omitted)) if has_too_large => {
+                return Err(outcome_of(Refusal::Other(too_large_to_copy())));
+            }
             Err(Unfinished::Refused(refusal)) => return Err(outcome_of(refusal)),
         }
     }
     Err(outcome_of(Refusal::Other(Reply::error(format!(
         "ERR the script found further keys in more than {READS_MAX} rounds of reading; nothing was changed"
     )))))
+}
+
+/// The error for a command that would have to bring too large a collection to this node.
+pub(super) fn too_large_to_copy() -> Reply {
+    Reply::error(format!(
+        "TOOLARGE a command on keys of several slots copies their collections, and one has more than \
+         {COPIED_BYTES_MAX} bytes; nothing was changed. Give all keys one part in braces, as in {{day}}:a and {{day}}:b, \
+         or copy the elements in batches"
+    ))
 }
 
 /// Writes edits of one slot in one step, if the watched keys are unchanged.

@@ -277,7 +277,8 @@ async fn read(request: &Request, connection: &Connection) -> Result<Option<Sourc
     let store = &connection.server.store;
     let failed = |failure| failure::reply(&failure, request.namespace, store);
     let since_ms = store.now().wall_ms;
-    match store.request(request.clone()).await {
+    match store.request(Request { action: Action::Fetch, ..request.clone() }).await {
+        Outcome::Found(found) if found.is_too_large_to_copy() => Err(across::too_large_to_copy()),
         Outcome::Found(mut found) => {
             let (watched, collection) =
                 (Watched::new(0, &found, since_ms), found.collection.take());

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use moim_commands::encoding;
-use moim_node::Outcome;
 use moim_node::api::Action;
+use moim_node::{Outcome, Request};
 
 use super::super::answer::{mismatch, single};
 use super::super::encode::Reply;
@@ -19,13 +19,20 @@ pub(super) fn encoding(call: &Call<'_>) -> Decided {
     let thresholds = server.configuration.borrow().thresholds();
     Ok(Step::Task(Box::pin(async move {
         let failed = |why| failure::reply(&why, namespace, &server.store);
-        let found = match server.store.request(request).await {
+        let mut outcome = server.store.request(request.clone()).await;
+        if matches!(&outcome, Outcome::Found(found) if found.lacks_elements()) {
+            outcome = server.store.request(Request { action: Action::Fetch, ..request }).await;
+        }
+        let found = match outcome {
             Outcome::Found(found) => found,
             Outcome::Failed(why) => return failed(why),
             _ => return mismatch(),
         };
         if let Some(collection) = &found.collection {
-            return Reply::word(thresholds.encoding(&collection.contents()));
+            return Reply::word(match collection.kind() {
+                Some(kind) if found.is_too_large_to_copy() => encoding::of_large(kind),
+                _ => thresholds.encoding(&collection.contents()),
+            });
         }
         single(found).map_or_else(failed, |version| {
             let string = version.as_ref().and_then(|version| version.value());

@@ -121,6 +121,7 @@ impl FakeNode {
                     request.action,
                     Action::Get
                         | Action::Peek
+                        | Action::Fetch
                         | Action::Inspect
                         | Action::Keys { .. }
                         | Action::Count { .. }
@@ -281,7 +282,7 @@ struct Work<'a> {
 impl Work<'_> {
     fn answer(&mut self, record: &Record, scripts: &ScriptRunner) -> Outcome {
         let answered = match &self.request.action {
-            Action::Get | Action::Peek => Ok(Outcome::Found(self.found())),
+            Action::Get | Action::Peek | Action::Fetch => Ok(Outcome::Found(self.found())),
             Action::Idle => Ok(Outcome::Idle { seconds: u32::MAX }),
             Action::Put { value, expiry, context } => {
                 self.put(value.clone().into_value(), *expiry, context.as_ref())
@@ -543,7 +544,8 @@ impl Work<'_> {
 }
 
 fn failure_of(request: &Request) -> Option<Failure> {
-    let is_read = matches!(request.action, Action::Get | Action::Peek | Action::Idle);
+    let is_read =
+        matches!(request.action, Action::Get | Action::Peek | Action::Fetch | Action::Idle);
     let intent = if is_read { Intent::Read } else { Intent::Write };
     let level = match intent {
         Intent::Read => request.r,

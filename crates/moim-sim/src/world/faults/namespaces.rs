@@ -114,6 +114,8 @@ impl World {
             let mut held = server.disk.all(Family::Data);
             let left = held.find_map(|(data_key, _)| {
                 let (namespace, _, key) = keyspace::split_data_key(&data_key)?;
+                let namespace =
+                    keyspace::place_of_row(&data_key).map_or(namespace, |it| it.namespace);
                 known.get(namespace).is_none().then_some((namespace, key))
             });
             left.map(|(namespace, key)| format!("n{node} still holds {key:?} of {namespace:?}"))

@@ -1,0 +1,133 @@
+//! Restores the elements of a stub. The input comes from peers and disks, so every element is validated (INV-9).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::super::contents::Elements;
+use super::super::head::Head;
+use super::super::{Collection, Element, Storage, encoding};
+use super::Size;
+use crate::NodeId;
+use crate::codec::{DecodeError, Put, Reader};
+
+/// A large collection whose elements are being restored.
+#[derive(Debug)]
+pub struct Assembly {
+    pub(super) stub: Collection,
+    /// The stub's head, with the number of elements that each writer has so far.
+    pub(super) head: Head,
+    pub(super) elements: Elements,
+    bytes: u64,
+    added_bytes: u64,
+    /// Whether the head allows every element that was taken over from another state, provided that it lists the writer.
+    is_compatible: bool,
+    /// The number of leading elements that pages have confirmed.
+    pub(super) confirmed: usize,
+}
+
+impl Assembly {
+    /// Starts to restore `stub` from the elements of `start`, which must be in memory. The result shares memory with
+    /// `start`.
+    pub fn new(stub: &Collection, start: Option<&Collection>) -> Self {
+        let mut head = stub.0.head.clone();
+        let earlier = start.map(|start| &start.0.head);
+        let mut is_compatible = earlier.is_none_or(|earlier| earlier.mark == head.mark);
+        for writer in &mut head.writers {
+            let before = earlier.and_then(|earlier| earlier.writer(writer.actor));
+            writer.elements = before.map_or(0, |before| before.elements);
+            is_compatible &=
+                before.is_none_or(|it| it.base == writer.base && it.newest <= writer.newest);
+        }
+        Self {
+            stub: stub.clone(),
+            head,
+            elements: start.map(Collection::elements).unwrap_or_default(),
+            bytes: start.map_or(0, |start| start.size().bytes),
+            added_bytes: 0,
+            is_compatible,
+            confirmed: 0,
+        }
+    }
+
+    /// Returns the stub.
+    pub fn stub(&self) -> &Collection {
+        &self.stub
+    }
+
+    /// Returns the bytes of the elements that were added since the start.
+    pub fn added_bytes(&self) -> u64 {
+        self.added_bytes
+    }
+
+    /// Returns the collection, whose elements `node` then supplies. The caller must compare its size with the stub's.
+    pub fn finish(self, node: NodeId) -> Result<Collection, DecodeError> {
+        let Self { stub, head, elements, bytes, .. } = self;
+        let counted: usize = head.writers.iter().map(|writer| writer.elements).sum();
+        let is_allowed = self.is_compatible || elements.iter().all(|it| allows(&head, it));
+        let kind = stub.kind();
+        let first = elements.partition_point(|it| it.kind().is_some() && it.kind() < kind);
+        let has_kind = elements.get(first).is_some_and(|it| it.kind() == kind);
+        if counted != elements.len() || !is_allowed || !has_kind {
+            return Err(DecodeError::Invalid("elements of a large collection"));
+        }
+        let size = Size { elements: elements.len() as u64, bytes };
+        Ok(Collection::new(head, stub.0.outline, Storage::Decoded(elements)).with_size(size, node))
+    }
+
+    pub(super) fn insert(&mut self, element: Element) -> Result<(), DecodeError> {
+        let rank = self.elements.partition_point(|other| other.storage_order(&element).is_lt());
+        let is_new = self.elements.get(rank).is_none_or(|it| it.storage_order(&element).is_ne());
+        let writer = self.head.position(element.id.actor).ok();
+        let Some(writer) = writer.filter(|_| is_new && allows(&self.head, &element)) else {
+            return Err(DecodeError::Invalid("element of a large collection"));
+        };
+        self.head.writers[writer].elements += 1;
+        self.bytes += element.bytes();
+        self.added_bytes += element.bytes();
+        self.elements.insert(rank, Arc::new(element));
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, rank: usize) {
+        let element = self.elements.remove(rank);
+        self.bytes -= element.bytes();
+        if let Ok(writer) = self.head.position(element.id.actor) {
+            self.head.writers[writer].elements -= 1;
+        }
+    }
+}
+
+fn allows(head: &Head, element: &Element) -> bool {
+    head.writer(element.id.actor).is_some_and(|it| it.could_add(element.id.time, head.mark))
+}
+
+/// Decodes one element. It gets an allocation of its own, so that it does not keep a whole message in memory.
+pub(super) fn decode_element(encoded: &[u8], head: &Head) -> Result<Element, DecodeError> {
+    let mut reader = Reader::new(Bytes::copy_from_slice(encoded));
+    let (_, element) = encoding::element(&mut reader, head)?;
+    reader.finish().map(|()| element)
+}
+
+/// Decodes elements until the input ends. Each has a length prefix.
+pub(super) fn decode_list(mut reader: Reader, head: &Head) -> Result<Vec<Element>, DecodeError> {
+    let mut elements = Vec::new();
+    while reader.remaining() > 0 {
+        elements.push(decode_element(&reader.slice("element")?, head)?);
+    }
+    Ok(elements)
+}
+
+/// Writes the input of [`decode_list`].
+pub(super) fn put_list<'a>(
+    bytes: &mut Vec<u8>,
+    head: &Head,
+    elements: impl IntoIterator<Item = &'a Arc<Element>>,
+) {
+    let mut encoded = Vec::new();
+    for element in elements {
+        encoded.clear();
+        encoding::put_element(&mut encoded, head, element);
+        bytes.put_length_prefixed(&encoded);
+    }
+}

@@ -1,0 +1,138 @@
+//! Deltas, pages and rows must each give what the whole collection would.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::super::laws::{any_write, history, play};
+use super::super::testing::{Cluster, Write};
+use super::{Assembly, PageResult};
+use crate::NodeId;
+use crate::object::{Collection, Contents, JoinError, Kind, Object};
+
+const NODE: NodeId = NodeId(7);
+
+fn decoded(encoded: Bytes) -> Collection {
+    Object::decode(encoded).unwrap().stub().unwrap().clone()
+}
+
+fn large_states(states: Vec<Object>) -> Vec<Collection> {
+    let collections = states.into_iter().filter_map(|state| match state {
+        Object::Collection(it) if it.can_be_large() => Some(it.to_large(NODE)),
+        _ => None,
+    });
+    collections.collect()
+}
+
+fn assert_same(assembly: Assembly, expected: &Collection) {
+    let whole = assembly.finish(NODE).unwrap();
+    assert_eq!((&whole, whole.size()), (expected, expected.size()));
+    assert_eq!((&whole.0.head, whole.contents()), (&expected.0.head, expected.contents()));
+}
+
+/// Fetches `wanted` in pages. Returns the assembly and the bytes of the pages.
+fn fetch(wanted: &Collection, start: Option<&Collection>, page_bytes: usize) -> (Assembly, usize) {
+    let mut assembly = Assembly::new(&decoded(wanted.encode()), start);
+    let (mut known, mut bytes) = (start, 0);
+    loop {
+        let page = wanted.page(assembly.next_rank(), known, page_bytes);
+        bytes += page.len();
+        match assembly.add_page(page).unwrap() {
+            PageResult::Complete => return (assembly, bytes),
+            PageResult::More => known = start,
+            PageResult::Unaccounted => {
+                assert!(known.take().is_some(), "a whole page was not enough")
+            }
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn every_way_of_restoring_a_state_gives_that_state(events in history(any_write()), page_bytes in 1_usize..60) {
+        let states = large_states(play(&events).1);
+        for (new, old) in states.iter().flat_map(|new| states.iter().map(move |old| (new, old))) {
+            for start in [None, Some(old)] {
+                let stub = decoded(new.large_after(start, NODE, u64::MAX).1);
+                let find = |digest| start.filter(|start| start.digest() == digest).cloned();
+                assert_same(stub.apply_delta(find).unwrap(), new);
+                assert_same(fetch(new, start, page_bytes).0, new);
+            }
+            let mut rows: BTreeMap<_, _> = old.rows(0, u64::MAX).into_iter().collect();
+            let Some(changes) = new.rows_after(old) else { continue };
+            prop_assert!(changes.removed.iter().all(|name| rows.remove(name).is_some()));
+            rows.extend(changes.added);
+            let mut assembly = Assembly::new(&decoded(new.encode()), None);
+            assembly.add_rows(rows.into_values()).unwrap();
+            assert_same(assembly, new);
+        }
+    }
+
+    #[test]
+    fn a_stub_joins_like_its_collection_or_asks_for_the_elements(events in history(any_write())) {
+        let states = play(&events).1;
+        for whole in large_states(states.clone()) {
+            let (stub, whole) = (Object::<()>::Collection(decoded(whole.encode())), Object::<()>::Collection(whole));
+            for other in &states {
+                for (by_stub, by_whole) in [(stub.join(other), whole.join(other)), (other.join(&stub), other.join(&whole))] {
+                    prop_assert!(by_stub == by_whole || by_stub == Err(JoinError::NeedsElements));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn contents_that_are_kept_across_a_write_equal_those_read_again(events in history(any_write()), write in any_write()) {
+        let (mut cluster, _) = play(&events);
+        if let Some((contents, new)) = cluster.write_unchecked(0, write) {
+            prop_assert_eq!(new.indexed_after(contents).contents(), new.contents());
+        }
+    }
+
+    #[test]
+    fn corrupt_deltas_and_pages_are_rejected_or_safe_to_use(
+        events in history(any_write()),
+        damages: [(prop::sample::Index, u8); 20],
+    ) {
+        let states = large_states(play(&events).1);
+        for (pair, (at, byte)) in states.windows(2).cycle().zip(damages) {
+            let (old, new) = (&pair[0], &pair[1]);
+            let damaged = |bytes: Bytes| {
+                let mut bytes = bytes.to_vec();
+                let at = at.index(bytes.len());
+                bytes[at] = byte;
+                Bytes::from(bytes)
+            };
+            let stub = Object::decode(damaged(new.large_after(Some(old), NODE, u64::MAX).1)).ok();
+            let by_delta = stub.as_ref().and_then(Object::stub).and_then(|it| it.apply_delta(|_| Some(old.clone())));
+            let mut by_page = Assembly::new(new, Some(old));
+            _ = by_page.add_page(damaged(new.page(0, Some(old), usize::MAX)));
+            for whole in by_delta.into_iter().chain([by_page]).filter_map(|it| it.finish(NODE).ok()) {
+                drop(whole.contents());
+                let merged = Object::Collection(whole.merge(old));
+                prop_assert_eq!(Object::decode(merged.encode()), Ok(merged));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_write_costs_the_same_bytes_at_any_length() {
+    let cost_at = |length: usize| {
+        let (mut cluster, mut contents) = (Cluster::new(), Contents::new(Kind::List));
+        (0..length).for_each(|at| contents.insert_item(at, "job".into()));
+        let mut old = cluster.store(0, &contents, false).to_large(NODE);
+        [Write::Pop, Write::Insert(0, "job")].map(|write| {
+            let (_, new) = cluster.write_unchecked(0, write).unwrap();
+            let (new, delta) = new.large_after(Some(&old), NODE, u64::MAX);
+            let rows = new.rows_after(&old).unwrap();
+            let (_, page_bytes) = fetch(&new, Some(&old), 4_096);
+            assert!(page_bytes < 9 * length + 100, "pages repeat only hashes");
+            old = new;
+            (delta.len() - old.encode().len(), rows.removed.len(), rows.added.len())
+        })
+    };
+    assert_eq!(cost_at(100), cost_at(20_000));
+    assert!(matches!(cost_at(100), [(..40, 1, 0), (..40, 0, 1)]));
+}

@@ -1,0 +1,231 @@
+//! The elements of the large collections that are in memory. The object cache holds only their stubs.
+//!
+//! Equal digests mean equal elements, so a state is looked up by its digest, and nothing needs to be invalidated. For
+//! each recently used key, the cache keeps the state of this node's copy, and the last state that has not been stored.
+//! It also finds every other state for as long as an operation of this node uses it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
+
+use crate::options::{Mutation, Options};
+use crate::stored::StoredObject;
+
+/// The index by digest is cleaned when it has twice its live entries, and at least this many.
+const CLEANED_ENTRIES_MIN: usize = 64;
+
+/// A delta may add as many bytes as this many pages. The replicas fetch a larger write in pages.
+const DELTA_PAGES_MAX: u64 = 64;
+
+/// The large collections in memory, of which the least recently used is evicted first.
+#[derive(Debug)]
+pub(crate) struct LargeCollections {
+    entries: BTreeMap<Bytes, Entry>,
+    by_use: BTreeMap<u64, Bytes>,
+    by_digest: BTreeMap<u128, WeakCollection>,
+    clean_at: usize,
+    uses: u64,
+    bytes: u64,
+    /// The memory for collections that are being loaded or fetched.
+    reserved_bytes: u64,
+    bytes_max: u64,
+    threshold_bytes: u64,
+    delta_bytes_max: u64,
+    pub(crate) node: NodeId,
+    mutation: Option<Mutation>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    stored: Option<Collection>,
+    unstored: Option<Collection>,
+    used: u64,
+}
+
+impl Entry {
+    /// The two states share most of their memory.
+    fn bytes(&self) -> u64 {
+        let states = self.stored.iter().chain(&self.unstored);
+        states.map(|state| state.size().memory_bytes()).max().unwrap_or(0)
+    }
+}
+
+impl LargeCollections {
+    pub(crate) fn new(options: &Options, bytes_max: u64) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            by_use: BTreeMap::new(),
+            by_digest: BTreeMap::new(),
+            clean_at: CLEANED_ENTRIES_MIN,
+            uses: 0,
+            bytes: 0,
+            reserved_bytes: 0,
+            bytes_max,
+            threshold_bytes: options.large_collection_bytes,
+            delta_bytes_max: options.catch_up_page_bytes.saturating_mul(DELTA_PAGES_MAX),
+            node: NodeId(0),
+            mutation: options.mutation,
+        }
+    }
+
+    /// The approximate memory that the collections take.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes + self.reserved_bytes
+    }
+
+    /// Returns the state with this digest, with its elements.
+    pub(crate) fn find(&self, digest: u128) -> Option<Collection> {
+        self.by_digest.get(&digest)?.upgrade()
+    }
+
+    /// Returns the header with its elements, if it is a stub and they are in memory.
+    pub(crate) fn filled(&self, header: &Header) -> Option<Header> {
+        self.find(header.stub()?.digest()).map(Header::Collection)
+    }
+
+    /// Returns the state of a key that is probably the most recent.
+    pub(crate) fn latest(&self, key: &Bytes) -> Option<Collection> {
+        let entry = self.entries.get(key)?;
+        entry.unstored.clone().or_else(|| entry.stored.clone())
+    }
+
+    /// Returns a stub's collection if it is in memory, or if its delta applies to a state in memory.
+    pub(crate) fn complete(&mut self, key: &Bytes, stub: &Collection) -> Option<Collection> {
+        if let Some(whole) = self.find(stub.digest()) {
+            return Some(whole);
+        }
+        let is_careless = self.mutation == Some(Mutation::DeltaOnAnyState);
+        let before =
+            |digest| self.find(digest).or_else(|| self.latest(key).filter(|_| is_careless));
+        let whole = self.finish(stub.apply_delta(before)?)?;
+        self.keep_unstored(key, &whole);
+        Some(whole)
+    }
+
+    /// Returns the assembled collection, unless its elements do not match its stub.
+    pub(crate) fn finish(&self, assembly: Assembly) -> Option<Collection> {
+        let is_unchecked = matches!(
+            self.mutation,
+            Some(Mutation::DeltaOnAnyState | Mutation::PagesUnaccounted | Mutation::RowsLeftBehind)
+        );
+        let elements = assembly.stub().size().elements;
+        let whole = assembly.finish(self.node).ok()?;
+        (whole.size().elements == elements || is_unchecked).then_some(whole)
+    }
+
+    /// Encodes the result of a merge, as a stub if it is large. Returns `None` if it could not be decoded again.
+    pub(crate) fn encode_merged(&mut self, key: &Bytes, merged: &Object) -> Option<StoredObject> {
+        match merged {
+            Object::Collection(it)
+                if it.can_be_large() && it.size().bytes > self.threshold_bytes =>
+            {
+                let whole = it.to_large(self.node);
+                self.keep_unstored(key, &whole);
+                let encoded = Object::Collection(whole.clone()).encode();
+                Some(StoredObject { header: Header::Collection(whole), encoded })
+            }
+            _ => StoredObject::readable(merged),
+        }
+    }
+
+    /// Whether a collection of `bytes` that replaces `read` is large. It stays large until it has half the threshold, so
+    /// that it does not change its form with every write.
+    pub(crate) fn is_large(&self, bytes: u64, read: Option<&Header>) -> bool {
+        let was_large = read.is_some_and(|read| read.large().is_some());
+        bytes > self.threshold_bytes / if was_large { 2 } else { 1 }
+    }
+
+    /// Encodes a write as a stub with a delta. `before` is the large collection that the write has changed.
+    pub(crate) fn encode_write(
+        &mut self,
+        key: &Bytes,
+        revised: &Collection,
+        before: Option<&Collection>,
+    ) -> StoredObject {
+        let (whole, encoded) = revised.large_after(before, self.node, self.delta_bytes_max);
+        self.keep_unstored(key, &whole);
+        StoredObject { header: Header::Collection(whole), encoded }
+    }
+
+    /// Returns an equal collection that is indexed, and keeps that form from now on.
+    pub(crate) fn indexed(&mut self, key: &Bytes, whole: &Collection) -> Collection {
+        let indexed = if whole.is_indexed() { whole.clone() } else { whole.indexed() };
+        self.note(&indexed);
+        self.change(key, |entry| {
+            let is_stored = entry.stored.as_ref().is_some_and(|it| it.digest() == whole.digest());
+            *(if is_stored { &mut entry.stored } else { &mut entry.unstored }) =
+                Some(indexed.clone());
+        });
+        indexed
+    }
+
+    /// Keeps the state of this node's copy.
+    pub(crate) fn keep_stored(&mut self, key: &Bytes, whole: &Collection) {
+        self.note(whole);
+        self.change(key, |entry| {
+            entry.unstored.take_if(|unstored| whole.has_seen(unstored));
+            entry.stored = Some(whole.clone());
+        });
+    }
+
+    /// Keeps a state that this node has made or fetched. The next delta probably applies to it.
+    pub(crate) fn keep_unstored(&mut self, key: &Bytes, whole: &Collection) {
+        self.note(whole);
+        self.change(key, |entry| entry.unstored = Some(whole.clone()));
+    }
+
+    /// Drops the states of a key that is no longer a large collection.
+    pub(crate) fn forget(&mut self, key: &[u8]) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.by_use.remove(&entry.used);
+            self.bytes -= entry.bytes();
+        }
+    }
+
+    /// Drops the states of all keys that match `is_dropped`.
+    pub(crate) fn forget_all(&mut self, is_dropped: impl Fn(&Bytes) -> bool) {
+        let keys: Vec<Bytes> = self.entries.keys().filter(|key| is_dropped(key)).cloned().collect();
+        for key in keys {
+            self.forget(&key);
+        }
+    }
+
+    /// Sets the memory for collections that are being loaded or fetched, and evicts others than `key` to make room.
+    pub(crate) fn reserve(&mut self, key: &Bytes, bytes: u64) {
+        self.reserved_bytes = bytes;
+        self.evict(key);
+    }
+
+    fn note(&mut self, whole: &Collection) {
+        debug_assert!(whole.is_large() && whole.has_elements(), "only such states are cached");
+        self.by_digest.insert(whole.digest(), whole.downgrade());
+        if self.by_digest.len() >= self.clean_at {
+            self.by_digest.retain(|_, state| state.upgrade().is_some());
+            self.clean_at = CLEANED_ENTRIES_MIN.max(2 * self.by_digest.len());
+        }
+    }
+
+    fn change(&mut self, key: &Bytes, change: impl FnOnce(&mut Entry)) {
+        // Copy a new key, so that the entry does not keep the request's buffer alive.
+        let known = self.entries.get(key).and_then(|entry| self.by_use.remove(&entry.used));
+        let own_key = known.unwrap_or_else(|| Bytes::copy_from_slice(key));
+        let entry = self.entries.entry(own_key.clone()).or_default();
+        self.bytes -= entry.bytes();
+        change(entry);
+        self.bytes += entry.bytes();
+        self.uses += 1;
+        entry.used = self.uses;
+        self.by_use.insert(self.uses, own_key);
+        self.evict(key);
+    }
+
+    fn evict(&mut self, spared: &Bytes) {
+        while self.bytes() > self.bytes_max
+            && let Some(oldest) = self.by_use.values().find(|key| *key != spared).cloned()
+        {
+            self.forget(&oldest);
+        }
+    }
+}

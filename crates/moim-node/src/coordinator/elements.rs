@@ -1,0 +1,87 @@
+//! Lets a read wait for the elements of large collections.
+//!
+//! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if its result goes to
+//! a step or to an [`Action::Fetch`](crate::api::Action::Fetch). The replica's `catch_up` gets them.
+
+use moim_core::NodeId;
+use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
+
+use super::holders::{DigestedObject, HolderReply, ReadOp};
+use super::{Coordinator, Operation, Origin};
+use crate::api::ReplicaError;
+use crate::message::{OpId, ReadPart};
+use crate::program::COPIED_BYTES_MAX;
+use crate::stored::StoredObject;
+use crate::turn::{Task, Turn};
+
+impl ReadOp {
+    /// Starts to fetch the next stub whose elements the read needs. Returns whether there is one.
+    pub(super) fn fetch_elements(&mut self, id: OpId, turn: &mut Turn) -> bool {
+        let mut has_stub = false;
+        for holder in &mut self.holders {
+            if let HolderReply::Object(Some(held)) = &mut holder.reply {
+                if let Some(filled) = turn.store.large.filled(&held.stored.header) {
+                    held.stored.header = filled;
+                }
+                has_stub |= held.stored.header.stub().is_some();
+            }
+        }
+        let Some((holder, stub)) = has_stub.then(|| self.needed_stub()).flatten() else {
+            return false;
+        };
+        let admitted = self.admitted();
+        let wanted = (admitted.target.apart(), stub.clone(), admitted.deadline_mono_ms);
+        turn.tasks.push_back(Task::Fetch(id, holder, Box::new(wanted)));
+        self.is_fetching = true;
+        true
+    }
+
+    fn needed_stub(&self) -> Option<(NodeId, &Collection)> {
+        let objects = self.holders.iter().filter_map(|holder| match &holder.reply {
+            HolderReply::Object(Some(held)) => Some((holder.node, &held.stored.header)),
+            _ => None,
+        });
+        let mut newest = objects.clone().next()?;
+        for object in objects.clone().skip(1) {
+            match newest.1.join(object.1) {
+                Ok(JoinResult::Incoming) => newest = object,
+                Ok(JoinResult::Unchanged) | Err(JoinError::KindMismatch) => {}
+                Ok(JoinResult::Merged(_)) | Err(JoinError::NeedsElements) => {
+                    return { objects }.find_map(|(node, header)| Some((node, header.stub()?)));
+                }
+            }
+        }
+        let stub = newest.1.stub()?;
+        let is_needed = matches!(self.job.origin, Origin::Step(_))
+            || (self.admitted().wants_elements && stub.size().bytes <= COPIED_BYTES_MAX);
+        is_needed.then_some((newest.0, stub))
+    }
+}
+
+impl Coordinator {
+    /// Continues a read with the elements of the stub that `holder` has returned, or with a later state of that holder.
+    pub(crate) fn on_fetched(
+        &mut self,
+        (id, holder): (OpId, NodeId),
+        result: Result<Collection, ReplicaError>,
+        turn: &mut Turn,
+    ) {
+        let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
+        read.is_fetching = false;
+        match result {
+            Ok(whole) => {
+                let encoded = Object::Collection(whole.clone()).encode();
+                let stored = StoredObject { header: Header::Collection(whole), encoded };
+                read.set(holder, HolderReply::Object(Some(Box::new(DigestedObject::new(stored)))));
+            }
+            // The holder's copy has probably been replaced.
+            Err(ReplicaError::CatchUp) if turn.can_ask(holder) => {
+                let is_fallback = read.holders.iter().any(|it| it.node == holder && it.is_fallback);
+                let want = if is_fallback { ReadPart::Hinted } else { ReadPart::Object };
+                self.ask(id, holder, want, turn);
+            }
+            Err(why) => read.set(holder, HolderReply::Failed(why)),
+        }
+        self.drive_read(id, turn);
+    }
+}

@@ -1,0 +1,287 @@
+//! Gets the elements of large collections into memory.
+//!
+//! Wherever nodes send an object, a large collection travels as a stub. Usually the receiver needs nothing more: its
+//! copy has seen the stub's writes, or the stub's delta applies to its copy. Otherwise the work waits here, in one queue
+//! for each key. The node first loads the rows of its own copy. It then fetches what it lacks from the node that the stub
+//! names, and runs the work as if the whole object had arrived late.
+//!
+//! A transfer can outlast the request that caused it. It is finished anyway, and its result is cached. The deltas that
+//! have arrived meanwhile apply to that result in order, so a node catches up even while the key is being written.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `needs` | which work has to wait, and how it continues |
+//! | `load` | reading this node's rows, and staging fetched ones |
+//! | `fetch` | asking another node for pages, and answering such requests |
+
+mod fetch;
+mod load;
+mod needs;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::object::{Assembly, Collection, Header};
+
+use super::{Replica, Work};
+use crate::api::{ReadId, ReplicaError};
+use crate::message::OpId;
+use crate::target::Target;
+use crate::turn::{Timer, Turn};
+use fetch::Fetch;
+use load::LeftOverRows;
+pub(super) use needs::Need;
+
+/// The interval at which transfers are checked for lost messages, in milliseconds.
+const TICK_MS: u64 = 50;
+
+/// The transfers of large collections, and the work that waits for them.
+#[derive(Debug, Default)]
+pub(super) struct CatchUps {
+    keys: BTreeMap<Bytes, CatchUp>,
+    /// The keys whose rows are being read.
+    reads: BTreeMap<ReadId, Bytes>,
+    /// The states that other nodes are fetching, each with the time until which it is kept for them.
+    lent: BTreeMap<u128, (Collection, u64)>,
+    /// The bytes of the messages that wait.
+    waiting_bytes: u64,
+    /// The memory that is reserved for loads and for fetches. A load never waits for a fetch, because two nodes that
+    /// fetch from each other would wait forever.
+    reserved_bytes: [u64; 2],
+    tick_mono_ms: Option<u64>,
+    left_over: LeftOverRows,
+}
+
+#[derive(Debug)]
+struct CatchUp {
+    target: Target,
+    jobs: VecDeque<Job>,
+    /// The transfer for the first job, and the memory that it has reserved.
+    transfer: Option<(Transfer, [u64; 2])>,
+    /// Whether the jobs are being run, so that a new one only has to be queued.
+    is_advancing: bool,
+    /// Whether the rows of this node's copy could not be read.
+    is_unreadable: bool,
+}
+
+#[derive(Debug)]
+enum Transfer {
+    Load(Box<Assembly>),
+    Fetch(Box<Fetch>),
+    Staging(Collection),
+}
+
+#[derive(Debug)]
+struct Job {
+    need: Need,
+    waiter: Waiter,
+    until_mono_ms: u64,
+    arrived: Hlc,
+    /// The version of the cluster record when it arrived.
+    record: u64,
+    bytes: u64,
+}
+
+/// The work that continues when a job ends.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    Work(Box<Work>),
+    /// The write at this position in the group with this number.
+    Group(u64, usize),
+    /// A read of this node's coordinator, which has got a stub from this holder.
+    Read(OpId, NodeId),
+}
+
+/// The collection that a job has waited for, or `None` if it no longer needs one.
+type JobResult = Result<Option<Collection>, ReplicaError>;
+
+impl CatchUps {
+    /// When the oldest job arrived.
+    pub(super) fn oldest(&self) -> Option<Hlc> {
+        self.keys.values().filter_map(|it| Some(it.jobs.front()?.arrived)).min()
+    }
+
+    fn tick_within(&mut self, wait_ms: u64, turn: &mut Turn) {
+        let at = turn.now.mono_ms + wait_ms;
+        if self.tick_mono_ms.is_none_or(|set| at < set) {
+            self.tick_mono_ms = Some(at);
+            turn.timers.set(at, Timer::CatchUp);
+        }
+    }
+
+    /// Whether a load and a fetch of these sizes may start. One of each is always allowed.
+    fn has_room(&self, bytes: [u64; 2], turn: &Turn) -> bool {
+        let fits = |(used, more): (u64, u64)| {
+            used == 0 || more == 0 || used.saturating_add(more) <= turn.options.cache_bytes / 2
+        };
+        self.reserved_bytes.into_iter().zip(bytes).all(fits)
+    }
+
+    fn begin(&mut self, key: &Bytes, transfer: Transfer, bytes: [u64; 2], turn: &mut Turn) {
+        let Some(catch_up) = self.keys.get_mut(key) else { return };
+        let bytes = bytes.map(|bytes| bytes.min(turn.options.cache_bytes));
+        catch_up.transfer = Some((transfer, bytes));
+        self.reserved_bytes = [0, 1].map(|at| self.reserved_bytes[at] + bytes[at]);
+        turn.store.large.reserve(key, self.reserved_bytes.iter().sum());
+    }
+
+    fn transfer(&mut self, key: &Bytes) -> Option<&mut Transfer> {
+        self.keys.get_mut(key)?.transfer.as_mut().map(|(transfer, _)| transfer)
+    }
+
+    fn end(&mut self, key: &Bytes, turn: &mut Turn) -> Option<Transfer> {
+        let (transfer, bytes) = self.keys.get_mut(key)?.transfer.take()?;
+        self.reserved_bytes = [0, 1].map(|at| self.reserved_bytes[at] - bytes[at]);
+        turn.store.large.reserve(key, self.reserved_bytes.iter().sum());
+        // Another key may wait for the memory.
+        self.tick_within(1, turn);
+        Some(transfer)
+    }
+}
+
+impl Replica {
+    /// Queues a job. `bytes` is the size of the message that it keeps in memory.
+    pub(super) fn await_elements(
+        &mut self,
+        target: &Target,
+        (need, waiter): (Need, Waiter),
+        (until_mono_ms, bytes): (u64, usize),
+        turn: &mut Turn,
+    ) {
+        let (arrived, record) = (turn.clock.last(), turn.placement.version());
+        let bytes = (bytes + size_of::<Job>() + size_of::<Work>()) as u64;
+        let job = Job { need, waiter, until_mono_ms, arrived, record, bytes };
+        if self.catch_ups.waiting_bytes >= turn.options.catch_up_waiting_bytes_max {
+            return self.resume_job(target, job, Err(ReplicaError::Overloaded), turn);
+        }
+        self.catch_ups.waiting_bytes += bytes;
+        let catch_up = self.catch_ups.keys.entry(target.data_key.clone()).or_insert_with(|| {
+            turn.store.pin(&target.data_key);
+            CatchUp {
+                target: target.clone(),
+                jobs: VecDeque::new(),
+                transfer: None,
+                is_advancing: false,
+                is_unreadable: false,
+            }
+        });
+        catch_up.jobs.push_back(job);
+        let is_first = catch_up.jobs.len() == 1;
+        self.catch_ups.tick_within(TICK_MS, turn);
+        if is_first {
+            self.continue_catch_up(&target.data_key, turn);
+        }
+    }
+
+    /// Runs the jobs of a key as soon as its header is in memory, unless a transfer is in progress.
+    fn continue_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+        let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
+        if let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) {
+            self.work(Work::CatchUp { target: catch_up.target.clone() }, turn);
+        }
+    }
+
+    /// Runs the jobs of a key whose header is in memory, until one has to wait.
+    pub(super) fn advance_catch_up(&mut self, key: &Bytes, turn: &mut Turn) {
+        while let Some(catch_up) = self.catch_ups.keys.get(key)
+            && catch_up.transfer.is_none()
+            && !catch_up.is_advancing
+        {
+            if catch_up.jobs.is_empty() {
+                self.catch_ups.keys.remove(key);
+                return turn.store.unpin(key);
+            }
+            // The header is gone if its partition has been dropped. The next tick reads it again.
+            if !turn.store.knows(key) {
+                return;
+            }
+            let held = self.unless_left_over(turn.store.peek_header(key), key, turn);
+            let Some(result) = self.try_job(key, held.as_ref(), turn) else { return };
+            self.end_job(key, result, turn);
+        }
+    }
+
+    /// Returns the result of a key's first job, or starts the transfer that it needs.
+    fn try_job(
+        &mut self,
+        key: &Bytes,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Option<JobResult> {
+        let catch_up = self.catch_ups.keys.get(key)?;
+        let job = catch_up.jobs.front()?;
+        let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
+        let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
+        let source = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
+        let is_expired = job.until_mono_ms <= turn.now.mono_ms;
+        if let Some(whole) = wanted.as_ref().and_then(|it| turn.store.large.complete(key, it)) {
+            return Some(Ok(Some(whole)));
+        }
+        let is_known = |stub: &Collection| {
+            !is_read && held.is_some_and(|held| held.covers(&Header::Collection(stub.clone())))
+        };
+        if wanted.as_ref().is_some_and(is_known) {
+            return Some(Ok(None));
+        }
+        let unloaded = held.and_then(Header::stub);
+        match (unloaded.filter(|it| turn.store.large.find(it.digest()).is_none()), wanted) {
+            (Some(_), _) if is_expired => return Some(Ok(None)),
+            (Some(stub), _) if !catch_up.is_unreadable => self.begin_row_load(key, stub, turn),
+            (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
+            (_, None) => return Some(Ok(None)),
+            (_, Some(_)) if is_expired => return Some(Ok(None)),
+            (_, Some(_)) if source == own || !turn.can_ask(source) => {
+                return Some(Err(ReplicaError::CatchUp));
+            }
+            (_, Some(stub)) => self.begin_fetch(key, (source, &stub), turn),
+        }
+        None
+    }
+
+    /// Ends the first job of a key, and runs the work that has waited for it.
+    fn end_job(&mut self, key: &Bytes, result: JobResult, turn: &mut Turn) {
+        let Some(catch_up) = self.catch_ups.keys.get_mut(key) else { return };
+        let Some(job) = catch_up.jobs.pop_front() else { return };
+        self.catch_ups.waiting_bytes -= job.bytes;
+        catch_up.is_advancing = true;
+        let target = catch_up.target.clone();
+        self.resume_job(&target, job, result, turn);
+        if let Some(catch_up) = self.catch_ups.keys.get_mut(key) {
+            catch_up.is_advancing = false;
+        }
+    }
+
+    /// Fails all jobs of a key whose header could not be read.
+    pub(super) fn refuse_catch_up(&mut self, key: &Bytes, why: &ReplicaError, turn: &mut Turn) {
+        let is_idle = |it: &&CatchUp| it.transfer.is_none() && !it.is_advancing;
+        let Some(catch_up) = self.catch_ups.keys.get(key).filter(is_idle) else { return };
+        for _ in 0..catch_up.jobs.len() {
+            self.end_job(key, Err(why.clone()), turn);
+        }
+        self.advance_catch_up(key, turn);
+    }
+
+    /// Repeats lost requests, stages rows, and starts the transfers that have waited for memory.
+    pub(crate) fn on_catch_up_tick(&mut self, turn: &mut Turn) {
+        let now_ms = turn.now.mono_ms;
+        if self.catch_ups.tick_mono_ms.take_if(|at| *at <= now_ms).is_none()
+            || turn.halted.is_some()
+        {
+            return;
+        }
+        self.catch_ups.lent.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        for key in self.catch_ups.keys.keys().cloned().collect::<Vec<_>>() {
+            match self.catch_ups.transfer(&key) {
+                Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
+                Some(Transfer::Staging(_)) => self.stage(&key, turn),
+                None if !self.loads.has(&key) => self.continue_catch_up(&key, turn),
+                Some(Transfer::Load(_)) | None => {}
+            }
+        }
+        if !self.catch_ups.keys.is_empty() || !self.catch_ups.lent.is_empty() {
+            self.catch_ups.tick_within(TICK_MS, turn);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides which work has to wait for the elements of a large collection, and continues it afterwards.
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::object::{Collection, Header, JoinError, JoinResult};
+
+use super::{Job, JobResult, Waiter};
+use crate::api::ReplicaError;
+use crate::message::OpId;
+use crate::replica::{Replica, Work};
+use crate::stored::StoredObject;
+use crate::target::Target;
+use crate::turn::{Task, Turn};
+
+/// The elements that must be in memory.
+#[derive(Debug)]
+pub(in crate::replica) enum Need {
+    /// Those of this node's copy.
+    Own,
+    /// Those of this stub.
+    Incoming(Collection),
+}
+
+impl Need {
+    /// Returns what joining `incoming` into `held` has to wait for. Gives `incoming` its elements if they are at hand.
+    pub(in crate::replica) fn of_join(
+        key: &Bytes,
+        held: Option<&Header>,
+        incoming: &mut StoredObject,
+        turn: &mut Turn,
+    ) -> Option<Self> {
+        if let Some(stub) = incoming.header.stub() {
+            if held.is_some_and(|held| held.covers(&incoming.header)) {
+                return None;
+            }
+            let Some(whole) = turn.store.large.complete(key, stub) else {
+                return Some(Self::Incoming(stub.clone()));
+            };
+            incoming.header = Header::Collection(whole);
+        }
+        let held = held.filter(|held| held.stub().is_some())?;
+        if turn.store.large.filled(held).is_some() {
+            return None;
+        }
+        match held.join(&incoming.header) {
+            Err(JoinError::NeedsElements) => Some(Self::Own),
+            // With the old elements in memory, only the rows that differ are written.
+            Ok(JoinResult::Incoming) if incoming.header.large().is_some() => Some(Self::Own),
+            _ => None,
+        }
+    }
+}
+
+impl Replica {
+    /// Returns the work if it can run on the copy `held` now. Otherwise it waits for elements.
+    pub(in crate::replica) fn unless_lacking(
+        &mut self,
+        mut work: Work,
+        held: Option<&Header>,
+        turn: &mut Turn,
+    ) -> Option<Work> {
+        let (Work::Join { asker, target, incoming, .. } | Work::Merge { asker, target, incoming }) =
+            &mut work
+        else {
+            return Some(work);
+        };
+        let Some(need) = Need::of_join(&target.data_key, held, incoming, turn) else {
+            return Some(work);
+        };
+        let (target, limits) = (target.apart(), (asker.until_mono_ms, incoming.encoded.len()));
+        self.await_elements(&target, (need, Waiter::Work(Box::new(work))), limits, turn);
+        None
+    }
+
+    /// Gets the elements of a stub that `holder` has returned to a read of this node's coordinator.
+    pub(crate) fn fetch_for_read(
+        &mut self,
+        (op, holder): (OpId, NodeId),
+        (target, stub, until_mono_ms): (Target, Collection, u64),
+        turn: &mut Turn,
+    ) {
+        let job = (Need::Incoming(stub), Waiter::Read(op, holder));
+        self.await_elements(&target, job, (until_mono_ms, 0), turn);
+    }
+
+    pub(super) fn resume_job(
+        &mut self,
+        target: &Target,
+        job: Job,
+        result: JobResult,
+        turn: &mut Turn,
+    ) {
+        let checked = |result: JobResult, turn: &mut Turn| {
+            // The sender has chosen this node by a ring that has changed since.
+            if !turn.placement.is_known_at(job.record, target.partition) {
+                return Err(ReplicaError::NotReady);
+            }
+            // The source may have supplied a later state than the one that was admitted.
+            let whole = result?;
+            whole.iter().try_for_each(|whole| Self::check_skew(whole.written(), turn))?;
+            Ok(whole)
+        };
+        match job.waiter {
+            Waiter::Read(op, holder) => {
+                let whole = result.and_then(|whole| whole.ok_or(ReplicaError::CatchUp));
+                turn.tasks.push_back(Task::Fetched(op, holder, whole));
+            }
+            Waiter::Group(number, at) => match checked(result, turn) {
+                Ok(whole) => self.resume_group(number, whole.map(|whole| (at, whole)), turn),
+                Err(why) => self.refuse_group(number, &why, turn),
+            },
+            Waiter::Work(mut work) => match checked(result, turn) {
+                Ok(whole) => {
+                    if let Work::Join { incoming, .. } | Work::Merge { incoming, .. } = &mut *work
+                        && let Some(whole) = whole
+                    {
+                        incoming.header = Header::Collection(whole);
+                    }
+                    self.work(*work, turn);
+                }
+                Err(why) => self.refuse(*work, why, turn),
+            },
+        }
+    }
+}
