@@ -133,7 +133,7 @@ fn the_moving_window_of_limits_admits_exactly_its_limit() -> Result<()> {
     run_python(&["limits", "redis"], &["with_limits"], DEFAULT)
 }
 
-/// The lists of a run grow with its number of requests, so this is a fiftieth of the default.
+/// `MOIM_E2E_REQUESTS` sets another number of requests than the default of 100,000.
 #[test]
 #[ignore = "long"]
 fn redis_benchmark_runs_all_its_tests() -> Result<()> {
@@ -142,7 +142,10 @@ fn redis_benchmark_runs_all_its_tests() -> Result<()> {
         let port = cluster.addresses(cluster.running()[0]).redis.port();
         let mut command = cluster.command("redis-benchmark");
         // It exits with an error at the first error reply.
-        command.args(["-q", "-n", "2000", "-p", &port.to_string()]);
+        command.args(["-q", "-p", &port.to_string()]);
+        if let Ok(requests) = std::env::var("MOIM_E2E_REQUESTS") {
+            command.args(["-n", &requests]);
+        }
         command
     })
 }

@@ -81,7 +81,9 @@ impl Replica {
         let may_be_any = !self.leftovers.places.is_empty()
             || (!self.leftovers.is_complete
                 && turn.placement.version() > self.leftovers.none_at.max(1));
+        // A removed node keeps its data, and supplies the large collections that it hands over.
         may_be_any
+            && self.removal.is_none()
             && self.hints.is_read()
             && self.hints.record(key).is_none()
             && keyspace::place_of(key).is_some_and(|(place, ..)| !turn.placement.owns_place(place))

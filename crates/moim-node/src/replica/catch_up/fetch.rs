@@ -18,6 +18,12 @@ use crate::turn::{NOTHING, Turn};
 /// How long a node waits for one page, in milliseconds. The source may first have to load the collection.
 const PAGE_MS: u64 = 60_000;
 
+/// The same while the source is unreachable.
+const UNREACHABLE_MS: u64 = 2_000;
+
+/// The interval at which a request is repeated, in milliseconds.
+const REPEAT_MS: u64 = 500;
+
 /// A collection that is being fetched.
 #[derive(Debug)]
 pub(super) struct Fetch {
@@ -111,11 +117,11 @@ impl Replica {
     /// Repeats a request that may have been lost, or gives up.
     pub(super) fn watch_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
         let Some((fetch, target)) = self.fetch_of(key) else { return };
-        let (now_ms, timeout_ms) = (turn.now.mono_ms, u64::from(turn.options.request_timeout_ms));
-        let patience_ms = if turn.can_ask(fetch.source) { PAGE_MS } else { 2 * timeout_ms };
+        let now_ms = turn.now.mono_ms;
+        let patience_ms = if turn.can_ask(fetch.source) { PAGE_MS } else { UNREACHABLE_MS };
         if now_ms >= fetch.first_mono_ms + patience_ms {
             self.fail_fetch(key, turn);
-        } else if now_ms >= fetch.last_mono_ms + timeout_ms / 2 {
+        } else if now_ms >= fetch.last_mono_ms + REPEAT_MS {
             fetch.ask(target, turn);
         }
     }
