@@ -113,7 +113,7 @@ fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -
     expected.rotate(&mut cluster.redis_at(2, "ALL")?, 50)?;
     let bytes = (logged()? - before) / 200.0;
     step!("a replica logged {bytes} bytes for each write");
-    ensure!(bytes < 16_000.0, "a replica logged {bytes} bytes for each write");
+    ensure!(bytes < 1_000.0, "a replica logged {bytes} bytes for each write");
 
     step!("all servers restart");
     cluster.kill(&ALL)?;

@@ -162,6 +162,14 @@ pub fn place_of_row(persisted: &[u8]) -> Option<Place> {
     place_of(persisted.strip_prefix(ROWS)?).map(|(place, ..)| place)
 }
 
+/// Returns the approximate bytes of the rows that belong to an encoded object. Only a large collection has rows.
+pub fn rows_bytes(encoded: &Bytes) -> u64 {
+    /// The parts of a row that a table does not share with the previous row, in addition to the element.
+    const ROW_BYTES: u64 = 48;
+    let size = Object::decode(encoded.clone()).ok().and_then(|it| Some(it.large()?.size()));
+    size.map_or(0, |size| size.bytes.saturating_add(size.elements.saturating_mul(ROW_BYTES)))
+}
+
 /// Returns the meta key that marks the rows with this prefix as staged.
 pub(crate) fn staged_key(prefix: &[u8]) -> Bytes {
     row_key(META_STAGED, prefix)

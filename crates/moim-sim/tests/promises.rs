@@ -179,9 +179,9 @@ const REVISIONS: [(Mutation, u64); 4] = [
 
 /// Rules of collections, and a profile and seed from which to look for a run that misses each.
 const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
-    (Mutation::DeltaOnAnyState, Profile::StandIns, 1),
-    (Mutation::PagesUnaccounted, Profile::StandIns, 1),
-    (Mutation::RowsLeftBehind, Profile::StandIns, 1),
+    (Mutation::DeltaOnAnyState, Profile::StandIns, 3),
+    (Mutation::PagesUnaccounted, Profile::StandIns, 3),
+    (Mutation::RowsLeftBehind, Profile::StandIns, 3),
     (Mutation::WakeUpsDropped, Profile::Calm, 1),
     (Mutation::ElementsRankedByTime, Profile::StandIns, 2),
     (Mutation::CollectionsOutrank, Profile::StandIns, 4),

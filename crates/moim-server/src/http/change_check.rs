@@ -205,7 +205,7 @@ fn sample(engine: &dyn Engine, places: &[Place]) -> BTreeMap<NamespaceId, u64> {
         };
         for (key, value) in &page.entries {
             let (bytes, objects) = totals.entry(place.namespace).or_default();
-            *bytes += (key.len() + value.len()) as u64;
+            *bytes += (key.len() + value.len()) as u64 + keyspace::rows_bytes(value);
             *objects += 1;
         }
     }
