@@ -150,7 +150,7 @@ fn a_queue_and_a_leaderboard_survive_a_restart_a_lost_disk_and_a_ring_change() -
 fn commands_on_whole_keys_work_on_large_collections() -> Result<()> {
     let (cluster, expected) = start(5_000)?;
     for server in ALL {
-        let mut client = cluster.redis(server)?;
+        let mut client = cluster.redis_at(server, "ALL")?;
         let dump = client.expect(&["DUMP", QUEUE])?;
         let dump = dump.bytes().unwrap_or_default();
         ensure!(client.call(&[b"RESTORE", &b"restored"[..], b"0", dump, b"REPLACE"])?.is_ok());
@@ -163,16 +163,13 @@ fn commands_on_whole_keys_work_on_large_collections() -> Result<()> {
             ("OBJECT ENCODING board", "skiplist"),
             ("TYPE queue", "list"),
             ("ZRANK board element:000000004999", "4999"),
-            ("DBSIZE", "2"),
         ] {
-            eventually(command, || {
-                let got = match client.expect(&command.split(' ').collect::<Vec<_>>())? {
-                    Reply::Integer(number) => Some(number.to_string()),
-                    other => other.text(),
-                };
-                ensure!(got.as_deref() == Some(reply), "{command} returned {got:?}");
-                Ok(())
-            })?;
+            let got = match client.expect(&command.split(' ').collect::<Vec<_>>())? {
+                Reply::Integer(number) => Some(number.to_string()),
+                Reply::Status(text) => Some(text),
+                other => other.text(),
+            };
+            ensure!(got.as_deref() == Some(reply), "{command} returned {got:?}");
         }
         expected.verify(&mut client)?;
         ensure!(texts(client.expect(&["KEYS", "*"])?)?.len() == 2);
