@@ -25,7 +25,7 @@
 //! | `placement` | which nodes own which partitions |
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
 //! | `epochs` | the epochs under which this node writes siblings and collections |
-//! | `store`, `cache` | cached objects, and writes that are not durable yet |
+//! | `store`, `cache`, `rows` | cached objects, writes that are not durable yet, and the rows of large collections |
 //! | [`membership`] | founding a cluster, the cluster record and the hello |
 //! | [`recovery`] | the interface of a forced recovery, and of the hand-over by a removed node |
 //! | [`gossip`], `peers` | which members are alive, and which are reachable |

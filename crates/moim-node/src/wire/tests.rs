@@ -278,13 +278,6 @@ pub(super) fn messages() -> Vec<Message> {
         hint(op),
         write_back(op),
         Message::DiskFull(true),
-        catch_up(CatchUpMessage::Page(OpId(1), None)),
-        catch_up(CatchUpMessage::Page(
-            OpId(2),
-            Some(ElementPage { stub: "s".into(), elements: "e".into() }),
-        )),
-        catch_up(CatchUpMessage::Request(OpId(3), page_request(None))),
-        catch_up(CatchUpMessage::Request(OpId(4), page_request(Some("known".into())))),
         Message::DiskFull(false),
         relay(op),
         write_group(op, None),
@@ -754,16 +747,24 @@ fn a_peek_ends_in_a_byte_that_older_nodes_ignore() {
     assert_eq!(frames[1], [&frames[0][..], &[1]].concat());
 }
 
-fn catch_up(message: CatchUpMessage) -> Message {
-    Message::CatchUp(Box::new(message))
-}
-
-fn page_request(known: Option<Bytes>) -> PageRequest {
-    PageRequest {
+#[test]
+fn requests_and_pages_of_a_catch_up_round_trip() {
+    let request = |known| PageRequest {
         namespace: NamespaceId(3),
         key: "k".into(),
         wanted: "wanted".into(),
         known,
         from: 300,
+    };
+    let page = ElementPage { stub: "stub".into(), elements: "elements".into() };
+    for step in [
+        CatchUpMessage::Request(OpId(1), request(None)),
+        CatchUpMessage::Request(OpId(2), request(Some("known".into()))),
+        CatchUpMessage::Page(OpId(3), Some(page)),
+        CatchUpMessage::Page(OpId(4), None),
+    ] {
+        let (message, mut frame) = (Message::CatchUp(Box::new(step)), Vec::new());
+        super::encode(&message, &mut frame);
+        assert_eq!(super::decode(&Bytes::from(frame).slice(LENGTH_BYTES..)), Ok(message));
     }
 }
