@@ -21,13 +21,22 @@ const EDGES: &[(&str, &[&str])] = &[
     ("moim-commands", &["moim-core"]),
     ("moim-node", &["moim-core", "moim-commands", "moim-storage"]),
     ("moim-sim", &["moim-core", "moim-commands", "moim-storage", "moim-node"]),
-    ("moim-api", &["moim-core"]),
+    ("moim-tls", &[]),
+    ("moim-api", &["moim-core", "moim-tls"]),
     ("moim-script", &["moim-commands"]),
     (
         "moim-server",
-        &["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-api", "moim-script"],
+        &[
+            "moim-core",
+            "moim-commands",
+            "moim-storage",
+            "moim-node",
+            "moim-api",
+            "moim-script",
+            "moim-tls",
+        ],
     ),
-    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server"]),
+    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server", "moim-tls"]),
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
     ("moim-e2e", &[]),
@@ -40,7 +49,7 @@ pub(super) const STRICT: [&str; 5] =
     ["moim-core", "moim-commands", "moim-storage", "moim-node", "moim-sim"];
 
 /// Other crates below the server. They build without an async runtime.
-const WITHOUT_RUNTIME: [&str; 2] = ["moim-api", "moim-script"];
+const WITHOUT_RUNTIME: [&str; 3] = ["moim-api", "moim-script", "moim-tls"];
 
 const RUNTIMES: [&str; 9] = [
     "async-io",

@@ -1,0 +1,42 @@
+//! Certificates, keys and TLS configurations, for the server and for its clients.
+//!
+//! The protocol itself is rustls's. This crate has no sockets and no async runtime. Its errors are
+//! sentences for an operator that name the file and the remedy. They never quote a key.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `server` | [`ServerTls`]: the configurations for clients and for peers, from one set of files |
+//! | `client` | [`client_config`], for the command line |
+//! | [`issue`] | creates an authority, and certificates for nodes and clients |
+//! | `verifier` | checks the certificate of a node |
+//! | `explain` | describes a failed handshake |
+//! | `identity` | a certificate chain with its key |
+//! | `file` | reads PEM and DER files |
+//! | `x509` | reads the dates and names of a certificate |
+
+mod client;
+mod explain;
+mod file;
+mod identity;
+pub mod issue;
+mod server;
+#[cfg(test)]
+mod tests;
+mod verifier;
+mod x509;
+
+use std::sync::Arc;
+
+pub use rustls;
+use rustls::crypto::CryptoProvider;
+
+pub use self::client::{client_config, server_name};
+pub use self::explain::{explain, explain_io, tls_error};
+pub use self::server::{Mode, ServerFiles, ServerPaths, ServerTls};
+pub use self::x509::{Validity, format_time, now_s};
+
+/// Returns the implementation of the ciphers.
+fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "it lacks only post-quantum key exchange")]
+    Arc::new(rustls::crypto::ring::default_provider())
+}
