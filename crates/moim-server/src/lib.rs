@@ -22,6 +22,7 @@
 //! | `links` | connections to peers |
 //! | `shards` | the other nodes of this server |
 //! | `inbox` | inputs that wait for the next turn |
+//! | [`net`] | listening, connection limits and TLS, for all protocols |
 //! | [`config`] | settings from the file, flags and environment |
 //! | `failure` | the text of each failure, for all protocols |
 //! | `stats` | counters of the loop, the disk and the links |
@@ -29,14 +30,12 @@
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
 //! | [`context_text`] | the causal context as text for clients |
 //! | `allowance` | the memory and CPU time that the system allows this process |
-//! | `accept` | accepts connections |
 //! | `audit` | logs refusals and administrative actions |
 //! | `log_limit` | limits how often a lasting condition is logged |
 //! | `out` | the queue of bytes for a socket |
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |
 
-mod accept;
 mod allowance;
 mod alone;
 mod audit;
@@ -55,6 +54,7 @@ mod links;
 mod log_limit;
 mod memory;
 pub mod metrics;
+pub mod net;
 mod one_slot;
 mod out;
 pub mod resp;

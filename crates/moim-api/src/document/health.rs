@@ -68,4 +68,23 @@ pub struct Server {
     /// Whether the server accepts fewer client connections than configured, because that limit is
     /// too low.
     pub connections_reduced: bool,
+    /// The server's use of TLS, if it is on.
+    pub tls: Option<Tls>,
+}
+
+/// A server's TLS settings and certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Tls {
+    /// `optional` or `required`.
+    pub mode: String,
+    /// The setting `node.tls_client_certs`.
+    pub client_certs: String,
+    /// From when the certificate in use is valid, in Unix seconds.
+    pub valid_from_s: i64,
+    /// When that certificate, its chain or its authority expires, in Unix seconds.
+    pub expires_s: i64,
+    /// Why the files on disk are not in use, if they have changed and cannot be loaded.
+    pub reload_error: Option<String>,
 }

@@ -23,7 +23,7 @@ pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
-pub use self::health::{CopyCounts, Loss, Server};
+pub use self::health::{CopyCounts, Loss, Server, Tls};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};

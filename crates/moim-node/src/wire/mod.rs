@@ -19,6 +19,7 @@ mod cluster;
 mod count;
 mod exchange;
 mod gossip;
+mod greeting;
 mod group;
 mod heat;
 mod message;
@@ -42,6 +43,7 @@ pub(crate) use vote::StoredVotes;
 
 use message::{operation, put_head, put_message, put_target};
 
+pub use self::greeting::{Greeting, decode_greeting, encode_greeting};
 use crate::membership::{Hello, Proof};
 use crate::message::{Message, OpId, ReadResult, WriteResult};
 
@@ -102,6 +104,7 @@ mod kind {
     pub(super) const HEAT_REPLY: u8 = 0x13;
     pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
+    pub(super) const TLS_REQUIRED: u8 = 0xe7;
     pub(super) const PING: u8 = 0x81;
     pub(super) const PONG: u8 = 0x82;
     pub(super) const FOUNDING: u8 = 0x83;

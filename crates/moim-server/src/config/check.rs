@@ -27,6 +27,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     memory::check(&config.node)?;
     check_times(&config.node)?;
     check_reach(&config.node)?;
+    config.node.load_tls()?;
     check_security(&config.node)
 }
 

@@ -17,11 +17,13 @@ pub const PASSWORD_VARIABLES: [(&str, &str); 2] =
     [("MOIM_PASSWORD_FILE", "node.password_file"), ("MOIM_PASSWORD", "node.password")];
 
 /// Variables that other parts of the program read or set.
-const OTHER_VARIABLES: [&str; 5] =
-    ["MOIM_ADDR", "MOIM_LOG", "MOIM_SERVER", "MOIM_SHARDS", "MOIM_USER"];
+const OTHER_VARIABLES: [&str; 6] =
+    ["MOIM_ADDR", "MOIM_LOG", "MOIM_SERVER", "MOIM_SHARDS", "MOIM_TLS_CA", "MOIM_USER"];
 
 /// Names that differ from their setting's, such as those of flags.
-const SYNONYMS: [(&str, &str); 4] = [
+const SYNONYMS: [(&str, &str); 6] = [
+    ("TLS_CERT", "node.tls_cert_file"),
+    ("TLS_KEY", "node.tls_key_file"),
     ("DATA", "node.data_dir"),
     ("DIR", "node.data_dir"),
     ("SEEDS", "node.join"),
@@ -129,6 +131,12 @@ impl Config {
             "peer_secret_file" => {
                 self.node.peer_secret_file.as_os_str().is_empty() && !self.has_password()
             }
+            // Client commands read `MOIM_TLS_CERT` and `MOIM_TLS_KEY`.
+            "tls_cert_file" | "tls_key_file" if !short.ends_with("_FILE") => false,
+            "tls" | "tls_cert_file" | "tls_key_file" => {
+                !self.is_explicit("node.tls") && self.node.tls_mode() == moim_tls::Mode::Off
+            }
+            "tls_client_certs" => !self.is_explicit("node.tls_client_certs"),
             _ => false,
         };
         (format!("use {}", key.variable()), is_harmful)

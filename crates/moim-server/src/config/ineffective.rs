@@ -33,5 +33,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     for (key, secret) in secrets {
         warnings.extend(hidden_characters(secret).map(|found| format!("{key}: {found}")));
     }
+    warnings.extend(node.tls_warning().map(str::to_owned));
     warnings
 }

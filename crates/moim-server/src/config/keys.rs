@@ -148,7 +148,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.listen_peer,
-        "The address for other nodes. If a password or peer_secret_file is set, every peer must prove that it knows the secret. The traffic is not encrypted, so keep this port inside a private network."
+        "The address for other nodes. If a password or peer_secret_file is set, every peer must prove that it knows the secret. Without TLS the traffic is not encrypted, so keep this port inside a private network."
     ),
     key!(
         node.advertise_client,
@@ -198,6 +198,23 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(
         node.allow_insecure,
         "Allows listening on an address other than loopback without a password."
+    ),
+    key!(
+        node.tls,
+        "Whether clients and other nodes use TLS, on all ports. 'off': never. 'optional': if they choose to, for moving a running cluster to TLS. 'required': always, except for /healthz and /readyz. 'auto' means 'required' if there is a certificate, and 'off' otherwise."
+    ),
+    key!(
+        node.tls_cert_file,
+        "A file with this server's certificate, followed by any intermediate certificates. The server reloads the three TLS files when they change."
+    ),
+    key!(node.tls_key_file, "A file with the certificate's private key, without a passphrase."),
+    key!(
+        node.tls_ca_file,
+        "A file with the authorities that issue the certificates of other nodes and of clients. A cluster of several servers needs it."
+    ),
+    key!(
+        node.tls_client_certs,
+        "Whether TLS clients present a certificate from an authority in tls_ca_file. 'off': none is requested. 'optional': it is checked if there is one. 'required': clients without one are rejected. It does not replace the password."
     ),
     key!(
         node.memory_bytes,

@@ -20,6 +20,7 @@ mod reference;
 mod setting;
 mod shards;
 mod text_file;
+mod tls;
 
 #[cfg(test)]
 mod tests;
@@ -43,14 +44,21 @@ pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
 pub use self::text_file::{hidden_characters, read_password, read_text};
+pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
 
 /// The file that is read when none is named, if it is there.
 pub const FILE_DEFAULT: &str = "moim.toml";
 
 /// Settings that protect the server or decide its cluster, and that an empty value turns off.
-const OFF_WHEN_EMPTY: [&str; 5] =
-    ["node.password", "node.password_file", "node.peer_secret_file", "node.found", "node.join"];
+const OFF_WHEN_EMPTY: [&str; 6] = [
+    "node.password",
+    "node.password_file",
+    "node.peer_secret_file",
+    "node.tls_cert_file",
+    "node.found",
+    "node.join",
+];
 
 /// The configuration of a server.
 #[derive(Clone, Debug, Default, Eq)]
@@ -116,6 +124,11 @@ pub struct NodeConfig {
     pub(crate) peer_secret: String,
     pub(crate) peer_secret_also: String,
     pub allow_insecure: bool,
+    pub tls: TlsSetting,
+    pub tls_cert_file: PathBuf,
+    pub tls_key_file: PathBuf,
+    pub tls_ca_file: PathBuf,
+    pub tls_client_certs: moim_tls::Mode,
     pub force_join: bool,
     pub memory_bytes: u64,
     pub cache_bytes: u64,
@@ -189,6 +202,11 @@ impl Default for NodeConfig {
             peer_secret: String::new(),
             peer_secret_also: String::new(),
             allow_insecure: false,
+            tls: TlsSetting::Auto,
+            tls_cert_file: PathBuf::new(),
+            tls_key_file: PathBuf::new(),
+            tls_ca_file: PathBuf::new(),
+            tls_client_certs: moim_tls::Mode::Off,
             force_join: false,
             memory_bytes: memory::MEMORY_BYTES_DEFAULT,
             cache_bytes: 0,
@@ -362,7 +380,7 @@ impl Config {
     fn set_from(&mut self, source: &str, path: &str, text: &str) -> Result<(), ConfigError> {
         // An unset shell variable expands to nothing, and the setting is then off.
         if text.is_empty() && OFF_WHEN_EMPTY.contains(&path) {
-            if source == "--password-file" {
+            if ["--password-file", "--tls-cert"].contains(&source) {
                 return Err(ConfigError::new(
                     source,
                     "the file name is empty: name a file, or omit the flag",

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
 use moim_node::namespace::{Conflict, Slots};
+use moim_tls::Mode;
 use toml::Value;
+
+use super::TlsSetting;
 
 /// Which commands of one connection keep their order (`docs/consistency.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,6 +195,8 @@ macro_rules! words {
 
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
 words!(PipelineOrder { "slot" => Slot, "full" => Full });
+words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });
+words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });
 words!(Slots { "by-key" => ByKey, "one" => One });
 

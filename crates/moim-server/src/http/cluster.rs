@@ -93,6 +93,7 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
         files_open,
         files_max: settings.files_max,
         connections_reduced: settings.connections_reduced,
+        tls: site.context.transport.status(),
     })
 }
 

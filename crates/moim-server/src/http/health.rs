@@ -224,7 +224,7 @@ fn traffic(site: &Site) -> Vec<Metric> {
         Metric::gauge(
             "moim_http_connections",
             "HTTP connections.",
-            count(traffic.connections.get() as u64),
+            count(traffic.connections.open() as u64),
         ),
         Metric::counter(
             "moim_http_connections_refused_total",

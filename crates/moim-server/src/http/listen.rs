@@ -1,4 +1,4 @@
-//! Accepts HTTP connections, limits their number and their idle time, and closes them at shutdown.
+//! Serves HTTP connections, limits their idle time, and closes them at shutdown.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -15,9 +15,9 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::dispatch;
 use super::neighbours;
 use super::patience::Patient;
-use super::settings::Settings;
+use super::plain::Plain;
 use super::site::{Context, Site};
-use crate::accept::accept_forever;
+use crate::net::{Admission, Protocol, Rejection, Service, Stream, accept_forever};
 use crate::shards::ShardTask;
 
 /// Headers of one request.
@@ -47,13 +47,18 @@ pub(crate) async fn serve(
 ) {
     let site = Rc::new(Site::new(context));
     let sampler = sampler(Rc::clone(&site));
-    let (stopping, stopped) = watch::channel(false);
+    let stopping = watch::Sender::new(false);
+    let admission = Rc::new(Admission {
+        protocol: Protocol::Http,
+        transport: Rc::clone(&site.context.transport),
+        limit: Rc::clone(&site.traffic.connections),
+        service: HttpService { site: Rc::clone(&site), stopping: stopping.clone() },
+    });
     let Requests { listener, tasks } = requests;
     let accept = async {
         match listener {
             Some(listener) => {
-                accept_forever(listener, "HTTP", |stream| admit(&site, stream, stopped.clone()))
-                    .await;
+                accept_forever(listener, Protocol::Http, |socket| admission.admit(socket)).await;
             }
             None => std::future::pending().await,
         }
@@ -65,7 +70,6 @@ pub(crate) async fn serve(
         () = accept => {}
         () = neighbours::run(&site, tasks) => {}
     }
-    drop(stopped);
     sampler.abort();
     stopping.send_replace(true);
     // Each connection holds a receiver; when the last is gone, all have ended.
@@ -85,31 +89,36 @@ fn sampler(site: Rc<Site>) -> JoinHandle<()> {
     })
 }
 
-fn admit(site: &Rc<Site>, stream: TcpStream, stopped: watch::Receiver<bool>) {
-    let Settings { connections_max, connections_reserved, .. } = site.context.settings;
-    let near = stream.peer_addr().is_ok_and(|from| from.ip().to_canonical().is_loopback());
-    let reserved = if near { connections_reserved } else { 0 };
-    if site.traffic.connections.get() >= connections_max + reserved {
-        let refused = &site.traffic.connections_refused;
-        refused.set(refused.get() + 1);
-        // Best effort: what does not fit into an empty socket buffer at once is not worth waiting for.
-        drop(stream.try_write(FULL));
-        return;
+/// The HTTP port.
+struct HttpService {
+    site: Rc<Site>,
+    stopping: watch::Sender<bool>,
+}
+
+impl Service for HttpService {
+    const HANDLES_PLAIN: bool = true;
+
+    async fn serve(&self, stream: Stream) {
+        converse(&self.site, stream, self.stopping.subscribe()).await;
     }
-    site.traffic.connections.set(site.traffic.connections.get() + 1);
-    let site = Rc::clone(site);
-    spawn_local(async move {
-        converse(&site, stream, stopped).await;
-        site.traffic.connections.set(site.traffic.connections.get() - 1);
-    });
+
+    fn reject(&self, why: Rejection) -> Vec<u8> {
+        assert_eq!(why, Rejection::TooManyConnections, "`plain` rejects requests without TLS");
+        self.site.traffic.connections_refused.update(|count| count + 1);
+        FULL.to_vec()
+    }
 }
 
 /// Serves one connection to its end.
-async fn converse(site: &Rc<Site>, stream: TcpStream, mut stopped: watch::Receiver<bool>) {
+async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<bool>) {
     let settings = &site.context.settings;
-    let Ok(from) = stream.peer_addr() else { return };
-    let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(dispatch::answer(site, from.ip(), request).await)
+    let Ok(from) = stream.socket().peer_addr() else { return };
+    let plain = (!stream.is_encrypted()).then(|| Plain::new(from));
+    let service = service_fn(|request| async {
+        Ok::<_, Infallible>(match &plain {
+            Some(plain) => plain.answer(site, request).await,
+            None => dispatch::answer(site, from.ip(), request).await,
+        })
     });
     let io = TokioIo::new(Patient::new(stream, settings.send_patience));
     let connection = http1::Builder::new()
@@ -123,7 +132,7 @@ async fn converse(site: &Rc<Site>, stream: TcpStream, mut stopped: watch::Receiv
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,
-        _ = stopped.changed() => {
+        () = async { drop(stopped.wait_for(|is_stopping| *is_stopping).await) } => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `listen` | accepts, limits and closes connections |
+//! | `listen` | serves and closes connections |
+//! | `plain` | requests without TLS |
 //! | `access` | the request's user, and what its rules allow |
 //! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
@@ -17,8 +18,8 @@
 //! The JSON types are in `moim-api`. All handlers run on the node's thread.
 //!
 //! Input that the server does not understand is rejected, never ignored. Every size, count and wait
-//! has a limit, in [`Settings`] or beside its use. Keys and values are never logged. There is no TLS,
-//! no compare-and-set and no way to watch a key.
+//! has a limit, in [`Settings`] or beside its use. Keys and values are never logged. There is no
+//! compare-and-set and no way to watch a key.
 
 mod access;
 mod batch;
@@ -40,6 +41,7 @@ mod neighbours;
 mod openapi;
 mod operation;
 mod patience;
+mod plain;
 mod problem;
 mod query;
 mod readiness;

@@ -14,6 +14,7 @@ pub(super) enum Kind {
     BadRequest,
     BadContext,
     NotServed,
+    TlsRequired,
     Unauthorized,
     Forbidden,
     ForeignOrigin,
@@ -46,6 +47,7 @@ impl Kind {
         match self {
             Self::BadRequest => ("bad-request", "The request is invalid", StatusCode::BAD_REQUEST),
             Self::BadContext => ("bad-context", "The context is invalid", StatusCode::BAD_REQUEST),
+            Self::TlsRequired => ("tls-required", "TLS is required", StatusCode::BAD_REQUEST),
             Self::NotServed => {
                 ("not-served", "This feature is not supported", StatusCode::BAD_REQUEST)
             }

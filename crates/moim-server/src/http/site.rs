@@ -17,6 +17,7 @@ use crate::handle::NodeHandle;
 use crate::identity::Identity;
 use crate::links::Cut;
 use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
+use crate::net::{ConnectionLimit, Transport};
 use crate::shards::Shard;
 
 /// What the HTTP server works on.
@@ -41,6 +42,8 @@ pub struct Context {
     pub experiments: Option<Experiments>,
     /// Where the other nodes of this server are found.
     pub(crate) shard: Shard,
+    /// This node's use of TLS.
+    pub(crate) transport: Rc<Transport>,
 }
 
 /// What goes wrong on request.
@@ -75,7 +78,7 @@ pub(super) struct Traffic {
     /// By the first digit of the status, from 1.
     pub(super) replies: [Cell<u64>; 5],
     pub(super) durations: Histogram,
-    pub(super) connections: Cell<usize>,
+    pub(super) connections: Rc<ConnectionLimit>,
     pub(super) connections_refused: Cell<u64>,
 }
 
@@ -87,10 +90,12 @@ impl Site {
         let room = || Arc::new(Semaphore::new(context.settings.gatherings_max));
         let (gatherings, reports) = (room(), room());
         let Settings { password, has_peer_secret, .. } = &context.settings;
+        let Settings { connections_max, connections_reserved, .. } = context.settings;
+        let connections = ConnectionLimit::new(connections_max, connections_reserved);
         Self {
             identity: Identity::new(password.clone(), *has_peer_secret),
             context,
-            traffic: Traffic::default(),
+            traffic: Traffic { connections, ..Traffic::default() },
             rates: RefCell::default(),
             gatherings,
             reports,

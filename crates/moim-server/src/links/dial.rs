@@ -16,6 +16,7 @@ use super::backoff::Backoff;
 use super::hello::{self, SentHello};
 use super::problems::HEALTHY_AFTER;
 use super::{Dialed, Links, duplicate_id};
+use crate::net::{SharedStream, Stream};
 
 /// How long a connection to one place may take to be made.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -185,16 +186,17 @@ impl Links {
 
     async fn attempt_at(self: &Rc<Self>, address: &str, place: SocketAddr) -> Attempt {
         let mut stream = match connect(place).await {
-            Ok(stream) => stream,
+            Ok(socket) => Stream::from(socket),
             Err(why) => return Attempt::Failed(why),
         };
         // Nothing is known of the other side yet, so a failure to switch coalescing off is one of the connection.
-        let heard = match stream.set_nodelay(true) {
+        let socket = stream.socket();
+        let heard = match socket.set_nodelay(true) {
             // Dialing a closed port of this machine can by chance begin at that very port, and meet itself.
-            Ok(()) if stream.local_addr().ok() == stream.peer_addr().ok() => {
+            Ok(()) if socket.local_addr().ok() == socket.peer_addr().ok() => {
                 Err(hello::HelloError::Closed)
             }
-            Ok(()) => hello::in_time(hello::hear(&mut stream)).await,
+            Ok(()) => hello::in_time(self.receive_first_hello(&mut stream)).await,
             Err(error) => Err(hello::HelloError::Io(error)),
         };
         let attempt = match heard {
@@ -217,13 +219,12 @@ impl Links {
     /// Gives way to the process from which this node was copied, once that has proven the secret.
     async fn meet_original(
         &self,
-        stream: TcpStream,
+        mut stream: Stream,
         theirs: SentHello,
     ) -> Result<Attempt, hello::HelloError> {
-        let pending = self.introduce(&stream, &theirs)?;
-        let (mut reader, _writer) = stream.into_split();
+        let pending = self.introduce(&mut stream, &theirs)?;
         if let Some(pending) = pending {
-            pending.complete(&mut reader).await?;
+            pending.complete(&mut SharedStream::new(stream)).await?;
         }
         self.on_duplicate(self.own, theirs.hello.info.peer_address, u64::MAX);
         Ok(Attempt::Reported)
@@ -233,7 +234,7 @@ impl Links {
     /// node do not make two links.
     pub(super) fn answer(
         self: &Rc<Self>,
-        stream: TcpStream,
+        mut stream: Stream,
         theirs: SentHello,
     ) -> Result<Attempt, hello::HelloError> {
         let node = theirs.hello.info.member.node;
@@ -256,7 +257,7 @@ impl Links {
             return Ok(Attempt::Reported);
         }
         if !self.is_linked(node) && self.refused_until(node).is_none() {
-            let owed = self.introduce(&stream, &theirs)?;
+            let owed = self.introduce(&mut stream, &theirs)?;
             let admitted = self.admit((stream, owed), theirs.hello, Dialed::Here);
             assert!(admitted, "there was no link a moment ago");
         }

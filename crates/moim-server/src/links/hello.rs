@@ -2,15 +2,17 @@
 //! are limited.
 
 use std::fmt;
+use std::io::IoSlice;
 use std::time::Duration;
 
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::codec::DecodeError;
 use moim_node::membership::{FeatureLevel, Hello, HelloRejection, Proof};
-use moim_node::wire::{self, HELLO_BYTES_MAX, LENGTH_BYTES};
+use moim_node::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::TcpStream;
+
+use crate::net::{HandshakeError, Stream};
 
 /// How long the other side may take to say hello, and to give a proof behind it.
 const HELLO_WAIT: Duration = Duration::from_secs(3);
@@ -39,6 +41,11 @@ pub(super) enum HelloError {
     OldAgain(NodeId),
     /// The peer's protocol version is too old for the cluster's feature level.
     BelowLevel(u16, FeatureLevel),
+    /// The other side requires TLS, and this node has it off.
+    NoTlsHere,
+    /// This node requires TLS, and the other side has it off.
+    NoTlsThere,
+    Tls(HandshakeError),
 }
 
 impl fmt::Display for HelloError {
@@ -56,6 +63,14 @@ impl fmt::Display for HelloError {
             }
             Self::Malformed(error) => write!(f, "its hello is malformed: {error}"),
             Self::Io(error) => error.fmt(f),
+            Self::Tls(error) => error.fmt(f),
+            Self::NoTlsHere => f.write_str(
+                "it requires TLS, and this node has TLS off: set --tls-cert, --tls-key and --tls-ca",
+            ),
+            Self::NoTlsThere => f.write_str(
+                "it does not use TLS, and node.tls is 'required' here: give that node a certificate, or use \
+                 'optional' until all nodes have one",
+            ),
             Self::BelowLevel(protocol, level) => HelloRejection::Level(*protocol, *level).fmt(f),
             Self::NoSecretHere => {
                 write!(f, "it asks for the cluster's secret, and this node has none: {SAME_SECRET}")
@@ -81,7 +96,7 @@ impl fmt::Display for HelloError {
 }
 
 impl HelloError {
-    /// Whether it can be mended by giving both nodes the same secret, or upgrading one.
+    /// Whether it can be mended by giving both nodes the same secret, by other TLS settings, or by upgrading one.
     pub(super) fn is_distrust(&self) -> bool {
         matches!(
             self,
@@ -91,6 +106,9 @@ impl HelloError {
                 | Self::OldStranger(_)
                 | Self::OldAgain(_)
                 | Self::BelowLevel(..)
+                | Self::NoTlsHere
+                | Self::NoTlsThere
+                | Self::Tls(HandshakeError::Tls(_))
         )
     }
 }
@@ -118,10 +136,17 @@ pub(super) async fn in_time<T>(
 }
 
 /// Hears a hello, and nothing that follows it.
-pub(super) async fn hear(stream: &mut TcpStream) -> Result<SentHello, HelloError> {
+pub(super) async fn hear(stream: &mut (impl AsyncRead + Unpin)) -> Result<SentHello, HelloError> {
     let frame = read(stream).await?;
     let hello = wire::decode_hello(&frame.slice(LENGTH_BYTES..)).map_err(HelloError::Malformed)?;
     Ok(SentHello { hello, frame })
+}
+
+/// Reads the first frame of the accepting side.
+pub(super) async fn hear_greeting(stream: &mut Stream) -> Result<(Greeting, Bytes), HelloError> {
+    let frame = read(stream).await?;
+    let greeting = wire::decode_greeting(&frame.slice(LENGTH_BYTES..));
+    Ok((greeting.map_err(HelloError::Malformed)?, frame))
 }
 
 /// Hears the proof that follows a hello, and nothing behind it.
@@ -131,8 +156,8 @@ pub(super) async fn hear_proof(stream: &mut (impl AsyncRead + Unpin)) -> Result<
 }
 
 /// Says this without waiting: the buffer of a fresh connection is empty and has room for it.
-pub(super) fn say_at_once(stream: &TcpStream, frames: &[u8]) -> Result<(), HelloError> {
-    match stream.try_write(frames) {
+pub(super) fn say_at_once(stream: &mut Stream, frames: &[u8]) -> Result<(), HelloError> {
+    match stream.try_write_vectored(&[IoSlice::new(frames)]) {
         Ok(written) if written == frames.len() => Ok(()),
         Ok(_part) => Err(HelloError::Io(std::io::ErrorKind::WriteZero.into())),
         Err(error) => Err(HelloError::Io(error)),
@@ -140,7 +165,7 @@ pub(super) fn say_at_once(stream: &TcpStream, frames: &[u8]) -> Result<(), Hello
 }
 
 /// Sends a proof without waiting.
-pub(super) fn say_proof(stream: &TcpStream, proof: &Proof) -> Result<(), HelloError> {
+pub(super) fn say_proof(stream: &mut Stream, proof: &Proof) -> Result<(), HelloError> {
     let mut frame = Vec::new();
     wire::encode_proof(proof, &mut frame);
     say_at_once(stream, &frame)
@@ -159,6 +184,10 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, HelloError
 }
 
 fn ended(error: std::io::Error) -> HelloError {
+    // In TLS 1.3, the dialing side learns only at its first read that its certificate was rejected.
+    if let Some(error) = moim_tls::tls_error(&error) {
+        return HelloError::Tls(error.clone().into());
+    }
     match error.kind() {
         std::io::ErrorKind::UnexpectedEof | std::io::ErrorKind::ConnectionReset => {
             HelloError::Closed

@@ -2,14 +2,13 @@
 
 use moim_node::membership::{Hello, Proof};
 use moim_node::wire;
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 
 use super::Links;
 use super::hello::{self, HelloError, SentHello};
 use super::link::Link;
 use super::secret::{Expected, Hellos, KeyExchange, Speaker};
 use super::trust::Method;
+use crate::net::{SharedStream, Stream};
 
 /// The part of the proofs that remains after the dialing side has sent its hello.
 pub(super) enum PendingProof {
@@ -21,13 +20,13 @@ pub(super) enum PendingProof {
 
 impl PendingProof {
     /// Completes the proofs.
-    pub(super) async fn complete(self, reader: &mut OwnedReadHalf) -> Result<(), HelloError> {
+    pub(super) async fn complete(self, reader: &mut SharedStream) -> Result<(), HelloError> {
         hello::in_time(async {
             let expected = match self {
                 Self::Direct(expected) => expected,
                 Self::KeyExchange(exchange) => {
                     let (proof, expected) = exchange.finish(&hello::hear_proof(reader).await?)?;
-                    hello::say_proof(reader.as_ref(), &proof)?;
+                    hello::say_proof(&mut reader.get(), &proof)?;
                     expected
                 }
             };
@@ -41,14 +40,15 @@ impl Links {
     /// Answers the peer's hello with this node's, and with the first step of the proofs.
     pub(super) fn introduce(
         &self,
-        stream: &TcpStream,
+        stream: &mut Stream,
         theirs: &SentHello,
     ) -> Result<Option<PendingProof>, HelloError> {
         let is_asked = theirs.hello.challenge.is_some();
         let method = self.proof_method(&theirs.hello)?;
         let challenge = if method == Method::Waived { None } else { self.trust.challenge()? };
         let own = SentHello::new(Hello { challenge, ..(self.hello)() });
-        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame };
+        let binding = stream.channel_binding().map_err(HelloError::Io)?;
+        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &binding };
         let (proof, pending) = match method {
             Method::Waived => (None, None),
             Method::Impossible => (Some(Proof::NoSecret), None),
@@ -77,7 +77,7 @@ impl Links {
     pub(super) async fn take_proof(
         &self,
         link: &Link,
-        reader: &mut OwnedReadHalf,
+        reader: &mut SharedStream,
         pending: PendingProof,
     ) -> Result<(), HelloError> {
         let proven = pending.complete(reader).await;

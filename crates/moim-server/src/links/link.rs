@@ -12,8 +12,6 @@ use moim_node::membership::Hello;
 use moim_node::message::Message;
 use moim_node::wire;
 use moim_node::wire::bundle::Bundling;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -22,6 +20,7 @@ use super::frames::FrameBuffer;
 use super::introduction::PendingProof;
 use super::last_write::LastWrite;
 use super::{Dialed, Links, far};
+use crate::net::{PlainConnection, SharedStream, Stream};
 use crate::out::Out;
 
 /// Bytes that may wait for a peer that does not read. When more have waited for [`STUCK_MAX`] the connection is closed:
@@ -61,7 +60,9 @@ pub(super) struct Link {
     pub(super) address: String,
     /// What the peer said of itself, until the link stands.
     hello: RefCell<Option<Hello>>,
-    writer: OwnedWriteHalf,
+    stream: SharedStream,
+    /// Counts the link if it has no TLS.
+    pub(super) plain: Option<PlainConnection>,
     out: RefCell<Out>,
     /// What the end of `out` may be.
     bundling: RefCell<Bundling>,
@@ -91,17 +92,18 @@ impl std::fmt::Debug for Link {
 }
 
 impl Link {
-    /// A link that does not stand yet, and the half to start it with.
+    /// A link that does not stand yet.
     pub(super) fn new(
         id: LinkId,
         dialed: Dialed,
         (hello, is_far): (Hello, bool),
-        stream: TcpStream,
-    ) -> (Rc<Self>, OwnedReadHalf) {
+        stream: Stream,
+        plain: Option<PlainConnection>,
+    ) -> Rc<Self> {
         let address = stream
+            .socket()
             .peer_addr()
             .map_or_else(|error| error.to_string(), |address| address.to_string());
-        let (reader, writer) = stream.into_split();
         let link = Self {
             id,
             peer: hello.info.member.node,
@@ -116,7 +118,8 @@ impl Link {
             address,
             bundling: RefCell::new(Bundling::new(hello.protocol)),
             hello: RefCell::new(Some(hello)),
-            writer,
+            stream: SharedStream::new(stream),
+            plain,
             out: RefCell::default(),
             state: Cell::default(),
             leftover: Notify::new(),
@@ -124,7 +127,7 @@ impl Link {
             stuck: Cell::default(),
             tasks: RefCell::default(),
         };
-        (Rc::new(link), reader)
+        Rc::new(link)
     }
 
     /// Whether both sides use it (rule 3 of the module).
@@ -138,12 +141,8 @@ impl Link {
     }
 
     /// Starts reading and writing. What is read first is the proof that the peer owes, if it owes one.
-    pub(super) fn start(
-        self: &Rc<Self>,
-        links: &Rc<Links>,
-        mut reader: OwnedReadHalf,
-        owed: Option<PendingProof>,
-    ) {
+    pub(super) fn start(self: &Rc<Self>, links: &Rc<Links>, owed: Option<PendingProof>) {
+        let mut reader = self.stream.clone();
         let (link, owner) = (Rc::clone(self), Rc::clone(links));
         let reading = tokio::task::spawn_local(async move {
             let proven = match owed {
@@ -242,11 +241,12 @@ impl Link {
         self.bundling.borrow_mut().finish(out.own());
         let mut taken = 0;
         while out.bytes() > 0 {
-            match out.write(|parts| self.writer.try_write_vectored(parts)) {
+            match out.write(|parts| self.stream.get().try_write_vectored(parts)) {
                 Ok((bytes, is_all)) => {
                     taken += bytes;
                     self.stuck.set(None);
-                    if !is_all {
+                    // TLS takes a limited part at a time, also while the socket has room.
+                    if !is_all && self.plain.is_some() {
                         break;
                     }
                 }
@@ -262,7 +262,7 @@ impl Link {
         loop {
             self.leftover.notified().await;
             while self.state.get() == OutState::Blocked {
-                if let Err(error) = self.writer.writable().await {
+                if let Err(error) = self.stream.writable().await {
                     return error.to_string();
                 }
                 match self.write() {
@@ -274,7 +274,7 @@ impl Link {
     }
 
     /// Hands in every frame that arrives, as many at once as one read brings, until the connection ends; says why.
-    async fn read(&self, links: &Links, mut reader: OwnedReadHalf) -> String {
+    async fn read(&self, links: &Links, mut reader: SharedStream) -> String {
         let mut frames = FrameBuffer::new(wire::FRAME_BYTES_MAX);
         let mut inputs = Vec::new();
         let delay = links.far_delay.get();

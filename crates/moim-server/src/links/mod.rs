@@ -23,16 +23,18 @@
 //! if a hello was delayed for as long as a link may be silent. Messages in flight are then lost,
 //! and the node receives `PeerDown` before the new `PeerUp`.
 //!
-//! **Admission.** After the hellos, both sides prove that they know the cluster's secret, if there
+//! **Admission.** If both nodes have TLS on, all of this happens inside TLS (`encryption`). After
+//! the hellos, both sides prove that they know the cluster's secret, if there
 //! is one (`trust`, `secret`). A process with the id of a live peer is rejected (`duplicates`). The
 //! node never learns of a connection that fails these checks.
 //!
 //! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
-//! write. Links have no encryption and no priorities.
+//! write. Links have no priorities.
 
 mod backoff;
 mod dial;
 mod duplicates;
+mod encryption;
 mod far;
 mod frames;
 mod hello;
@@ -58,7 +60,6 @@ use moim_node::Input;
 use moim_node::gossip::Duplicate;
 use moim_node::membership::{Hello, MemberInfo, Record};
 use moim_node::message::Message;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -73,6 +74,7 @@ use self::local::Local;
 pub(crate) use self::trust::{PROVEN_MAX, ProofHistory, Trust};
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;
+use crate::net::{Protocol, Stream};
 use crate::shards::Shard;
 use crate::stats::LinkStats;
 
@@ -401,7 +403,7 @@ impl Links {
     /// are to be none. With it comes the proof that the other side still owes, if it owes one.
     fn admit(
         self: &Rc<Self>,
-        (stream, owed): (TcpStream, Option<PendingProof>),
+        (stream, owed): (Stream, Option<PendingProof>),
         hello: Hello,
         dialed: Dialed,
     ) -> bool {
@@ -414,7 +416,10 @@ impl Links {
             return false;
         }
         let id = LinkId(self.next_link.replace(self.next_link.get() + 1));
-        let (link, reader) = Link::new(id, dialed, (hello, is_far), stream);
+        let from = stream.socket().peer_addr().ok();
+        let plain = (!stream.is_encrypted())
+            .then(|| self.trust.transport.count_plain(Protocol::Peer, from));
+        let link = Link::new(id, dialed, (hello, is_far), stream, plain);
         self.peers.borrow_mut().insert(peer, Rc::clone(&link));
         if let Some(old) = old {
             old.abort();
@@ -423,7 +428,7 @@ impl Links {
                 self.inbox.push(Input::PeerDown(peer));
             }
         }
-        link.start(self, reader, owed);
+        link.start(self, owed);
         if dialed == Dialed::There {
             self.stand(&link);
             self.confirm(&link);

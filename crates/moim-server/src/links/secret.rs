@@ -2,7 +2,8 @@
 //!
 //! Every proof covers the prover's role and both hellos, each of which has a random challenge. A
 //! proof is therefore valid for one connection and one direction, and cannot be replayed or
-//! reflected.
+//! reflected. With TLS it also covers a value that only the two ends of the TLS connection know, so
+//! the holder of another certificate cannot relay it.
 //!
 //! The secret may be a password that can be guessed, so nodes first run a password-authenticated
 //! key exchange that follows the construction of `CPace` (Haase and Labrique, 2019):
@@ -52,6 +53,8 @@ pub(super) enum Speaker {
 pub(super) struct Hellos<'a> {
     pub(super) accepting: &'a [u8],
     pub(super) dialing: &'a [u8],
+    /// The channel binding of the TLS connection. It is empty without TLS.
+    pub(super) binding: &'a [u8],
 }
 
 /// This node's side of a key exchange.
@@ -99,7 +102,8 @@ impl Secret {
     /// Frames begin with their length, so no two pairs of them are the same bytes.
     fn code(&self, label: &[u8], hellos: Hellos<'_>) -> Code {
         let code = self.0.clone();
-        code.chain_update(label).chain_update(hellos.accepting).chain_update(hellos.dialing)
+        let code = code.chain_update(label).chain_update(hellos.accepting);
+        code.chain_update(hellos.dialing).chain_update(hellos.binding)
     }
 }
 
@@ -203,7 +207,7 @@ pub(super) fn random<const N: usize>() -> Result<[u8; N], HelloError> {
 mod tests {
     use super::*;
 
-    const HELLOS: Hellos<'_> = Hellos { accepting: b"a", dialing: b"d" };
+    const HELLOS: Hellos<'_> = Hellos { accepting: b"a", dialing: b"d", binding: b"" };
 
     fn holds(secret: &str, speaker: Speaker, hellos: Hellos<'_>) -> bool {
         let proof = Secret::new("s").prove(Speaker::Dialing, HELLOS);
@@ -230,6 +234,7 @@ mod tests {
         assert!(!holds("s", Speaker::Accepting, HELLOS));
         assert!(!holds("s", Speaker::Dialing, Hellos { accepting: b"b", ..HELLOS }));
         assert!(!holds("s", Speaker::Dialing, Hellos { dialing: b"e", ..HELLOS }));
+        assert!(!holds("s", Speaker::Dialing, Hellos { binding: b"b", ..HELLOS }));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use moim_core::NodeId;
@@ -18,6 +19,7 @@ use tracing::{info, warn};
 
 use super::hello::HelloError;
 use super::secret::{self, Expected, Hellos, KeyExchange, Secret, Speaker};
+use crate::net::Transport;
 
 /// The number of remembered nodes, which is ten times the largest cluster. Once it is reached, every
 /// peer must give a proof.
@@ -34,6 +36,8 @@ pub(crate) struct ProofHistory {
 
 /// This node's secrets, and the peers that have proven them.
 pub(crate) struct Trust {
+    /// The TLS settings, which decide whether peers also need a certificate.
+    pub(super) transport: Rc<Transport>,
     /// This node proves the first and accepts any. Empty if there is no secret.
     secrets: Vec<Secret>,
     /// The cluster's feature level, as far as this node knows it.
@@ -62,6 +66,7 @@ impl Trust {
     /// Has no secret, and admits any peer.
     pub(crate) fn in_anybody() -> Self {
         Self {
+            transport: Transport::plain(),
             secrets: Vec::new(),
             level: Cell::new(FeatureLevel::BASE),
             proven: RefCell::default(),
@@ -79,6 +84,11 @@ impl Trust {
             kept: Some(Arc::new(Mutex::new(record))),
             ..Self::in_anybody()
         }
+    }
+
+    /// Uses these TLS settings for links.
+    pub(crate) fn over(self, transport: Rc<Transport>) -> Self {
+        Self { transport, ..self }
     }
 
     /// Records the cluster's feature level, which never goes down.

@@ -5,14 +5,14 @@ use std::rc::Rc;
 
 use moim_node::membership::{Hello, Proof};
 use moim_node::wire;
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::warn;
 
-use super::hello::{self, HelloError, SentHello};
+use super::hello::{self, HelloError};
 use super::secret::{Hellos, Speaker};
 use super::trust::Method;
 use super::{Dialed, Links, duplicate_id};
+use crate::net::{Protocol, Stream};
 
 /// The limit on connections that are not links yet. Further ones are closed, so that strangers
 /// cannot fill the memory.
@@ -20,7 +20,7 @@ const UNIDENTIFIED_MAX: usize = 128;
 
 impl Links {
     /// Handles a connection to the peer port.
-    pub(crate) async fn welcome(self: Rc<Self>, mut stream: TcpStream) {
+    pub(crate) async fn welcome(self: Rc<Self>, socket: TcpStream) {
         if self.is_closed() {
             return;
         }
@@ -29,6 +29,7 @@ impl Links {
             return self.log_refused(None, &why);
         }
         self.unidentified.set(self.unidentified.get() + 1);
+        let mut stream = Stream::from(socket);
         let identified = self.identify(&mut stream).await;
         self.unidentified.set(self.unidentified.get() - 1);
         if let Some(theirs) = identified {
@@ -37,12 +38,16 @@ impl Links {
     }
 
     /// Returns the peer's hello if the peer may have a link, and logs the reason if it may not.
-    async fn identify(&self, stream: &mut TcpStream) -> Option<Hello> {
-        let from = stream.peer_addr().ok();
+    async fn identify(&self, stream: &mut Stream) -> Option<Hello> {
+        let from = stream.socket().peer_addr().ok();
         let (theirs, has_proven) = match hello::in_time(self.greet(stream)).await {
             Ok(greeted) => greeted,
             // A dialer that already has a link sends nothing, and neither does a port scanner.
             Err(HelloError::Closed) => return None,
+            Err(HelloError::NoTlsThere) => {
+                self.trust.transport.reject_plain(Protocol::Peer, from);
+                return None;
+            }
             Err(why) => {
                 self.log_refused(from, &why.to_string());
                 return None;
@@ -73,11 +78,11 @@ impl Links {
 
     /// Exchanges hellos and proofs. This side proves the secret only after the peer has. Returns the
     /// peer's hello, and whether the peer gave a proof.
-    async fn greet(&self, stream: &mut TcpStream) -> Result<(Hello, bool), HelloError> {
-        let own = SentHello::new(Hello { challenge: self.trust.challenge()?, ..(self.hello)() });
-        stream.write_all(&own.frame).await.map_err(HelloError::Io)?;
+    async fn greet(&self, stream: &mut Stream) -> Result<(Hello, bool), HelloError> {
+        let own = self.send_first_hello(stream).await?;
         let theirs = hello::hear(stream).await?;
-        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame };
+        let binding = stream.channel_binding().map_err(HelloError::Io)?;
+        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame, binding: &binding };
         let is_asked = theirs.hello.challenge.is_some();
         let (proof, expected) = match self.proof_method(&theirs.hello)? {
             Method::Impossible if is_asked => {

@@ -28,6 +28,7 @@ use crate::audit::Audit;
 use crate::handle::NodeHandle;
 use crate::identity::Identity;
 use crate::memory::Ledger;
+use crate::net::{Stream, turn_away};
 use crate::shards::Shard;
 
 /// Buffers kept for connections that have something to say; idle ones hold none.
@@ -39,11 +40,8 @@ pub(crate) const SHARE_BYTES: usize = 64 << 10;
 /// How often it is looked for clients that leave their replies unread, at most: there may be thousands.
 const RECLAIM_EVERY: Duration = Duration::from_millis(100);
 
-/// Connections that are told at once why they are not let in. More are closed without a word: they cost a descriptor each.
-const TURNED_AWAY_MAX: usize = 64;
-
 /// As Redis says it.
-const FULL: &str = "ERR max number of clients reached";
+pub(super) const FULL: &str = "ERR max number of clients reached";
 
 const DENIED: &str = "DENIED this node has no password, so it only serves clients on its own machine; set one, or turn \
                       protection off in the configuration";
@@ -105,7 +103,6 @@ pub struct RedisServer {
     chance: Cell<u64>,
     pub(crate) rates: Rates,
     pub(crate) slow_log: SlowLog,
-    turned_away: Cell<usize>,
     /// When buffers were last reclaimed, and whether that gave any.
     reclaimed: Cell<Option<(Instant, bool)>>,
 }
@@ -157,7 +154,6 @@ impl RedisServer {
                 output_bytes: Rate::new(),
             },
             slow_log: SlowLog::default(),
-            turned_away: Cell::default(),
             reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);
@@ -170,8 +166,8 @@ impl RedisServer {
     }
 
     /// Serves a connection until it ends. Dropping the future ends it too.
-    pub async fn serve(self: &Rc<Self>, stream: TcpStream, port: Port) {
-        let Some(guard) = self.admit(&stream, port) else { return };
+    pub async fn serve(self: &Rc<Self>, stream: Stream, port: Port) {
+        let Some(guard) = self.admit(stream.socket(), port) else { return };
         match guard {
             Ok(guard) => worker::run(&guard.connection, stream).await,
             Err(refusal) => {
@@ -180,23 +176,8 @@ impl RedisServer {
                     Some(word) => format!("{word} {refusal}"),
                     None => refusal,
                 };
-                self.turn_away(stream, &refusal).await;
+                turn_away(stream, format!("-{refusal}\r\n").as_bytes()).await;
             }
-        }
-    }
-
-    /// Refuses a connection because there are too many.
-    pub(crate) async fn refuse(&self, stream: TcpStream) {
-        self.count(|stats| stats.connections_refused += 1);
-        self.turn_away(stream, FULL).await;
-    }
-
-    async fn turn_away(&self, stream: TcpStream, refusal: &str) {
-        let count = self.turned_away.get();
-        if count < TURNED_AWAY_MAX {
-            self.turned_away.set(count + 1);
-            worker::turn_away(stream, refusal).await;
-            self.turned_away.set(self.turned_away.get() - 1);
         }
     }
 

@@ -17,19 +17,19 @@ use moim_node::membership::Hello;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
-use tokio::task::{AbortHandle, JoinHandle, spawn_local};
+use tokio::task::{JoinHandle, spawn_local};
 
 use super::error::ServerError;
-use super::listeners::{SharedListeners, again};
+use super::listeners::{Ports, again};
 use super::session::NodeSession;
-use crate::accept::accept_forever;
 use crate::config::Memory;
 use crate::handle::NodeHandle;
 use crate::http::{self, Requests};
 use crate::inbox::Mailbox;
 use crate::memory::Ledger;
 use crate::metrics::{Metric, count};
-use crate::resp::{Port, RedisServer, RespSettings};
+use crate::net::{Admission, ConnectionLimit, Listener, Protocol};
+use crate::resp::{Port, RedisServer, RedisService, RespSettings};
 use crate::shards::ShardTask;
 use crate::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 
@@ -41,9 +41,9 @@ const LOOK_AT_PEERS: Duration = Duration::from_millis(250);
 
 /// Open listeners.
 pub(super) struct Clients {
-    cluster: ClientListener,
-    /// That of all nodes of the server, if this one has it.
-    redis: Option<ClientListener>,
+    /// All but HTTP, which stays open longer.
+    listeners: Vec<Listener>,
+    limit: Rc<ConnectionLimit>,
     shard: Shard,
     server: Rc<RedisServer>,
     close_http: Rc<Notify>,
@@ -68,33 +68,11 @@ impl ShardInbox {
     }
 }
 
-/// A port of Redis clients.
-struct ClientListener {
-    accepting: AbortHandle,
-    /// The same socket: the server keeps it open in case that the node begins anew, so it has to be shut by name.
-    listener: TcpListener,
-}
-
-impl ClientListener {
-    /// Whoever connects from now on is told so at once, and not when this process ends: until then the system would go
-    /// on letting clients in, whose first command nobody reads.
-    fn close(&self) {
-        self.accepting.abort();
-        shut(&self.listener);
-    }
-}
-
-/// Ends listening.
-fn shut(listener: &TcpListener) {
-    // It can fail only if it has ended already.
-    drop(SockRef::from(listener).shutdown(Shutdown::Both));
-}
-
 impl Clients {
     /// Lets clients in: at the node's own port, at those of all nodes if it has them, and over the inbox.
     pub(super) fn open(
         session: &NodeSession,
-        (shared, cluster): (Option<SharedListeners>, TcpListener),
+        mut ports: Ports,
         inbox: ShardInbox,
     ) -> Result<Self, ServerError> {
         let server = RedisServer::new(session.handle.clone(), RespSettings::from(&session.config));
@@ -106,17 +84,28 @@ impl Clients {
         );
         server.memory.set(ledger.clone()).expect("it is said once");
         server.shard.set(session.shard.clone()).expect("it is said once");
-        let max = session.config.node.redis_connections_max;
-        let limit = Rc::new(ConnectionLimit { taken: Cell::new(0), max });
-        let (redis, http) = shared.map(|shared| (shared.redis, shared.http)).unzip();
-        let handle = &session.handle;
-        let to_cluster = within_limit(Port::Cluster, &server, &limit);
-        let cluster = open_listener(handle, cluster, "cluster", to_cluster)?;
-        let serve = within_limit(Port::Plain, &server, &limit);
-        let dealt_out = dealt_out(session.shard.clone(), serve.clone());
-        let redis =
-            redis.map(|redis| open_listener(handle, redis, "redis", dealt_out)).transpose()?;
-        spawn_local(receive(inbox.clients, serve));
+        let limit = ConnectionLimit::new(session.config.node.redis_connections_max as usize, 0);
+        let admit = |protocol, port| {
+            let (transport, limit) = (Rc::clone(&session.transport), Rc::clone(&limit));
+            let service = RedisService { server: Rc::clone(&server), port };
+            let admission = Rc::new(Admission { protocol, transport, limit, service });
+            move |socket| admission.admit(socket)
+        };
+        let redis = admit(Protocol::Redis, Port::Plain);
+        let services: [(Protocol, Box<dyn Fn(TcpStream)>); 2] = [
+            (Protocol::Cluster, Box::new(admit(Protocol::Cluster, Port::Cluster))),
+            (Protocol::Redis, Box::new(dealt_out(session.shard.clone(), redis.clone()))),
+        ];
+        let mut listeners = Vec::new();
+        for (protocol, serve) in services {
+            let Some(socket) = ports.take(protocol) else { continue };
+            let started =
+                Listener::start(protocol, socket, rejoined(session.handle.clone()), serve);
+            listeners.push(
+                started.map_err(|error| ServerError::System { what: "use an open port", error })?,
+            );
+        }
+        spawn_local(receive(inbox.clients, redis));
         spawn_local(watch_peers(Rc::downgrade(&server)));
         let close_http = Rc::<Notify>::default();
         let closed = Rc::clone(&close_http);
@@ -126,13 +115,14 @@ impl Clients {
             [ledger.metrics(clients.buffers_bytes), clients.metrics()].concat()
         };
         let context = Rc::new(http_context(session, stats));
+        let http = ports.take(Protocol::Http);
         let serving =
             http.as_ref().map(|http| super::listeners::adopt(again(http)?)).transpose()?;
         let requests = Requests { listener: serving, tasks: inbox.tasks };
         let serving_http =
             spawn_local(http::serve(requests, context, async move { closed.notified().await }));
         let shard = session.shard.clone();
-        Ok(Self { cluster, redis, shard, server, close_http, serving_http, http })
+        Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
     }
 
     /// Parts from clients so that none of them has a command fail: nobody is let in any more, and Redis clients see
@@ -147,7 +137,7 @@ impl Clients {
         self.server.end_after_replies();
         let begun = Instant::now();
         let is_asked = is_asking && self.http.is_some();
-        while (is_asked || self.server.connections() > 0) && begun.elapsed() < linger {
+        while (is_asked || self.limit.open() > 0) && begun.elapsed() < linger {
             tokio::time::sleep(LOOK).await;
         }
         self.server.drain();
@@ -169,7 +159,7 @@ impl Clients {
     /// stay where they only read errors. HTTP stays open, for whoever asks what has happened.
     pub(super) async fn abandon(&self, handle: &NodeHandle) -> Infallible {
         handle.shared().halted.notified().await;
-        self.cluster.close();
+        self.listeners.iter().filter(|it| !it.protocol.is_shared()).for_each(Listener::close);
         self.server.drain();
         // What all nodes of this server share goes on for as long as one of them serves.
         while self.shard.next_serving(self.shard.number()) != self.shard.number() {
@@ -187,83 +177,28 @@ impl Clients {
 
     /// Lets no Redis clients in any more.
     pub(super) fn close_doors(&self) {
-        self.cluster.close();
-        self.redis.iter().for_each(ClientListener::close);
+        self.listeners.iter().for_each(Listener::close);
     }
 
     fn close_http(&self) {
-        self.http.iter().for_each(shut);
+        if let Some(http) = &self.http {
+            // It fails only if the socket has been shut already.
+            drop(SockRef::from(http).shutdown(Shutdown::Both));
+        }
         self.close_http.notify_one();
     }
 }
 
-/// The limit of connections of Redis clients.
-struct ConnectionLimit {
-    taken: Cell<u32>,
-    max: u32,
-}
-
-/// Leave for one connection; given back when dropped.
-struct ConnectionPermit(Rc<ConnectionLimit>);
-
-impl ConnectionLimit {
-    fn acquire(self: &Rc<Self>) -> Option<ConnectionPermit> {
-        (self.taken.get() < self.max).then(|| {
-            self.taken.set(self.taken.get() + 1);
-            ConnectionPermit(Rc::clone(self))
-        })
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.0.taken.set(self.0.taken.get() - 1);
-    }
-}
-
-/// Who comes before a node that starts has heard what the others remember waits to be accepted, for a second at the
-/// most: the first commands of clients that do not ask whether it is ready would meet an error for want of a few
-/// milliseconds.
-fn open_listener(
-    handle: &NodeHandle,
-    listener: TcpListener,
-    name: &'static str,
-    serve: impl FnMut(TcpStream) + 'static,
-) -> Result<ClientListener, ServerError> {
-    let accepted = super::listeners::adopt(again(&listener)?)?;
-    let handle = handle.clone();
-    let accepting = spawn_local(async move {
-        while handle.view(Node::is_rejoining) {
-            tokio::time::sleep(LOOK).await;
-        }
-        accept_forever(accepted, name, serve).await;
-    });
-    let accepting = accepting.abort_handle();
-    Ok(ClientListener { accepting, listener })
-}
-
-/// Serves connections up to the limit.
-fn within_limit(
-    port: Port,
-    server: &Rc<RedisServer>,
-    limit: &Rc<ConnectionLimit>,
-) -> impl Fn(TcpStream) + Clone + 'static {
-    let (server, limit) = (Rc::clone(server), Rc::clone(limit));
-    move |stream| {
-        let server = Rc::clone(&server);
-        let permit = limit.acquire();
-        spawn_local(async move {
-            if permit.is_some() {
-                server.serve(stream, port).await;
-            } else {
-                server.refuse(stream).await;
-            }
-            drop(permit);
-        });
+/// Waits until a starting node has heard what its peers remember of it, which takes at most a second. Clients are
+/// accepted only then, because their first commands would otherwise fail for want of a few milliseconds.
+async fn rejoined(handle: NodeHandle) {
+    while handle.view(Node::is_rejoining) {
+        tokio::time::sleep(LOOK).await;
     }
 }
 
 /// Gives every node of the server that serves a connection in turn. One that cannot be handed over is served here.
+/// The TLS handshake happens afterwards, on the node that serves the connection.
 fn dealt_out(shard: Shard, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
     let next = Cell::new(shard.number());
     move |stream| {
@@ -313,6 +248,7 @@ fn http_context(
     let compaction = Arc::clone(&session.compaction);
     let watched = session.space.clone();
     let distrustful = Rc::clone(&session.links);
+    let transport = Rc::clone(&session.transport);
     let set_aside = session.set_aside.len() as u64;
     let stats = move || {
         let parts = [
@@ -326,6 +262,7 @@ fn http_context(
                 count(set_aside),
             )],
             links.stats().metrics(),
+            transport.metrics(),
             of_clients(),
         ];
         parts.into_iter().flatten().collect()
@@ -351,6 +288,7 @@ fn http_context(
         },
         experiments: node.experiments.then_some(experiments),
         shard: session.shard.clone(),
+        transport: Rc::clone(&session.transport),
     }
 }
 

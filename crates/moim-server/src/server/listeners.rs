@@ -1,5 +1,5 @@
-//! The ports of a server: two that its nodes share, and two for each node. They are opened first,
-//! so a server that finds one in use exits without changing anything.
+//! The ports of a server: one for each protocol, either shared by its nodes or for each node. They are
+//! opened first, so a server that finds one in use exits without changing anything.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
@@ -9,6 +9,7 @@ use tokio::net::TcpSocket;
 
 use super::error::ServerError;
 use crate::config::NodeConfig;
+use crate::net::Protocol;
 
 /// Connections that may wait to be accepted: clients come back all at once after a restart.
 const BACKLOG: u32 = 1_024;
@@ -16,24 +17,13 @@ const BACKLOG: u32 = 1_024;
 /// The open ports of a server.
 #[derive(Debug)]
 pub struct Listeners {
-    shared: SharedListeners,
-    own: Vec<Own>,
+    ports: Vec<Ports>,
     addresses: Vec<Addresses>,
 }
 
-/// Ports that all nodes of a server share; the first one has them.
-#[derive(Debug)]
-pub(super) struct SharedListeners {
-    pub(super) redis: TcpListener,
-    pub(super) http: TcpListener,
-}
-
-/// Ports of one node.
-#[derive(Debug)]
-pub(super) struct Own {
-    pub(super) cluster: TcpListener,
-    pub(super) peer: TcpListener,
-}
+/// The ports of one node. The first node of a server also has those that all nodes share.
+#[derive(Debug, Default)]
+pub(super) struct Ports(Vec<(Protocol, TcpListener)>);
 
 /// Where a node listens; real ports, also where 0 was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,22 +41,25 @@ pub struct Addresses {
 impl Listeners {
     /// Opens the ports that a configuration names.
     pub fn open(node: &NodeConfig) -> Result<Self, ServerError> {
-        let (redis, redis_at) = listen("node.listen_redis", node.listen_redis)?;
-        let (http, http_at) = listen("node.listen_http", node.listen_http)?;
-        let (mut own, mut addresses) = (Vec::new(), Vec::new());
+        let (mut ports, mut addresses) = (Vec::new(), Vec::new());
+        let mut bound = Addresses {
+            redis: node.listen_redis,
+            cluster: node.listen_cluster,
+            http: node.listen_http,
+            peer: node.listen_peer,
+        };
         for shard in 0..node.shards {
-            let node = node.of_shard(shard);
-            let (cluster, cluster_at) = listen("node.listen_cluster", node.listen_cluster)?;
-            let (peer, peer_at) = listen("node.listen_peer", node.listen_peer)?;
-            own.push(Own { cluster, peer });
-            addresses.push(Addresses {
-                redis: redis_at,
-                cluster: cluster_at,
-                http: http_at,
-                peer: peer_at,
-            });
+            let (node, mut own) = (node.of_shard(shard), Ports::default());
+            for protocol in Protocol::ALL.into_iter().filter(|it| shard == 0 || !it.is_shared()) {
+                let (setting, address) = protocol.setting(&node);
+                let (listener, address) = listen(setting, address)?;
+                *bound.of(protocol) = address;
+                own.0.push((protocol, listener));
+            }
+            ports.push(own);
+            addresses.push(bound);
         }
-        Ok(Self { shared: SharedListeners { redis, http }, own, addresses })
+        Ok(Self { ports, addresses })
     }
 
     /// Where the first node listens.
@@ -74,9 +67,9 @@ impl Listeners {
         self.addresses[0]
     }
 
-    /// The ports for all, which go to the first node, and those of each.
-    pub(super) fn into_parts(self) -> (Option<SharedListeners>, Vec<Own>, Vec<Addresses>) {
-        (Some(self.shared), self.own, self.addresses)
+    /// The ports and addresses of each node.
+    pub(super) fn into_nodes(self) -> impl Iterator<Item = (Ports, Addresses)> {
+        self.ports.into_iter().zip(self.addresses)
     }
 
     /// Where each node listens.
@@ -85,17 +78,17 @@ impl Listeners {
     }
 }
 
-impl SharedListeners {
-    /// The same ports once more: whoever serves them may end, and another go on, without letting go of them.
+impl Ports {
+    /// Returns second handles of the same ports, so that a node can end and start anew without releasing them.
     pub(super) fn duplicate(&self) -> Result<Self, ServerError> {
-        Ok(Self { redis: again(&self.redis)?, http: again(&self.http)? })
+        let ports = self.0.iter().map(|(protocol, listener)| Ok((*protocol, again(listener)?)));
+        ports.collect::<Result<_, _>>().map(Self)
     }
-}
 
-impl Own {
-    /// As for what is shared.
-    pub(super) fn duplicate(&self) -> Result<Self, ServerError> {
-        Ok(Self { cluster: again(&self.cluster)?, peer: again(&self.peer)? })
+    /// Removes and returns the port of a protocol, if this node has one.
+    pub(super) fn take(&mut self, protocol: Protocol) -> Option<TcpListener> {
+        let at = self.0.iter().position(|(known, _)| *known == protocol)?;
+        Some(self.0.remove(at).1)
     }
 }
 
@@ -110,6 +103,15 @@ pub(super) fn again(listener: &TcpListener) -> Result<TcpListener, ServerError> 
 }
 
 impl Addresses {
+    fn of(&mut self, protocol: Protocol) -> &mut SocketAddr {
+        match protocol {
+            Protocol::Redis => &mut self.redis,
+            Protocol::Http => &mut self.http,
+            Protocol::Cluster => &mut self.cluster,
+            Protocol::Peer => &mut self.peer,
+        }
+    }
+
     /// Where others reach the node.
     pub(super) fn announced_peer(&self, node: &NodeConfig) -> String {
         announced(&node.advertise_peer, self.peer)

@@ -31,6 +31,7 @@ mod upgrade;
 mod usage;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -50,6 +51,7 @@ pub use self::session::HAS_LEFT;
 pub use self::stopping::Stop;
 use self::stopping::{StopGuard, Stopping};
 use crate::config::{Allowance, Config};
+use crate::net::Certificates;
 use crate::shards::Shards;
 
 /// The variable that says how fine the log is.
@@ -65,6 +67,7 @@ const LARGE_PAGES_FROM_BYTES: u64 = 512 << 20;
 /// A server whose ports and data are open, and which does not serve yet.
 pub struct Server {
     nodes: Vec<ShardServer>,
+    certificates: Option<Arc<Certificates>>,
     // Dropped last: it holds the lock of what they lie in.
     _home: Option<moim_storage::files::lock::Lock>,
 }
@@ -75,7 +78,7 @@ impl std::fmt::Debug for Server {
     }
 }
 
-/// Runs a server on this thread until SIGTERM or SIGINT. Logs to stderr.
+/// Runs a server on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files. Logs to stderr.
 pub fn run(mut config: Config) -> Result<(), ServerError> {
     start_log();
     file_size::handle_limit();
@@ -88,7 +91,9 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         do_without_large_pages();
     }
     let server = Server::open(config)?;
+    let certificates = server.certificates.clone();
     server.serve(async {
+        tokio::spawn(reload_on_hangup(certificates));
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
             warn!("failed to install signal handlers: this server will stop without waiting for requests in progress");
@@ -100,6 +105,18 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         }
         Stop::Gently
     })
+}
+
+async fn reload_on_hangup(certificates: Option<Arc<Certificates>>) {
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
+    while hangup.recv().await.is_some() {
+        if let Some(certificates) = &certificates {
+            info!("SIGHUP: reading the TLS files");
+            certificates.request_reload();
+        } else {
+            info!("SIGHUP: there is nothing to reload, because TLS is off");
+        }
+    }
 }
 
 /// Says what this process may have beside what it is told to keep, and where that cannot go well.
@@ -204,16 +221,20 @@ impl Server {
 
     /// As [`Self::open`], with ports that are open already.
     pub fn with_listeners(config: Config, listeners: Listeners) -> Result<Self, ServerError> {
+        let certificates = Certificates::load(&config.node)?;
         let home = Home::open(&config.node)?;
-        let (mut shared, own, addresses) = listeners.into_parts();
         let mut nodes = Vec::new();
-        let configs = config.into_shards();
-        for ((directory, own), (config, addresses)) in
-            home.directories.into_iter().zip(own).zip(configs.zip(addresses))
-        {
-            nodes.push(ShardServer::open(config, directory, (shared.take(), own), addresses)?);
+        let parts = config.into_shards().zip(home.directories).zip(listeners.into_nodes());
+        for ((config, directory), (ports, addresses)) in parts {
+            nodes.push(ShardServer::open(
+                config,
+                directory,
+                ports,
+                addresses,
+                certificates.clone(),
+            )?);
         }
-        Ok(Self { nodes, _home: home.lock })
+        Ok(Self { nodes, certificates, _home: home.lock })
     }
 
     /// Where its first node listens.
@@ -258,6 +279,9 @@ impl Server {
             }
             let told = stopping.clone().told();
             let stop = async {
+                if let Some(certificates) = self.certificates {
+                    tokio::spawn(certificates.watch());
+                }
                 tokio::select! {
                     how = stop => how,
                     how = told => how,

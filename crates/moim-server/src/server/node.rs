@@ -19,11 +19,12 @@ use tracing::warn;
 use super::directory::Directory;
 use super::engine::PassedTime;
 use super::error::ServerError;
-use super::listeners::{Addresses, Own, SharedListeners};
+use super::listeners::{Addresses, Ports};
 use super::session;
 use super::stopping::{Stop, Stopping};
 use super::{copies, engine, settings};
 use crate::config::{Config, EngineKind, Memory, NodeConfig};
+use crate::net::Certificates;
 use crate::shards::Shard;
 
 /// Sums read at once when the node begins: a megabyte or so.
@@ -36,8 +37,8 @@ const SYSTEM_CALLS: Duration = Duration::from_secs(1);
 pub(super) struct ShardServer {
     /// Its own, with its share of what the server has.
     pub(super) config: Config,
-    pub(super) shared: Option<SharedListeners>,
-    pub(super) own: Own,
+    ports: Ports,
+    certificates: Option<Arc<Certificates>>,
     pub(super) addresses: Addresses,
     engine: Arc<dyn Engine>,
     passed: PassedTime,
@@ -46,19 +47,20 @@ pub(super) struct ShardServer {
 }
 
 impl ShardServer {
-    /// Opens its data. `shared` are the ports of all nodes, if it is the first.
+    /// Opens its data.
     pub(super) fn open(
         config: Config,
         mut directory: Directory,
-        (shared, own): (Option<SharedListeners>, Own),
+        ports: Ports,
         addresses: Addresses,
+        certificates: Option<Arc<Certificates>>,
     ) -> Result<Self, ServerError> {
         let passed = PassedTime::default();
         let engine = engine::open(&config, &mut directory, &passed)?;
         if config.node.engine == EngineKind::Lsm {
             directory.note(engine::has_others(&config, &*engine)?)?;
         }
-        Ok(Self { config, shared, own, addresses, engine, passed, directory })
+        Ok(Self { config, ports, certificates, addresses, engine, passed, directory })
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -105,8 +107,8 @@ impl ShardServer {
     fn parts(&self, shard: &Shard, stopping: &Stopping) -> Result<session::Parts, ServerError> {
         Ok(session::Parts {
             boot: boot(&self.config, &self.addresses, &self.directory, &*self.engine)?,
-            shared: self.shared.as_ref().map(SharedListeners::duplicate).transpose()?,
-            own: self.own.duplicate()?,
+            ports: self.ports.duplicate()?,
+            certificates: self.certificates.clone(),
             set_aside: self.directory.set_aside(),
             notes: (self.config.node.engine == EngineKind::Lsm).then(|| self.directory.notes()),
             config: self.config.clone(),

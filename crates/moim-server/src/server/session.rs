@@ -22,13 +22,12 @@ use super::clients::{Clients, ShardInbox};
 use super::directory::Notes;
 use super::engine::{self, PassedTime};
 use super::error::ServerError;
-use super::listeners::{Own, SharedListeners};
+use super::listeners::Ports;
 use super::proven::Proven;
 use super::removal;
 use super::space::{self, SpaceReading};
 use super::stopping::{Stop, Stopping};
 use super::{settings, usage};
-use crate::accept::accept_forever;
 use crate::clock::Clock;
 use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
 use crate::disk::{CompactionLimiter, Damage, Disk, Faults, InjectedLatency, Room, Syncing};
@@ -36,6 +35,7 @@ use crate::handle::NodeHandle;
 use crate::inbox::Inbox;
 use crate::links::{Links, Trust};
 use crate::log_limit::LogLimit;
+use crate::net::{Certificates, Protocol, Transport, accept_forever};
 use crate::one_slot;
 use crate::shards::Shard;
 use crate::stats::DiskStats;
@@ -62,9 +62,8 @@ const LAST_WORDS: Duration = Duration::from_millis(50);
 /// What a node works on.
 pub(super) struct Parts {
     pub(super) config: Config,
-    /// The first node has the ports of all.
-    pub(super) shared: Option<SharedListeners>,
-    pub(super) own: Own,
+    pub(super) ports: Ports,
+    pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) passed: PassedTime,
     pub(super) boot: Boot,
@@ -82,6 +81,7 @@ pub(super) struct NodeSession {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) handle: NodeHandle,
     pub(super) links: Rc<Links>,
+    pub(super) transport: Rc<Transport>,
     pub(super) disk: Arc<DiskStats>,
     pub(super) space: SpaceReading,
     pub(super) injected_latency: Arc<InjectedLatency>,
@@ -99,11 +99,22 @@ pub(super) async fn serve(
     stop: impl Future<Output = Stop>,
 ) -> Result<(), ServerError> {
     let mut stop = pin!(stop);
-    let Parts { config, shared, own, engine, passed, boot, set_aside, notes, shard, stopping } =
-        parts;
+    let Parts {
+        config,
+        mut ports,
+        certificates,
+        engine,
+        passed,
+        boot,
+        set_aside,
+        notes,
+        shard,
+        stopping,
+    } = parts;
     let former_address = boot.former_peer_address();
+    let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
-        NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping))?;
+        NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping), transport)?;
     let mut is_useless = false;
     if session.handle.view(Node::has_left) {
         is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
@@ -114,12 +125,12 @@ pub(super) async fn serve(
         session.handle.shared().left.notify_one();
     }
     session.set_aside = set_aside;
-    session.open_peers(own.peer)?;
+    session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
     session.meet();
     session.check_move(former_address).await?;
     let (shard_inbox, shard_handle) =
         ShardInbox::new(session.handle.view(Node::hello), session.handle.mailbox());
-    let mut clients = Clients::open(&session, (shared, own.cluster), shard_inbox)?;
+    let mut clients = Clients::open(&session, ports, shard_inbox)?;
     let _present = session.shard.enter(shard_handle);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), passed));
@@ -184,6 +195,7 @@ impl NodeSession {
         boot: Boot,
         notes: Option<Notes>,
         (shard, stopping): (Shard, Stopping),
+        transport: Rc<Transport>,
     ) -> Result<(Self, JoinHandle<()>), ServerError> {
         let clock = Clock::start();
         let node = Node::new(clock.now(), boot)?;
@@ -192,7 +204,7 @@ impl NodeSession {
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = crate::resp::script_runner(limits);
         let handle = NodeHandle::new(node, clock, Rc::clone(&inbox), scripts);
-        let links = handle.links(trust(&config.node)?);
+        let links = handle.links(trust(&config.node)?.over(Rc::clone(&transport)));
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));
         }
@@ -221,6 +233,7 @@ impl NodeSession {
             engine,
             handle,
             links,
+            transport,
             disk: stats,
             space,
             injected_latency,
@@ -244,13 +257,16 @@ impl NodeSession {
     fn open_peers(&self, listener: TcpListener) -> Result<(), ServerError> {
         let address = self.config.node.listen_peer;
         if !address.ip().is_loopback() && self.config.node.peer_secrets().is_empty() {
+            let is_required = self.transport.mode() == moim_tls::Mode::Required;
+            let with =
+                if is_required { " with a server certificate from node.tls_ca_file" } else { "" };
             warn!(
-                "any process that reaches the peer port {address} is accepted as a node: set node.peer_secret_file, \
+                "any process that reaches the peer port {address}{with} is accepted as a node: set node.peer_secret_file, \
                  or keep the port inside a private network"
             );
         }
         let (listener, links) = (super::listeners::adopt(listener)?, Rc::clone(&self.links));
-        spawn_local(accept_forever(listener, "peer", move |stream| {
+        spawn_local(accept_forever(listener, Protocol::Peer, move |stream| {
             spawn_local(Rc::clone(&links).welcome(stream));
         }));
         spawn_local(Rc::clone(&self.links).watch());

@@ -30,7 +30,7 @@ async function json(url) {
 async function reports(nodes, own) {
   const servers = new Map(nodes.filter((node) => node.self).map((node) => [node.addresses.http, own]));
   for (const { addresses: { http } } of nodes) {
-    if (!servers.has(http)) servers.set(http, json(`http://${http}/v1/status`).catch(() => null));
+    if (!servers.has(http)) servers.set(http, json(`${location.protocol}//${http}/v1/status`).catch(() => null));
   }
   return Promise.all(nodes.map(async (node) => {
     const status = await servers.get(node.addresses.http);
@@ -214,7 +214,7 @@ function row(node, status, heard, at, nodes) {
   const name = element("code", node.node.slice(0, 8));
   name.title = node.node;
   const link = node.self ? name : element("a", name);
-  if (!node.self) link.href = `http://${node.addresses.http}/`;
+  if (!node.self) link.href = `${location.protocol}//${node.addresses.http}/`;
   const fill = element("i");
   fill.style.width = `${node.share * 100}%`;
   fill.style.background = COLOURS[at % COLOURS.length];

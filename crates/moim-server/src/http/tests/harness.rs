@@ -98,6 +98,7 @@ impl Server {
             settings: setup.settings,
             experiments: setup.faults.then_some(experiments),
             shard: Shard::alone(),
+            transport: crate::net::Transport::plain(),
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

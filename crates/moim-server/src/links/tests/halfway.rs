@@ -54,14 +54,14 @@ impl Pair {
             Answers(dialer) => {
                 let stream = self.connections[dialer][0].take().unwrap();
                 let theirs = SentHello::new((self.ends[1 - dialer].links.hello)());
-                drop(self.ends[dialer].links.answer(stream, theirs).unwrap());
+                drop(self.ends[dialer].links.answer(stream.into(), theirs).unwrap());
             }
             Hears(dialer) => {
                 let mut stream = self.connections[dialer][1].take().unwrap();
                 // Who was linked when it dialed has closed the connection without an answer.
                 if let Ok(theirs) = hello::hear(&mut stream).await {
                     let links = &self.ends[1 - dialer].links;
-                    links.admit((stream, None), theirs.hello, Dialed::There);
+                    links.admit((stream.into(), None), theirs.hello, Dialed::There);
                 }
             }
         }
@@ -150,7 +150,7 @@ impl Stranger {
     /// Is dialed, and hears the answer to its hello; has not taken the connection yet.
     async fn answered(&self) -> TcpStream {
         let (mut stream, _) = self.0.accept().await.unwrap();
-        hello::say_at_once(&stream, &said(2, 2)).unwrap();
+        stream.write_all(&said(2, 2)).await.unwrap();
         hello::hear(&mut stream).await.unwrap();
         stream
     }

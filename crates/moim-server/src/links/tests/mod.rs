@@ -1,4 +1,5 @@
 mod copies;
+mod encryption;
 mod far;
 mod halfway;
 mod names;
@@ -10,7 +11,7 @@ use moim_core::MachineId;
 use moim_core::ring::{Member, PartitionCount, Ring};
 use moim_node::membership::{MemberInfo, PROTOCOL};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 
 use super::hello::SentHello;
@@ -81,7 +82,7 @@ impl End {
 
     fn accept(&self, listener: TcpListener) {
         let links = Rc::clone(&self.links);
-        let accepting = crate::accept::accept_forever(listener, "peer", move |stream| {
+        let accepting = crate::net::accept_forever(listener, Protocol::Peer, move |stream| {
             drop(tokio::task::spawn_local(Rc::clone(&links).welcome(stream)));
         });
         self.accepting.replace(Some(tokio::task::spawn_local(accepting).abort_handle()));
@@ -143,7 +144,7 @@ fn said(id: u64, run: u64) -> bytes::Bytes {
 async fn visit(end: &End) -> TcpStream {
     let mut stream = TcpStream::connect(&end.address).await.unwrap();
     hello::hear(&mut stream).await.unwrap();
-    hello::say_at_once(&stream, &said(2, 2)).unwrap();
+    stream.write_all(&said(2, 2)).await.unwrap();
     assert_eq!(hear_frame(&mut stream).await, frame(&Message::Pong));
     stream
 }
@@ -533,7 +534,7 @@ fn nobody_is_linked_who_claims_to_be_this_node_or_one_beside_it() {
         for (id, run) in [(1, 11), (sibling, 44)] {
             let mut stream = TcpStream::connect(&a.address).await.unwrap();
             hello::hear(&mut stream).await.unwrap();
-            hello::say_at_once(&stream, &said(id, run)).unwrap();
+            stream.write_all(&said(id, run)).await.unwrap();
             assert_eq!(stream.read(&mut [0; 8]).await.unwrap_or(0), 0, "closed without a word");
         }
         a.dial(&[&copy]);

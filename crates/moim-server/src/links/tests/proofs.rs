@@ -155,7 +155,7 @@ fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
         let mut stream = TcpStream::connect(&a.address).await.unwrap();
         let (theirs, own) =
             (hello::hear(&mut stream).await.unwrap(), of_release_2(2, Some([7; 32])));
-        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame };
+        let hellos = Hellos { accepting: &theirs.frame, dialing: &own.frame, binding: &[] };
         let proof = proof_frame(&secret[0].prove(Speaker::Dialing, hellos));
         stream.write_all(&[&own.frame[..], &proof].concat()).await.unwrap();
         let answer = hello::hear_proof(&mut stream).await.unwrap();
@@ -168,7 +168,7 @@ fn a_peer_of_release_2_is_linked_with_a_direct_proof() {
         let ((mut stream, _), own) = (listener.accept().await.unwrap(), of_release_2(3, None));
         stream.write_all(&own.frame).await.unwrap();
         let theirs = hello::hear(&mut stream).await.unwrap();
-        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame };
+        let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame, binding: &[] };
         let proof = proof_frame(&secret[0].prove(Speaker::Accepting, hellos));
         stream.write_all(&[proof, frame(&Message::Pong)].concat()).await.unwrap();
         until("the dialed peer is linked", || a.linked(3)).await;

@@ -68,7 +68,7 @@ async fn listen(server: &Rc<RedisServer>, port: Port) -> SocketAddr {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let server = Rc::clone(&server);
-            tokio::task::spawn_local(async move { server.serve(stream, port).await });
+            tokio::task::spawn_local(async move { server.serve(stream.into(), port).await });
         }
     });
     address

@@ -8,14 +8,11 @@
 //! `timeout`. An idle client would mistake the error for the reply to its next command. As with Redis, it finds the
 //! connection closed instead.
 
-use std::net::Shutdown;
 use std::rc::Rc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::Worker;
 use crate::resp::command;
@@ -96,7 +93,7 @@ impl Worker {
     pub(super) fn cork(&mut self) {
         self.corked = true;
         // If it cannot be set, the end comes a moment after the reply.
-        drop(SockRef::from(&self.stream).set_tcp_cork(true));
+        drop(SockRef::from(self.stream.socket()).set_tcp_cork(true));
         self.connection.close(Closing::AfterReplies);
     }
 
@@ -146,15 +143,14 @@ impl Worker {
     fn say_end(&mut self) -> bool {
         let Some(lingering) = &mut self.lingering else {
             if self.corked {
-                // The client may have gone first.
-                drop(SockRef::from(&self.stream).shutdown(Shutdown::Write));
+                self.stream.close_write();
             }
             return true;
         };
         if !lingering.sent {
             lingering.sent = true;
             lingering.heard = self.now;
-            drop(SockRef::from(&self.stream).shutdown(Shutdown::Write));
+            self.stream.close_write();
         }
         self.ended
     }
@@ -166,17 +162,4 @@ impl LingeringClose {
         let silent = if self.sent { SILENT } else { unread };
         (self.heard + silent).min(self.said + WRITING)
     }
-}
-
-/// Tells a client why it is not let in.
-pub(crate) async fn turn_away(mut stream: TcpStream, refusal: &str) {
-    let hear_out = async {
-        stream.write_all(format!("-{refusal}\r\n").as_bytes()).await?;
-        stream.shutdown().await?;
-        let mut scrap = vec![0; 64 << 10];
-        while stream.read(&mut scrap).await? > 0 {}
-        Ok::<(), std::io::Error>(())
-    };
-    // Whoever is gone has no use for it, and whoever stays has had time to read it.
-    drop(tokio::time::timeout(SILENT, hear_out).await);
 }

@@ -21,8 +21,6 @@ mod pacing;
 mod patience;
 mod reading;
 
-pub(crate) use ending::turn_away;
-
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -31,9 +29,9 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use tokio::io::AsyncWrite;
-use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
+use crate::net::Stream;
 use crate::out::Out;
 use crate::resp::command::{self, Step, Task};
 use crate::resp::connection::{Closing, Connection};
@@ -59,7 +57,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const ARGUMENTS_MAX: usize = i32::MAX as usize;
 
 /// Serves a connection until it ends.
-pub(crate) async fn run(connection: &Rc<Connection>, stream: TcpStream) {
+pub(crate) async fn run(connection: &Rc<Connection>, stream: Stream) {
     let mut worker = Worker::new(connection, stream);
     poll_fn(|context| {
         worker.begin_pacing();
@@ -76,7 +74,7 @@ pub(crate) async fn run(connection: &Rc<Connection>, stream: TcpStream) {
 )]
 struct Worker {
     connection: Rc<Connection>,
-    stream: TcpStream,
+    stream: Stream,
     input: Vec<u8>,
     /// Where in `input` the next command begins.
     begin: usize,
@@ -116,7 +114,7 @@ impl Drop for Worker {
 }
 
 impl Worker {
-    fn new(connection: &Rc<Connection>, stream: TcpStream) -> Self {
+    fn new(connection: &Rc<Connection>, stream: Stream) -> Self {
         let now = Instant::now();
         Self {
             connection: Rc::clone(connection),
@@ -466,7 +464,8 @@ impl Worker {
             + self.output.memory_bytes()
             + self.backlog.memory_bytes()
             + held;
-        self.connection.charge(buffers.saturating_sub(2 * SHARE_BYTES))
+        self.connection
+            .charge(buffers.saturating_sub(2 * SHARE_BYTES) + self.stream.buffered_bytes())
     }
 }
 

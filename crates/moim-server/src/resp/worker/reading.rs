@@ -128,10 +128,10 @@ impl Worker {
     pub(super) fn watch_blocked_client(&mut self, context: &mut Context<'_>) {
         let room_bytes = self.connection.room_bytes().max(2 * SHARE_BYTES);
         while !self.ended {
-            match self.stream.poll_peek(context, &mut ReadBuf::new(&mut [0])) {
-                Poll::Ready(Ok(1..)) if self.backlog.memory_bytes() < room_bytes => {}
-                Poll::Ready(Ok(0) | Err(_)) => break,
-                Poll::Ready(Ok(_)) | Poll::Pending => return,
+            match self.stream.poll_has_unread(context) {
+                Poll::Ready(true) if self.backlog.memory_bytes() < room_bytes => {}
+                Poll::Ready(false) => break,
+                Poll::Ready(true) | Poll::Pending => return,
             }
             let room = self.backlog.room(&self.connection.server);
             let read = pin!(self.stream.read_buf(room)).poll(context);
@@ -147,11 +147,9 @@ impl Worker {
         }
     }
 
-    /// Whether something waits in the socket; if not, the task is woken when it does.
-    pub(super) fn has_unread(&self, context: &mut Context<'_>) -> bool {
-        let mut byte = [0];
-        let peeked = self.stream.poll_peek(context, &mut ReadBuf::new(&mut byte));
-        matches!(peeked, Poll::Ready(Ok(1..)))
+    /// Whether input waits to be read. If not, the task is woken when some arrives.
+    pub(super) fn has_unread(&mut self, context: &mut Context<'_>) -> bool {
+        self.stream.poll_has_unread(context) == Poll::Ready(true)
     }
 
     /// Reads on and keeps nothing. Says whether anything came, be it the end.

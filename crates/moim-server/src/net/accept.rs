@@ -1,23 +1,60 @@
 //! The accept loop for a listening socket. It survives errors on single connections.
 
 use std::io::ErrorKind;
+use std::net::Shutdown;
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
 use tracing::warn;
 
+use super::protocol::Protocol;
 use crate::log_limit::LogLimit;
 
 /// The wait after the system had no room for a connection: some must close before it makes sense to try again.
 const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
 
+/// A port on which a task accepts connections.
+#[derive(Debug)]
+pub(crate) struct Listener {
+    pub(crate) protocol: Protocol,
+    socket: std::net::TcpListener,
+    accepting: AbortHandle,
+}
+
+impl Listener {
+    /// Passes every connection to `serve`, starting when `is_ready` completes.
+    pub(crate) fn start(
+        protocol: Protocol,
+        socket: std::net::TcpListener,
+        is_ready: impl Future<Output = ()> + 'static,
+        serve: impl FnMut(TcpStream) + 'static,
+    ) -> std::io::Result<Self> {
+        let registered = TcpListener::from_std(socket.try_clone()?)?;
+        let accepting = tokio::task::spawn_local(async move {
+            is_ready.await;
+            accept_forever(registered, protocol, serve).await;
+        });
+        Ok(Self { protocol, socket, accepting: accepting.abort_handle() })
+    }
+
+    /// Refuses new connections from now on. The server keeps the socket open in case the node starts
+    /// anew, so the kernel would otherwise go on accepting clients whose commands are never read.
+    pub(crate) fn close(&self) {
+        self.accepting.abort();
+        // It fails only if the socket has been shut already.
+        drop(SockRef::from(&self.socket).shutdown(Shutdown::Both));
+    }
+}
+
 /// Hands every connection to `serve`, for ever. A process out of file descriptors keeps its listeners and tries again.
 pub(crate) async fn accept_forever(
     listener: TcpListener,
-    port: &str,
+    protocol: Protocol,
     mut serve: impl FnMut(TcpStream),
 ) {
-    let mut log = LogLimit::default();
+    let (port, mut log) = (protocol.name(), LogLimit::default());
     loop {
         match listener.accept().await {
             Ok((stream, _address)) => {

@@ -1,0 +1,160 @@
+//! The start of a client's connection: the connection limit, the choice between TLS and plain text, and
+//! the last message to a client that is rejected.
+//!
+//! TLS and plain text share a port. The client's first byte tells them apart.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use moim_tls::Mode;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::handshake::{self, TLS_FIRST_BYTE};
+use super::protocol::Protocol;
+use super::stream::Stream;
+use super::transport::Transport;
+
+/// The connections beyond the limit that may wait for their error at once. Further ones are closed
+/// without it, because each costs a descriptor.
+const REJECTED_MAX: usize = 64;
+
+/// How long a rejected client may take to read its error.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The reason why a client is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    TooManyConnections,
+    TlsRequired,
+}
+
+/// A protocol's side of a port.
+pub(crate) trait Service: 'static {
+    /// Whether the service itself counts connections without TLS, and rejects them if TLS is required.
+    const HANDLES_PLAIN: bool = false;
+
+    /// Serves a connection until it ends.
+    async fn serve(&self, stream: Stream);
+
+    /// Returns the error that a rejected client receives.
+    fn reject(&self, why: Rejection) -> Vec<u8>;
+}
+
+/// A limit on open connections, which several ports may share. Connections in their handshake count.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionLimit {
+    max: usize,
+    /// Further connections that only this machine may open, so that an operator can still connect.
+    reserved: usize,
+    open: Cell<usize>,
+    rejecting: Cell<usize>,
+}
+
+/// A connection's place within or beyond the limit. Dropping it frees the place.
+struct Place {
+    limit: Rc<ConnectionLimit>,
+    is_within: bool,
+}
+
+/// Admits the clients of one port on one node.
+pub(crate) struct Admission<S> {
+    pub(crate) protocol: Protocol,
+    pub(crate) transport: Rc<Transport>,
+    pub(crate) limit: Rc<ConnectionLimit>,
+    pub(crate) service: S,
+}
+
+impl ConnectionLimit {
+    pub(crate) fn new(max: usize, reserved: usize) -> Rc<Self> {
+        Rc::new(Self { max, reserved, ..Self::default() })
+    }
+
+    /// The number of connections within the limit.
+    pub(crate) fn open(&self) -> usize {
+        self.open.get()
+    }
+
+    fn enter(self: &Rc<Self>, from: SocketAddr) -> Option<Place> {
+        let reserved = if from.ip().to_canonical().is_loopback() { self.reserved } else { 0 };
+        let is_within = self.open.get() < self.max + reserved;
+        (is_within || self.rejecting.get() < REJECTED_MAX).then(|| {
+            self.counter(is_within).update(|count| count + 1);
+            Place { limit: Rc::clone(self), is_within }
+        })
+    }
+
+    fn counter(&self, is_within: bool) -> &Cell<usize> {
+        if is_within { &self.open } else { &self.rejecting }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.limit.counter(self.is_within).update(|count| count - 1);
+    }
+}
+
+impl<S: Service> Admission<S> {
+    /// Serves or rejects a new connection in a task of its own.
+    pub(crate) fn admit(self: &Rc<Self>, socket: TcpStream) {
+        // Without an address, the client has gone again.
+        let Ok(from) = socket.peer_addr() else { return };
+        let place = self.limit.enter(from);
+        let is_within = place.as_ref().is_some_and(|place| place.is_within);
+        let error = (!is_within).then(|| self.service.reject(Rejection::TooManyConnections));
+        let Some(place) = place else { return };
+        let admission = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            admission.run(socket.into(), from, error).await;
+            drop(place);
+        });
+    }
+
+    async fn run(&self, mut stream: Stream, from: SocketAddr, error: Option<Vec<u8>>) {
+        let (transport, protocol) = (&self.transport, self.protocol);
+        let first_byte_wait = if error.is_some() { LINGER } else { handshake::TIMEOUT };
+        if transport.mode() != Mode::Off {
+            match timeout(first_byte_wait, stream.peek_socket()).await {
+                Ok(Some(TLS_FIRST_BYTE)) => {
+                    if let Err(why) = transport.accept(&mut stream, protocol).await {
+                        transport.log_rejection(protocol, Some(from), &why);
+                        return turn_away(stream, b"").await;
+                    }
+                }
+                // A health check or a port scan.
+                Ok(None) => return,
+                Err(_silent) if transport.mode() == Mode::Required => return,
+                // A pool may open a plain connection long before it sends a command.
+                Ok(Some(_)) | Err(_) => {}
+            }
+        }
+        if let Some(error) = error {
+            return turn_away(stream, &error).await;
+        }
+        let is_plain = !stream.is_encrypted() && !S::HANDLES_PLAIN;
+        if is_plain && transport.mode() == Mode::Required {
+            transport.reject_plain(protocol, Some(from));
+            return turn_away(stream, &self.service.reject(Rejection::TlsRequired)).await;
+        }
+        let _counted = is_plain.then(|| transport.count_plain(protocol, Some(from)));
+        self.service.serve(stream).await;
+    }
+}
+
+/// Sends a last message, and discards the client's input for a moment. Closing a socket with unread
+/// input would reset the connection, and the client could lose the message.
+pub(crate) async fn turn_away(mut stream: Stream, message: &[u8]) {
+    let send = async {
+        stream.write_all(message).await?;
+        stream.shutdown().await?;
+        let mut discarded = vec![0; 4 << 10];
+        while stream.read(&mut discarded).await? > 0 {}
+        Ok::<(), std::io::Error>(())
+    };
+    // A client that has gone needs no message, and one that stays has had time to read it.
+    drop(timeout(LINGER, send).await);
+}

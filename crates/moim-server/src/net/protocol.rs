@@ -1,0 +1,44 @@
+//! The protocols that a server listens for.
+
+use std::net::SocketAddr;
+
+use crate::config::NodeConfig;
+
+/// A protocol with its own port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Redis,
+    Http,
+    Cluster,
+    Peer,
+}
+
+impl Protocol {
+    /// All protocols, in the order in which their ports are opened.
+    pub(crate) const ALL: [Self; 4] = [Self::Redis, Self::Http, Self::Cluster, Self::Peer];
+
+    /// The name of its port in the log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::Http => "HTTP",
+            Self::Cluster => "cluster",
+            Self::Peer => "peer",
+        }
+    }
+
+    /// The setting with its address, and that address.
+    pub(crate) fn setting(self, node: &NodeConfig) -> (&'static str, SocketAddr) {
+        match self {
+            Self::Redis => ("node.listen_redis", node.listen_redis),
+            Self::Http => ("node.listen_http", node.listen_http),
+            Self::Cluster => ("node.listen_cluster", node.listen_cluster),
+            Self::Peer => ("node.listen_peer", node.listen_peer),
+        }
+    }
+
+    /// Whether all nodes of a server share one port, which the first node owns.
+    pub(crate) fn is_shared(self) -> bool {
+        matches!(self, Self::Redis | Self::Http)
+    }
+}

@@ -1,0 +1,230 @@
+//! [`Stream`]: a connection that is either plain or encrypted, and behaves the same in both cases.
+
+use std::cell::{RefCell, RefMut};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use moim_tls::rustls::pki_types::ServerName;
+use moim_tls::rustls::{ClientConfig, ClientConnection};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+use super::handshake::Handshakes;
+use super::session::Session;
+
+/// The label of the channel binding (RFC 9266).
+const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+
+/// A TCP connection, with or without TLS.
+///
+/// Written bytes are in the kernel, so there is nothing to flush. After a write that would block, the
+/// next write must begin with the same bytes.
+#[derive(Debug)]
+pub struct Stream {
+    socket: TcpStream,
+    tls: Option<Box<Session>>,
+}
+
+/// A stream that one task reads while others write.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedStream(Rc<RefCell<Stream>>);
+
+impl From<TcpStream> for Stream {
+    fn from(socket: TcpStream) -> Self {
+        Self { socket, tls: None }
+    }
+}
+
+impl Stream {
+    /// Runs a client's TLS handshake on a new connection.
+    pub async fn connect_tls(
+        socket: TcpStream,
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+    ) -> io::Result<Self> {
+        let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
+        let mut stream = Self::from(socket);
+        Handshakes::unlimited()
+            .run(&mut stream, connection.into())
+            .await
+            .map_err(io::Error::other)?;
+        Ok(stream)
+    }
+
+    /// Encrypts all further traffic.
+    pub(super) fn encrypt(&mut self, session: Session) {
+        assert!(self.tls.is_none(), "a connection has one handshake");
+        self.tls = Some(Box::new(session));
+    }
+
+    /// The socket, for its addresses and options.
+    pub(crate) fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// The memory that TLS holds for data in transit.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |session| session.buffered_bytes())
+    }
+
+    /// Returns a value that only the two ends of this TLS connection know. It is empty without TLS.
+    pub(crate) fn channel_binding(&self) -> io::Result<Vec<u8>> {
+        let Some(session) = &self.tls else { return Ok(Vec::new()) };
+        let exported = session.connection.export_keying_material(vec![0; 32], BINDING_LABEL, None);
+        exported.map_err(io::Error::other)
+    }
+
+    /// Waits for the next byte on the socket without consuming it. Returns `None` at the end.
+    pub(crate) async fn peek_socket(&self) -> Option<u8> {
+        let mut byte = [0];
+        matches!(self.socket.peek(&mut byte).await, Ok(1..)).then_some(byte[0])
+    }
+
+    /// Waits until there is something to read, and returns false if the connection ends instead.
+    pub(crate) fn poll_has_unread(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        let peeked = match &mut self.tls {
+            None => self
+                .socket
+                .poll_peek(context, &mut ReadBuf::new(&mut [0]))
+                .map_ok(|count| count > 0),
+            Some(session) => session.poll_fill(&mut self.socket, context),
+        };
+        peeked.map(|has_unread| has_unread.unwrap_or(false))
+    }
+
+    /// Writes without waiting.
+    pub(crate) fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => self.socket.try_write_vectored(parts),
+            Some(session) => session.try_write(&self.socket, parts),
+        }
+    }
+
+    /// Tells the other side that nothing more will be written. Reading goes on.
+    pub(crate) fn close_write(&mut self) {
+        if let Some(session) = &mut self.tls {
+            session.close(&self.socket);
+        }
+        // The other side may have gone first.
+        drop(SockRef::from(&self.socket).shutdown(Shutdown::Write));
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        if let Some(session) = &mut self.tls {
+            session.close(&self.socket);
+        }
+    }
+}
+
+/// Repeats a write until it does not block.
+fn poll_retry<T>(
+    socket: &TcpStream,
+    context: &mut Context<'_>,
+    mut write: impl FnMut() -> io::Result<T>,
+) -> Poll<io::Result<T>> {
+    loop {
+        ready!(socket.poll_write_ready(context))?;
+        match write() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            written => return Poll::Ready(written),
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    #[inline]
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { socket, tls } = self.get_mut();
+        match tls {
+            None => Pin::new(socket).poll_read(context, buffer),
+            Some(session) => session.poll_read(socket, context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Self { socket, tls } = self.get_mut();
+        match tls {
+            None => Pin::new(socket).poll_write(context, bytes),
+            Some(session) => {
+                poll_retry(socket, context, || session.try_write(socket, &[IoSlice::new(bytes)]))
+            }
+        }
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let Self { socket, tls } = self.get_mut();
+        match tls {
+            None => Pin::new(socket).poll_write_vectored(context, parts),
+            Some(session) => poll_retry(socket, context, || session.try_write(socket, parts)),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, tls } = self.get_mut();
+        if let Some(session) = tls {
+            session.connection.send_close_notify();
+            ready!(poll_retry(socket, context, || session.try_flush(socket)))?;
+        }
+        Pin::new(socket).poll_shutdown(context)
+    }
+}
+
+impl SharedStream {
+    pub(crate) fn new(stream: Stream) -> Self {
+        Self(Rc::new(RefCell::new(stream)))
+    }
+
+    /// The stream. It must not be held across an `await`.
+    pub(crate) fn get(&self) -> RefMut<'_, Stream> {
+        self.0.borrow_mut()
+    }
+
+    /// Waits until the socket has room.
+    pub(crate) async fn writable(&self) -> io::Result<()> {
+        std::future::poll_fn(|context| self.get().socket.poll_write_ready(context)).await
+    }
+}
+
+impl AsyncRead for SharedStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.get()).poll_read(context, buffer)
+    }
+}
