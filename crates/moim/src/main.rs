@@ -7,6 +7,7 @@
 mod autoscale;
 mod bench;
 mod capacity;
+mod certificate;
 mod client;
 mod dev;
 mod doctor;
@@ -16,6 +17,7 @@ mod print;
 #[cfg(test)]
 mod reference;
 mod server;
+mod tls;
 mod version;
 
 use std::process::ExitCode;
@@ -65,7 +67,7 @@ enum Command {
     Status(client::status::Status),
     /// Check the cluster for problems, and print a remedy for each.
     ///
-    /// It checks disks, clocks, file limits, advertised addresses, versions, copies, zones, the
+    /// It checks disks, clocks, certificates, file limits, advertised addresses, versions, copies, zones, the
     /// majority, ring changes, and servers that are down or halted. It changes nothing.
     Doctor(doctor::Doctor),
     /// Recommend what to do about uneven or excessive load.
@@ -89,6 +91,11 @@ enum Command {
     Repair(client::repair::Repair),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),
+    /// Create TLS certificates for nodes and clients, from a private authority.
+    ///
+    /// The authority is ca.pem and ca.key in the directory. It is created if it is not there, and is
+    /// never replaced. Run the command again to renew a certificate.
+    Certificate(certificate::Arguments),
     /// Generate load, and measure throughput and latency.
     Bench(bench::Bench),
     /// Add and remove servers according to the load.
@@ -122,6 +129,7 @@ fn main() -> ExitCode {
         Command::User(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
+        Command::Certificate(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Autoscale(arguments) => arguments.run(),
         Command::Plan(arguments) => arguments.run(),

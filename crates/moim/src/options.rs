@@ -7,6 +7,7 @@ use moim_server::config::{hidden_characters, read_password};
 
 use crate::ending::Trouble;
 use crate::print;
+use crate::tls::TlsFlags;
 
 /// The default HTTP address of a node.
 pub(crate) const ADDRESS_DEFAULT: &str = "127.0.0.1:7379";
@@ -38,6 +39,8 @@ pub(crate) struct Connection {
     /// The password. Only from the environment: other users of this machine can see command lines.
     #[arg(skip = std::env::var("MOIM_PASSWORD").ok())]
     pub(crate) password: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
     #[command(flatten)]
     pub(crate) output: Output,
 }

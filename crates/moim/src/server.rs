@@ -60,6 +60,20 @@ pub(crate) struct Arguments {
     /// a separate one is configured.
     #[arg(long, value_name = "FILE")]
     password_file: Option<String>,
+    /// Whether clients and other nodes use TLS: off, optional or required. The default is required if there is a
+    /// certificate.
+    #[arg(long, value_name = "MODE", num_args = 0..=1, default_missing_value = "required")]
+    tls: Option<String>,
+    /// A file with this server's TLS certificate and any intermediate certificates. The TLS files are reloaded when they
+    /// change.
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<String>,
+    /// A file with the certificate's private key.
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<String>,
+    /// A file with the authorities that issue the certificates of other nodes and of clients.
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<String>,
     /// Set any other key of the configuration, such as `node.durability=interval`. May be repeated.
     #[arg(long, value_name = "TABLE.KEY=VALUE")]
     set: Vec<String>,
@@ -111,6 +125,10 @@ impl Arguments {
             ("--weight", "node.weight", &self.weight),
             ("--engine", "node.engine", &self.engine),
             ("--password-file", "node.password_file", &self.password_file),
+            ("--tls", "node.tls", &self.tls),
+            ("--tls-cert", "node.tls_cert_file", &self.tls_cert),
+            ("--tls-key", "node.tls_key_file", &self.tls_key),
+            ("--tls-ca", "node.tls_ca_file", &self.tls_ca),
         ];
         for (flag, key, value) in flags {
             if let Some(value) = value {

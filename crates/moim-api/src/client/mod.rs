@@ -5,15 +5,20 @@
 //! response.
 
 mod retry;
+mod tls;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use moim_tls::rustls::ClientConfig;
 use ureq::Agent;
 pub use ureq::Error;
 use ureq::http::Request;
 pub use ureq::http::{HeaderMap, Method};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
 pub use self::retry::is_beyond_copies;
 use crate::percent;
@@ -30,6 +35,7 @@ const REPLY_HEAD_BYTES_MAX: usize = 1 << 20;
 /// A client of the node at one address.
 pub struct Client {
     agent: Agent,
+    tls: Option<Arc<ClientConfig>>,
     address: String,
     user: Option<String>,
     password: Option<String>,
@@ -80,7 +86,7 @@ impl Client {
             .max_response_header_size(REPLY_HEAD_BYTES_MAX)
             .build()
             .new_agent();
-        Self { agent, address, user: None, password }
+        Self { agent, tls: None, address, user: None, password }
     }
 
     /// Logs in as this user. With `None`, the user is `default`.
@@ -92,6 +98,21 @@ impl Client {
     /// The user, unless it is `default`.
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
+    }
+
+    /// Makes the client use HTTPS with this configuration, if there is one.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Arc<ClientConfig>>) -> Self {
+        let Some(config) = &tls else { return self };
+        let connector = TcpConnector::default().chain(tls::TlsConnector(Arc::clone(config)));
+        let agent =
+            Agent::with_parts(self.agent.config().clone(), connector, DefaultResolver::default());
+        Self { agent, tls, ..self }
+    }
+
+    /// The TLS configuration, if the client uses HTTPS.
+    pub fn tls(&self) -> Option<&Arc<ClientConfig>> {
+        self.tls.as_ref()
     }
 
     /// The node's address.
@@ -106,9 +127,10 @@ impl Client {
 
     /// Sends a request once.
     pub fn call(&self, call: Call<'_>) -> Result<Reply, Error> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
         let mut request = Request::builder()
             .method(call.method)
-            .uri(format!("http://{}{}", self.address, call.path));
+            .uri(format!("{scheme}://{}{}", self.address, call.path));
         if self.user.is_some() || self.password.is_some() {
             request = request.header("Authorization", login(self.user(), self.password()));
         }

@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
 
 use super::Shared;
+use super::dialer::Dialer;
 use super::keys::Chooser;
 use super::reply::Reply;
 use super::report::{Kind, Tally};
@@ -22,6 +22,7 @@ use crate::ending::Trouble;
 /// What to send where.
 #[derive(Debug)]
 pub(crate) struct Plan {
+    pub(crate) dialer: Dialer,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) password: Option<String>,
     pub(crate) namespace: String,
@@ -223,7 +224,10 @@ impl Connection {
             self.is_answered = false;
             if let Err(error) = self.converse(address).await {
                 self.open = self.open.max(1);
-                self.fail_open(&format!("connection: {}", error.kind()), &error.to_string());
+                self.fail_open(
+                    &format!("connection: {}", error.kind()),
+                    &moim_tls::explain_io(&error),
+                );
                 self.begin_turns();
                 tokio::time::sleep(RECONNECT_AFTER).await;
             }
@@ -255,10 +259,8 @@ impl Connection {
 
     /// Sends requests on one connection until it is time or the connection breaks.
     async fn converse(&mut self, address: SocketAddr) -> io::Result<()> {
-        let connecting = tokio::time::timeout(CONNECT_PATIENCE, TcpStream::connect(address));
-        let stream = connecting.await??;
-        stream.set_nodelay(true)?;
-        let mut server = Server::new(stream);
+        let connecting = tokio::time::timeout(CONNECT_PATIENCE, self.plan.dialer.connect(address));
+        let mut server = Server::new(connecting.await??);
         self.introduce(&mut server).await?;
         self.begin_turns();
         let (mut kinds, mut answers) = (Vec::new(), Vec::new());
@@ -512,6 +514,7 @@ mod tests {
     /// One thread with two connections that only read.
     fn plan(address: SocketAddr, rate: Option<u64>, duration: Duration) -> Arc<Plan> {
         Arc::new(Plan {
+            dialer: Dialer::default(),
             addresses: vec![address],
             password: None,
             namespace: "0".to_owned(),

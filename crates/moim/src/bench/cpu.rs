@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 
+use super::dialer::Dialer;
 use super::slots::fetch;
 
 /// Seconds so far, by process: several nodes may be one.
@@ -18,10 +19,14 @@ pub(crate) struct Cpu {
 }
 
 /// Asks all nodes; `None` if one does not say.
-pub(crate) fn ask(addresses: &[SocketAddr], password: Option<&str>) -> Option<Taken> {
+pub(crate) fn ask(
+    dialer: &Dialer,
+    addresses: &[SocketAddr],
+    password: Option<&str>,
+) -> Option<Taken> {
     let mut all = Taken::new();
     for &address in addresses {
-        let info = |section: &[u8]| fetch(address, password, &[b"INFO", section]).ok();
+        let info = |section: &[u8]| fetch(dialer, address, password, &[b"INFO", section]).ok();
         let process = field(&info(b"server")?, "process_id:")?;
         let text = info(b"cpu")?;
         let seconds: f64 =

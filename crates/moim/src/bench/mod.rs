@@ -11,6 +11,7 @@
 mod address;
 mod connection;
 mod cpu;
+mod dialer;
 mod keys;
 mod reply;
 mod report;
@@ -31,12 +32,14 @@ use moim_api::duration::parse_ms;
 use crate::Ended;
 use crate::bench::connection::Plan;
 use crate::bench::cpu::Cpu;
+use crate::bench::dialer::Dialer;
 use crate::bench::keys::Chooser;
 use crate::bench::report::{Report, Tally};
 use crate::bench::served::Served;
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
 use crate::options::{Connection, InNamespace, Output, duration};
+use crate::tls::TlsFlags;
 use crate::{print, version};
 
 /// Connections at the most: each is a socket here and there.
@@ -76,6 +79,8 @@ pub(crate) struct Bench {
     /// The password. Only from the environment: other users of this machine can see command lines.
     #[arg(skip = std::env::var("MOIM_PASSWORD").ok())]
     password: Option<String>,
+    #[command(flatten)]
+    tls: TlsFlags,
     #[command(flatten)]
     namespace: InNamespace,
     /// The share of reads, relative to --writes.
@@ -183,9 +188,10 @@ impl Bench {
     }
 
     fn plan(&self) -> Result<Plan, Trouble> {
+        let mut dialer = Dialer::new(self.tls.config(self.addr.as_deref())?);
         let mut addresses = Vec::new();
         for address in &self.addresses()? {
-            addresses.push(address::resolve(address).ok_or_else(|| {
+            addresses.push(dialer.resolve(address).ok_or_else(|| {
                 Trouble::usage(format!(
                     "{address}: cannot resolve this address; expected HOST:PORT"
                 ))
@@ -195,12 +201,13 @@ impl Bench {
         let connections = size(self.connections);
         let mut slots = None;
         if self.cluster {
-            let (masters, table) = slots::ask(&addresses, password.as_deref())?;
+            let (masters, table) = slots::ask(&mut dialer, &addresses, password.as_deref())?;
             check_masters(&masters, connections)?;
             (addresses, slots) = (masters, Some(table));
         }
         let time = |text: &str| parse_ms(text).map(Duration::from_millis).map_err(Trouble::usage);
         Ok(Plan {
+            dialer,
             addresses,
             password,
             namespace: self.namespace.namespace.clone(),
@@ -226,6 +233,7 @@ impl Bench {
             user: None,
             password_file: self.password_file.clone(),
             password: self.password.clone(),
+            tls: self.tls.clone(),
             output: Output { json: false },
         }
     }
@@ -279,10 +287,12 @@ impl Bench {
             let failed = shared.failed.load(Ordering::Relaxed);
             format!("{seconds:.0} s: {per_second:.0} requests/s, {failed} failed")
         };
-        let ask = || served::ask(&plan.addresses, plan.password.as_deref());
+        let ask = || served::ask(&plan.dialer, &plan.addresses, plan.password.as_deref());
         // Only of a whole cluster: nodes that were not named take their part of each request, too.
         let is_whole = self.redis.is_empty();
-        let taken = || cpu::ask(&plan.addresses, plan.password.as_deref()).filter(|_| is_whole);
+        let taken = || {
+            cpu::ask(&plan.dialer, &plan.addresses, plan.password.as_deref()).filter(|_| is_whole)
+        };
         let (before, taken_before) = (ask(), taken());
         let tally = run_threads(plan, shared, &say, |thread| thread.measure(plan, shared))?;
         let mut report = Report::new(plan, &tally, tally.elapsed);

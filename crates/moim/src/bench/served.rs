@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
+use super::dialer::Dialer;
 use super::slots::fetch;
 
 /// By the upper bound of a bucket in microseconds: how many reads it holds.
@@ -21,10 +22,14 @@ pub(crate) struct Counts {
 }
 
 /// Asks all nodes; `None` if one does not say.
-pub(crate) fn ask(addresses: &[SocketAddr], password: Option<&str>) -> Option<Counts> {
+pub(crate) fn ask(
+    dialer: &Dialer,
+    addresses: &[SocketAddr],
+    password: Option<&str>,
+) -> Option<Counts> {
     let mut all = Counts::default();
     for &address in addresses {
-        let text = fetch(address, password, &[b"INFO", b"stats"]).ok()?;
+        let text = fetch(dialer, address, password, &[b"INFO", b"stats"]).ok()?;
         add(&mut all.memory, buckets(&text, "moim_reads_from_memory_us:")?);
         add(&mut all.disk, buckets(&text, "moim_reads_from_disk_us:")?);
     }

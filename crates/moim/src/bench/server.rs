@@ -4,8 +4,8 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
+use moim_server::net::Stream;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::reply::{self, Reply};
@@ -15,7 +15,7 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A connection to a server, and what it has sent.
 pub(super) struct Server {
-    pub(super) stream: TcpStream,
+    pub(super) stream: Stream,
     unread: Vec<u8>,
     /// How much of that is taken.
     taken: usize,
@@ -26,7 +26,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn new(stream: TcpStream) -> Self {
+    pub(super) fn new(stream: Stream) -> Self {
         let patience = Box::pin(tokio::time::sleep(REPLY_PATIENCE));
         Self { stream, unread: Vec::new(), taken: 0, patience, is_heard: true }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use moim_core::ring::{SLOTS, Slot};
 
-use super::address::resolve;
+use super::dialer::Dialer;
 use super::server::put_command;
 use crate::ending::Trouble;
 
@@ -31,16 +31,18 @@ impl SlotTable {
 
 /// Asks the first node that answers for the masters and their slots.
 pub(crate) fn ask(
+    dialer: &mut Dialer,
     addresses: &[SocketAddr],
     password: Option<&str>,
 ) -> Result<(Vec<SocketAddr>, SlotTable), Trouble> {
     let mut why = String::new();
     for address in addresses {
-        match fetch(*address, password, &[b"CLUSTER", b"NODES"]) {
+        match fetch(dialer, *address, password, &[b"CLUSTER", b"NODES"]) {
             Ok(text) => {
-                return parse(&text).map_err(|what| Trouble::failed(format!("{address}: {what}")));
+                return parse(dialer, &text)
+                    .map_err(|what| Trouble::failed(format!("{address}: {what}")));
             }
-            Err(error) => why = format!("{address}: {error}"),
+            Err(error) => why = format!("{address}: {}", moim_tls::explain_io(&error)),
         }
     }
     Err(Trouble::failed(format!("CLUSTER NODES was not answered: {why}")))
@@ -48,12 +50,14 @@ pub(crate) fn ask(
 
 /// The text that a command is answered with.
 pub(super) fn fetch(
+    dialer: &Dialer,
     address: SocketAddr,
     password: Option<&str>,
     command: &[&[u8]],
 ) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let socket = TcpStream::connect_timeout(&address, PATIENCE)?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = dialer.wrap(socket)?;
     let mut out = Vec::new();
     if let Some(password) = password {
         put_command(&mut out, &[b"AUTH", password.as_bytes()]);
@@ -87,7 +91,7 @@ fn bulk(text: &str) -> io::Result<Option<String>> {
 }
 
 /// Masters and table. A line is `ID HOST:PORT@BUS[,NAME] FLAGS MASTER PING PONG EPOCH LINK SLOT|FROM-TO …`.
-fn parse(text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
+fn parse(dialer: &mut Dialer, text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
     let mut masters = Vec::new();
     let mut table = vec![usize::MAX; usize::from(SLOTS)];
     for line in text.lines() {
@@ -104,7 +108,8 @@ fn parse(text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
         }
         if serves {
             let address = words[1].split('@').next().unwrap_or_default();
-            masters.push(resolve(address).ok_or_else(|| format!("'{address}' is no address"))?);
+            masters
+                .push(dialer.resolve(address).ok_or_else(|| format!("'{address}' is no address"))?);
         }
     }
     match table.iter().position(|&master| master == usize::MAX) {
@@ -116,6 +121,10 @@ fn parse(text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<(Vec<SocketAddr>, SlotTable), String> {
+        super::parse(&mut Dialer::default(), text)
+    }
 
     #[test]
     fn masters_and_their_slots_are_read() {

@@ -2,11 +2,13 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use moim_api::client::{Call, Reply};
 use moim_api::client::{Client, Error, is_beyond_copies};
 use moim_api::document::Problem;
+use moim_tls::rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 
 use crate::ending::{Ending, Trouble};
@@ -17,6 +19,15 @@ use crate::print;
 const REQUEST_PATIENCE: Duration = Duration::from_secs(70);
 
 const PORT_OF_HTTP: u16 = 80;
+const PORT_OF_HTTPS: u16 = 443;
+
+/// The reason why a request got no response.
+#[derive(Debug)]
+pub(crate) enum NoResponse {
+    /// The TLS handshake failed.
+    Tls(String),
+    Other(String),
+}
 
 /// A node that answers HTTP.
 #[derive(Debug)]
@@ -35,6 +46,7 @@ impl Node {
         };
         let client =
             Client::new(address, password, REQUEST_PATIENCE).with_user(connection.user.clone());
+        let client = client.with_tls(connection.tls.config(connection.addr.as_deref())?);
         Ok(Self { client, json: connection.output.json })
     }
 
@@ -43,11 +55,17 @@ impl Node {
         Self { client: Client::new(address, None, patience), json: false }
     }
 
-    /// Another node of the same cluster, asked with the same password.
+    /// Uses TLS with this configuration, if there is one.
+    pub(crate) fn with_tls(self, tls: Option<Arc<ClientConfig>>) -> Self {
+        Self { client: self.client.with_tls(tls), ..self }
+    }
+
+    /// Another node of the same cluster, asked with the same password and TLS settings.
     pub(crate) fn beside(&self, address: String, patience: Duration) -> Self {
         let password = self.client.password().map(str::to_owned);
         let user = self.user().map(str::to_owned);
         Self { client: Client::new(address, password, patience).with_user(user), json: false }
+            .with_tls(self.client.tls().cloned())
     }
 
     /// Another node of the same cluster, asked in the same way.
@@ -81,12 +99,15 @@ impl Node {
     }
 
     /// Sends a `GET` request. A failure is described without the address and without advice.
-    pub(crate) fn probe(&self, path: &str) -> Result<Reply, String> {
+    pub(crate) fn probe(&self, path: &str) -> Result<Reply, NoResponse> {
         let reply = self.client.call(Call { path: path.to_owned(), ..Call::default() });
         reply.map_err(|error| match error {
-            Error::Timeout(_) => "the request timed out".to_owned(),
-            Error::Io(io) => io.to_string(),
-            other => other.to_string(),
+            Error::Timeout(_) => NoResponse::Other("the request timed out".to_owned()),
+            Error::Io(io) => match moim_tls::tls_error(&io) {
+                Some(error) => NoResponse::Tls(crate::tls::describe(error)),
+                None => NoResponse::Other(io.to_string()),
+            },
+            other => NoResponse::Other(other.to_string()),
         })
     }
 
@@ -134,6 +155,10 @@ impl Node {
         if problem.status == 401 {
             self.how_to_log_in().clone_into(&mut problem.detail);
         }
+        if problem.kind.ends_with(":tls-required") {
+            "add --tls-ca FILE, or --tls if the system trusts the node's certificate"
+                .clone_into(&mut problem.detail);
+        }
         let trouble = Trouble::new(ending(&problem), words(&problem));
         if self.json {
             trouble.in_json(serde_json::to_string(&problem).expect("it came as JSON"))
@@ -155,6 +180,12 @@ impl Node {
 
     fn unreachable(&self, error: &Error) -> Trouble {
         let address = self.address();
+        if let Error::Io(io) = error
+            && let Some(error) = moim_tls::tls_error(io)
+        {
+            let why = print::visible(crate::tls::describe(error).as_bytes());
+            return Trouble::failed(format!("TLS with {address} failed: {why}"));
+        }
         match error {
             Error::Io(io) if io.kind() == ErrorKind::ConnectionRefused => Trouble::new(
                 Ending::Unavailable,
@@ -196,11 +227,17 @@ fn host_and_port(text: &str) -> Result<String, String> {
     let expected =
         || format!("'{text}' is no address: HOST:PORT is expected, as {ADDRESS_DEFAULT}");
     let address = text.trim();
-    let address = match address.split_once("://") {
-        None => address,
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest.trim_end_matches('/'),
-        Some((scheme, _)) => {
-            return Err(format!("'{text}' begins with {scheme}://, and nodes speak plain HTTP"));
+    let (scheme, address) = match address.split_once("://") {
+        Some((scheme, rest)) => (scheme, rest.trim_end_matches('/')),
+        None => ("http", address),
+    };
+    let default_port = match scheme.to_ascii_lowercase().as_str() {
+        "http" => PORT_OF_HTTP,
+        "https" => PORT_OF_HTTPS,
+        _ => {
+            return Err(format!(
+                "'{text}' begins with {scheme}://, and this command needs a node's HTTP address"
+            ));
         }
     };
     let is_of_host = |letter: char| letter.is_ascii_graphic() && !"/@?#".contains(letter);
@@ -208,17 +245,17 @@ fn host_and_port(text: &str) -> Result<String, String> {
         return Err(expected());
     }
     if address.parse::<Ipv6Addr>().is_ok() {
-        return Ok(format!("[{address}]:{PORT_OF_HTTP}"));
+        return Ok(format!("[{address}]:{default_port}"));
     }
     match address.rsplit_once(':') {
         Some((host, _)) if host.starts_with('[') && !host.ends_with(']') => {
-            Ok(format!("{address}:{PORT_OF_HTTP}"))
+            Ok(format!("{address}:{default_port}"))
         }
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(address.to_owned())
         }
         Some(_) => Err(expected()),
-        None => Ok(format!("{address}:{PORT_OF_HTTP}")),
+        None => Ok(format!("{address}:{default_port}")),
     }
 }
 
@@ -309,8 +346,8 @@ mod tests {
         ] {
             assert!(host_and_port(wrong).unwrap_err().contains("HOST:PORT"), "{wrong}");
         }
-        assert!(host_and_port("https://node:1").unwrap_err().contains("plain HTTP"));
-        assert!(host_and_port("redis://node:1").unwrap_err().contains("plain HTTP"));
+        assert_eq!(host_and_port("https://node/").as_deref(), Ok("node:443"));
+        assert!(host_and_port("redis://node:1").unwrap_err().contains("HTTP address"));
     }
 
     #[test]

@@ -57,8 +57,10 @@ pub(super) fn launch(home: &Home, plan: &Plan, number: u16) -> Result<Launched, 
             ));
         }
     }
+    command.env_remove("MOIM_TLS_CERT").env_remove("MOIM_TLS_KEY");
     let child = command
         .args(plan.arguments(number, &directory))
+        .args(super::tls::server_flags(home, plan))
         // A moim.toml where the command was given is meant for another server.
         .current_dir(&directory)
         .stdin(Stdio::null())

@@ -35,7 +35,7 @@ pub(super) fn add(data: &Path) -> Ended {
     let home = Home::find(data)?;
     let lock = home.lock()?;
     let mut state = home.state()?;
-    let host = someone(&state, None)?;
+    let host = someone(&home, &state, None)?;
     let known: Nodes = host.get("/v1/nodes")?;
     let number = state.plan.grow()?;
     state.plan.check_ports(number)?;
@@ -52,10 +52,10 @@ pub(super) fn add(data: &Path) -> Ended {
         return Err(trouble);
     }
     print::note(&format!(
-        "node {number} has joined: redis {}, http://{}/, process {}; it is receiving its share of the data \
+        "node {number} has joined: redis {}, {}, process {}; it is receiving its share of the data \
          (Ctrl-C stops waiting; the transfer continues)",
         state.plan.address("redis", number),
-        state.plan.address("http", number),
+        state.plan.url(number),
         launched[0].process.pid,
     ));
     follow_join(host, &known)?;
@@ -88,7 +88,7 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
             )));
         }
     };
-    let host = someone(&state, Some(number))?;
+    let host = someone(&home, &state, Some(number))?;
     let members: Nodes = host.get("/v1/nodes")?;
     // One that never joined, or has left before somebody looked, is no member.
     if let Ok(target) = find(&members, &state.plan.address("http", number)) {
@@ -156,7 +156,7 @@ fn forget(home: &Home, number: u16) -> Result<(), Trouble> {
 }
 
 /// A node that runs and can be asked, other than this one.
-fn someone(state: &State, except: Option<u16>) -> Result<Node, Trouble> {
+fn someone(home: &Home, state: &State, except: Option<u16>) -> Result<Node, Trouble> {
     let mut running = state.plan.numbers().filter(|&it| state.look(it) == Seen::Running);
     let found = running.find(|&it| Some(it) != except && !state.leaving.contains(&it));
     let found = found.ok_or_else(|| {
@@ -169,7 +169,7 @@ fn someone(state: &State, except: Option<u16>) -> Result<Node, Trouble> {
             None => "no node runs: `moim dev` starts the whole cluster".to_owned(),
         })
     })?;
-    Ok(Node::at(state.plan.address("http", found), ANSWER_PATIENCE))
+    super::tls::client(home, &state.plan, found, ANSWER_PATIENCE)
 }
 
 /// Takes nodes out of the plan that have left, told by whomever. Their data says so, and they would refuse to start.

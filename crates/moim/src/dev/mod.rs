@@ -13,6 +13,7 @@ mod plan;
 mod play;
 mod process;
 mod state;
+mod tls;
 mod up;
 
 use std::path::PathBuf;
@@ -75,6 +76,9 @@ struct Wishes {
     /// Where data is kept: on disk (lsm), or nowhere (memory) [default: lsm]
     #[arg(long, value_name = "ENGINE", value_parser = engines())]
     engine: Option<String>,
+    /// Require TLS on all ports, with certificates that are created in DIR/tls. Use --tls=false to turn it off again
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tls: Option<bool>,
 }
 
 /// Engines of earlier versions can still be named.

@@ -60,6 +60,9 @@ pub(super) struct Plan {
     pub(super) base_port: u16,
     pub(super) namespaces: Vec<String>,
     pub(super) engine: String,
+    /// Whether the nodes require TLS.
+    #[serde(default)]
+    pub(super) tls: bool,
 }
 
 /// What clusters had that were founded before there were several.
@@ -85,6 +88,7 @@ impl Default for Plan {
             base_port: 7_000,
             namespaces: vec!["carts:conflict=siblings,sloppy=false".to_owned()],
             engine: ENGINE_DEFAULT.to_owned(),
+            tls: false,
         }
     }
 }
@@ -116,6 +120,7 @@ impl Plan {
         }
         let plan = Self {
             dcs,
+            tls: wishes.tls.unwrap_or(before.tls),
             delay_ms: wishes.delay.unwrap_or(before.delay_ms),
             nodes: wishes.nodes.filter(|_| !is_fixed).unwrap_or(before.nodes),
             left: before.left.clone(),
@@ -189,6 +194,11 @@ impl Plan {
     /// Where a node listens for this.
     pub(super) fn address(&self, what: &str, number: u16) -> String {
         format!("127.0.0.1:{}", self.ports(what, number).start())
+    }
+
+    /// The address of a node's status page.
+    pub(super) fn url(&self, number: u16) -> String {
+        format!("{}://{}/", if self.tls { "https" } else { "http" }, self.address("http", number))
     }
 
     /// All the ports at which a node listens for this: of several shards, some have one each.

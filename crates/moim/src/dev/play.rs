@@ -12,7 +12,7 @@ use super::process::Seen;
 use super::state::{Home, State};
 use super::up;
 use crate::Ended;
-use crate::client::node::{Call, Node};
+use crate::client::node::Call;
 use crate::ending::{Ending, Trouble};
 use crate::options::Output;
 use crate::print;
@@ -151,7 +151,7 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
         if state.look(number) != Seen::Running {
             return Err(not_running(number));
         }
-        tell(&state, number, away.map_or("/v1/dev/heal", |(path, _)| path))?;
+        tell(&home, &state, number, away.map_or("/v1/dev/heal", |(path, _)| path))?;
         if away.is_some() {
             state.cut.insert(number)
         } else {
@@ -168,8 +168,8 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
     Ok(Ending::Done)
 }
 
-fn tell(state: &State, number: u16, path: &str) -> Result<(), Trouble> {
-    let node = Node::at(state.plan.address("http", number), CUT_PATIENCE);
+fn tell(home: &Home, state: &State, number: u16, path: &str) -> Result<(), Trouble> {
+    let node = super::tls::client(home, &state.plan, number, CUT_PATIENCE)?;
     let reply =
         node.call(Call { method: Method::POST, path: path.to_owned(), ..Call::default() })?;
     if reply.status == 204 { Ok(()) } else { Err(node.refused(&reply)) }
@@ -217,7 +217,7 @@ pub(super) fn status(data: &Path, output: Output) -> Ended {
             state.plan.place(node.node),
             node.redis.clone(),
             node.cluster.clone(),
-            format!("http://{}/", node.http),
+            state.plan.url(node.node),
             node.pid.map_or_else(|| "–".to_owned(), |pid| pid.to_string()),
         ]);
     }

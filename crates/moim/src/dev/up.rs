@@ -66,6 +66,9 @@ fn prepare(home: &Home, earlier: Option<&State>, wishes: &Wishes) -> Result<Stat
     for number in plan.numbers() {
         plan.check_ports(number)?;
     }
+    if plan.tls {
+        super::tls::prepare(home)?;
+    }
     Ok(State { is_founded: founded.is_some(), ..State::new(plan) })
 }
 
@@ -291,7 +294,7 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
             plan.place(number),
             plan.address("redis", number),
             plan.addresses("cluster", number),
-            format!("http://{}/", plan.address("http", number)),
+            plan.url(number),
             state
                 .processes
                 .get(&number)
@@ -315,20 +318,32 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
     };
     let caution = version::caution()
         .map_or_else(String::new, |caution| format!("\nThe nodes were {caution}."));
+    let cli = if plan.tls {
+        format!("redis-cli --tls --cacert {}", super::tls::authority(home).display())
+    } else {
+        "redis-cli".to_owned()
+    };
+    let trust = plan.tls.then(|| {
+        format!(
+            "\nTLS is required. For moim's commands: export MOIM_TLS_CA={}",
+            super::tls::authority(home).display()
+        )
+    });
+    let trust = trust.unwrap_or_default();
     // With fewer machines a majority of the copies would be gone with one.
     let loss = if plan.numbers().count() >= 3 * usize::from(plan.dcs) {
         format!(
-            "moim dev kill {second}{play} && redis-cli -p {one} GET greeting && moim dev start {second}{play}\n  "
+            "moim dev kill {second}{play} && {cli} -p {one} GET greeting && moim dev start {second}{play}\n  "
         )
     } else {
         String::new()
     };
     format!(
-        "{}\n{kept}. {end}.{caution}\n\nTry:\n  \
-         redis-cli -p {one} SET greeting hello && redis-cli -p {two} GET greeting\n  \
-         {loss}open http://{}/ in a browser\n",
+        "{}\n{kept}. {end}.{caution}{trust}\n\nTry:\n  \
+         {cli} -p {one} SET greeting hello && {cli} -p {two} GET greeting\n  \
+         {loss}open {} in a browser\n",
         print::table(&rows),
-        plan.address("http", first),
+        plan.url(first),
     )
 }
 

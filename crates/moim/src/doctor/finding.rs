@@ -24,6 +24,7 @@ pub(super) enum Severity {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Check {
     Password,
+    Certificate,
     Halted,
     Clock,
     Disk,

@@ -63,7 +63,9 @@ impl Doctor {
             Err(silences) => {
                 let findings = rules::no_node_answers(&silences);
                 self.print(&findings, (silences.len(), 0))?;
-                let is_rejected = silences.iter().any(|(_, why)| *why == Silence::Unauthorized);
+                let is_rejected = silences
+                    .iter()
+                    .any(|(_, why)| matches!(why, Silence::Unauthorized | Silence::Tls(_)));
                 return Ok(if is_rejected { Ending::Failed } else { Ending::Unavailable });
             }
         };

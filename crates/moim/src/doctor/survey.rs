@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use moim_api::document::{self, Namespace, Nodes, Status};
 use serde::de::DeserializeOwned;
 
-use crate::client::node::Node;
+use crate::client::node::{NoResponse, Node};
 use crate::client::parallel;
 
 /// Everything that is known about the cluster.
@@ -62,6 +62,8 @@ pub(super) struct ClockOffset {
 pub(super) enum Silence {
     /// The request failed with this error.
     Failed(String),
+    /// The TLS handshake failed with this error.
+    Tls(String),
     /// The server requires a password, and it was not given or is wrong.
     Unauthorized,
     /// Another node, with this id, answers at the server's address.
@@ -134,7 +136,7 @@ fn examine(client: &Node, nodes: &[document::Node], first: &Answer, timeout: Dur
     {
         // This is the first node, which has answered at the address that the user gave.
         let error = match silence {
-            Silence::Failed(error) => error.clone(),
+            Silence::Failed(error) | Silence::Tls(error) => error.clone(),
             Silence::Unauthorized | Silence::Stranger(_) => {
                 "another server answers there".to_owned()
             }
@@ -173,7 +175,13 @@ fn ask(client: &Node) -> Result<Answer, Silence> {
 }
 
 fn get<T: DeserializeOwned>(client: &Node, path: &str) -> Result<T, Silence> {
-    let reply = client.probe(path).map_err(Silence::Failed)?;
+    let reply = client.probe(path).map_err(|why| match why {
+        NoResponse::Tls(error) => Silence::Tls(error),
+        NoResponse::Other(error) => Silence::Failed(error),
+    })?;
+    if reply.status == 400 && String::from_utf8_lossy(&reply.body).contains(":tls-required") {
+        return Err(Silence::Tls("it requires TLS; add --tls-ca FILE or --tls".to_owned()));
+    }
     if reply.status == 401 {
         return Err(Silence::Unauthorized);
     }

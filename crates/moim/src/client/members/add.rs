@@ -58,7 +58,10 @@ impl Add {
                 Some(document::Credentials { password_file, peer_secret_file: None });
         }
         let credentials = credentials(&plan, is_local(&nodes));
-        let command = command(&nodes, &namespaces, self.weight) + &credentials + &place(&nodes);
+        let tls =
+            tls_flags(node.get::<document::Status>("/v1/status")?.server.and_then(|it| it.tls));
+        let command =
+            command(&nodes, &namespaces, self.weight) + &credentials + &tls + &place(&nodes);
         if node.json() {
             print::json(&HowToAdd { command, plan })?;
             return Ok(Ending::Done);
@@ -161,6 +164,17 @@ fn credentials(plan: &RingPlan, is_local: bool) -> String {
         + &secret.map_or(String::new(), |path| {
             format!(" --set node.peer_secret_file={}", file(path, "SECRET_FILE"))
         })
+}
+
+/// Returns the flags that give a new server the members' TLS settings, with placeholders for its files.
+fn tls_flags(tls: Option<document::Tls>) -> String {
+    let Some(document::Tls { mode, client_certs, .. }) = tls else { return String::new() };
+    let clients =
+        (client_certs != "off").then(|| format!(" --set node.tls_client_certs={client_certs}"));
+    format!(
+        " --tls {mode} --tls-cert CERT_FILE --tls-key KEY_FILE --tls-ca CA_FILE{}",
+        clients.unwrap_or_default()
+    )
 }
 
 /// Returns placeholders for the data centre and zone if the members use them. A server cannot

@@ -3,10 +3,12 @@
 //! | file | checks |
 //! |---|---|
 //! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
+//! | `certificates` | TLS certificates that expire or cannot be reloaded |
 //! | `machines` | disks, clocks and the limit of open files |
 //! | `data` | copies, zones, transfers and deletions |
 //! | `cluster` | the majority, ring changes and versions |
 
+mod certificates;
 mod cluster;
 mod data;
 mod machines;
@@ -27,6 +29,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::not_serving,
     servers::client_addresses,
     servers::peer_addresses,
+    certificates::certificates,
     machines::disks,
     machines::clocks,
     machines::open_files,

@@ -20,6 +20,7 @@ pub(in crate::doctor) fn no_node_answers(silences: &[(String, Silence)]) -> Vec<
                 "Start the server, or restart it if it hangs. To check the rest of the cluster, \
                  name the HTTP address of another node with --addr.",
             ),
+            Silence::Tls(error) => super::certificates::failed_handshake(error),
             Silence::Unauthorized | Silence::Stranger(_) => Finding::critical(
                 Check::Password,
                 "The password is missing or wrong.",
@@ -49,6 +50,7 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 format!("Node {id} rejects the password that another node accepts."),
                 "Give this server the same node.password_file as the others, and restart it.",
             ),
+            Silence::Tls(error) => super::certificates::failed_handshake(error),
             Silence::Failed(error) if is_up => Finding::warning(
                 Check::Address,
                 format!(

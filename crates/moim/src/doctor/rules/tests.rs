@@ -462,3 +462,26 @@ fn long_lists_are_shortened() {
     assert_eq!(list(["a", "b"]), "a, b");
     assert_eq!(list(["a"; 8]), "a, a, a, a, a and 3 more");
 }
+
+#[test]
+fn a_certificate_is_reported_before_and_after_it_expires() {
+    const DAY_S: i64 = 24 * 60 * 60;
+    let with = |age_days: i64, left_days: i64| {
+        let mut survey = healthy(3);
+        let (valid_from_s, expires_s) = (-age_days * DAY_S, left_days * DAY_S);
+        process(&mut survey, 1).tls =
+            Some(document::Tls { valid_from_s, expires_s, ..Default::default() });
+        survey
+    };
+    assert_findings(&with(300, 15), &[]);
+    assert_findings(&with(300, 13), &[(Warning, Check::Certificate, "expires on 1970-01-14")]);
+    assert_findings(&with(4, 2), &[]);
+    assert_findings(&with(5, 1), &[(Warning, Check::Certificate, "expires on 1970-01-02")]);
+    assert_findings(&with(300, -1), &[(Critical, Check::Certificate, "expired on 1969-12-31")]);
+    let mut survey = with(1, 300);
+    process(&mut survey, 1).tls.as_mut().unwrap().reload_error =
+        Some("the key is empty".to_owned());
+    assert_findings(&survey, &[(Warning, Check::Certificate, "the key is empty")]);
+    survey.servers[1].answer = Err(Silence::Tls("its certificate expired".to_owned()));
+    assert_findings(&survey, &[(Critical, Check::Certificate, "its certificate expired")]);
+}

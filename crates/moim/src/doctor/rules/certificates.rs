@@ -1,0 +1,65 @@
+//! Rules about the servers' TLS certificates.
+
+use moim_api::document::Tls;
+use moim_tls::{Validity, format_time};
+
+use crate::doctor::finding::{Check, Finding};
+use crate::doctor::survey::Survey;
+
+const DAY_S: i64 = 24 * 60 * 60;
+
+/// A certificate gets a warning when it has less time left than this.
+const WARNING_S: i64 = 14 * DAY_S;
+
+/// A short-lived certificate gets its warning only in this last part of its life. Automatic renewal
+/// usually happens when a third is left.
+const WARNING_PART: i64 = 4;
+
+const RENEW: &str = "Replace the server's TLS files, for example with `moim certificate`. The server \
+     reloads them without a restart (docs/operations/tls.md).";
+
+/// The finding about a server with which this command cannot complete a TLS handshake.
+pub(super) fn failed_handshake(error: &str) -> Finding {
+    let remedy =
+        format!("Check this command's TLS flags. If the server's certificate is at fault: {RENEW}");
+    Finding::critical(Check::Certificate, format!("TLS with the server failed: {error}."), remedy)
+}
+
+/// Reports certificates that have expired or will soon, and files that a server cannot reload.
+pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (server, answer) in survey.answers() {
+        let Some(process) = &answer.status.server else { continue };
+        let Some(tls) = &process.tls else { continue };
+        let reload = tls.reload_error.as_ref().map(|error| {
+            let problem = format!(
+                "The server keeps its previous TLS files, and could not start again: {error}."
+            );
+            Finding::warning(
+                Check::Certificate,
+                problem,
+                "Correct the files. The server reads them every two seconds.",
+            )
+        });
+        let found = expiry(tls, (process.time_ms / 1_000).cast_signed()).into_iter().chain(reload);
+        findings.extend(found.map(|finding| finding.at(&server.address)));
+    }
+    findings
+}
+
+fn expiry(tls: &Tls, now_s: i64) -> Option<Finding> {
+    let validity = Validity { from_s: tls.valid_from_s, until_s: tls.expires_s };
+    if let Some(problem) = validity.problem(now_s) {
+        let problem = format!(
+            "The server's certificate, or its authority, {problem}. New TLS connections of clients and nodes fail."
+        );
+        return Some(Finding::critical(Check::Certificate, problem, RENEW));
+    }
+    let lifetime_s = validity.until_s.saturating_sub(validity.from_s);
+    let is_near = validity.until_s - now_s < WARNING_S.min(lifetime_s / WARNING_PART);
+    let problem = format!(
+        "The server's certificate, or its authority, expires on {}.",
+        format_time(tls.expires_s)
+    );
+    is_near.then(|| Finding::warning(Check::Certificate, problem, RENEW))
+}
