@@ -1,0 +1,21 @@
+//! Scenarios for the files in `deploy`.
+
+mod monitoring;
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+
+/// Reads a file of the checkout.
+fn read(path: &str) -> Result<String> {
+    std::fs::read_to_string(moim_e2e::checkout().join(path)).with_context(|| format!("read {path}"))
+}
+
+/// The elements of a JSON array. Any other value has none.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The text of a JSON string. Any other value has an empty one.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
