@@ -44,17 +44,21 @@ impl Job {
 
     /// Runs the job outside the lanes, for a command that has the connection to itself.
     pub(crate) async fn run(self, connection: &Rc<Connection>) -> Reply {
+        let outcome = connection.server.store.request(self.request.clone()).await;
+        self.reply(connection, outcome).await
+    }
+
+    /// The reply to the outcome of the job's request. A read of a large collection and a script may need another request.
+    pub(crate) async fn reply(self, connection: &Rc<Connection>, outcome: Outcome) -> Reply {
         let namespace = self.request.namespace;
-        if let Shape::Read(command) = &self.shape {
-            let outcome = connection.server.store.request(self.request.clone()).await;
-            let outcome = match connection.read(command, self.request, outcome) {
-                Ok(reply) => return reply,
-                Err(program) => connection.server.store.request(*program).await,
-            };
-            return connection.answer(&self.shape, outcome, namespace);
-        }
-        let outcome = connection.server.store.request(self.request).await;
         match self.shape {
+            Shape::Read(command) => match connection.read(&command, self.request, outcome) {
+                Ok(reply) => reply,
+                Err(program) => {
+                    let outcome = connection.server.store.request(*program).await;
+                    connection.answer(&Shape::Program, outcome, namespace)
+                }
+            },
             Shape::Script(plan) => plan.resume(connection, outcome).await,
             shape => connection.answer(&shape, outcome, namespace),
         }

@@ -100,13 +100,10 @@ pub(crate) fn in_windows(
     Box::pin(async move {
         let (server, mut replies, mut bytes) = (&connection.server, Vec::new(), 0);
         while jobs.len() > 0 {
-            let divide = |job: Job| ((job.shape, job.request.namespace), job.request);
-            let (shapes, requests): (Vec<_>, Vec<_>) =
-                jobs.by_ref().take(WINDOW).map(divide).unzip();
-            for (outcome, (shape, namespace)) in
-                server.store.all(requests).await.into_iter().zip(shapes)
-            {
-                let reply = connection.answer(&shape, outcome, namespace);
+            let window: Vec<Job> = jobs.by_ref().take(WINDOW).collect();
+            let requests: Vec<_> = window.iter().map(|job| job.request.clone()).collect();
+            for (outcome, job) in server.store.all(requests).await.into_iter().zip(window) {
+                let reply = job.reply(&connection, outcome).await;
                 bytes += if together == Together::List { reply.weight() } else { 0 };
                 replies.push(reply);
             }
