@@ -21,6 +21,13 @@ pub(super) const FAMILY: Family = Family {
         "DUMP <collection> ; RESTORE <key> <restore-lifetime> <other-dump> REPLACE",
         "( LMPOP 2 <list> LEFT | ZMPOP 2 <zset> MIN | BLMPOP 0.001 2 <list> LEFT | SINTERCARD 3 <set> LIMIT 1 \
          | ZUNION 2 <zset> WITHSCORES )",
+        // A counter is stored as a collection, but must stay a string for every command.
+        "DEL <key:1> ; INCRBY <key:1> <integer> ; ( EXPIRE <key:1> <seconds> ; )? ( INCR | DECR ) <key:1> ; \
+         ( GET | TYPE | STRLEN | DUMP | TTL | PERSIST | GETDEL | BITCOUNT | HGETALL | LLEN | SORT | PFCOUNT \
+         | OBJECT ENCODING ) <key:1> ; MGET <key:1> <key>",
+        "SET <key:1> <integer> EX <seconds> ; INCR <key:1> ; ( APPEND <key:1> 0 | SETBIT <key:1> 7 1 \
+         | SET <key:1> 5 ( NX | XX )? GET KEEPTTL | GETEX <key:1> PERSIST | COPY <key:1> <key> REPLACE \
+         | RENAME <key:1> <key> | SADD <key:1> a ) ; INCR <key:1> ; TTL <key:1>",
         // A key that is emptied loses its expiry, and its next life starts with no elements.
         "EXPIRE <set:1> <seconds> ; SPOP <set:1> 100000 ; SADD <set:1> <member> ; TTL <set:1>",
         "MULTI ; EXPIRE <list:1> <seconds> ; ( DEL <list:1> | LTRIM <list:1> 1 0 | EXPIRE <list:1> 0 ) ; \

@@ -39,12 +39,6 @@ pub(super) const FAMILY: Family = Family {
     ],
     sequences: &[
         "SET <key:1> <float> ; INCRBYFLOAT <key:1> <float> ; INCRBYFLOAT <key:1> <float>",
-        "DEL <key:1> ; INCRBY <key:1> <integer> ; ( EXPIRE <key:1> <seconds> ; )? ( INCR | DECR ) <key:1> ; \
-         ( GET | TYPE | STRLEN | DUMP | TTL | PERSIST | GETDEL | BITCOUNT | HGETALL | LLEN | SORT | PFCOUNT \
-         | OBJECT ENCODING ) <key:1> ; MGET <key:1> <key>",
-        "SET <key:1> <integer> EX <seconds> ; INCR <key:1> ; ( APPEND <key:1> 0 | SETBIT <key:1> 7 1 \
-         | SET <key:1> 5 ( NX | XX )? GET KEEPTTL | GETEX <key:1> PERSIST | COPY <key:1> <key> REPLACE \
-         | RENAME <key:1> <key> | SADD <key:1> a ) ; INCR <key:1> ; TTL <key:1>",
         "SET <key:1> <integer> EX <seconds> ; ( INCRBY | DECRBY ) <key:1> <integer> ; GET <key:1>",
     ],
     placeholders: &[
