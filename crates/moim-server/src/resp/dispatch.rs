@@ -36,6 +36,31 @@ pub(crate) struct Job {
     pub(crate) role: Role,
 }
 
+/// A job outside the lanes whose request has been sent.
+pub(crate) struct SentJob {
+    shape: Shape,
+    namespace: NamespaceId,
+    /// A copy of the request, if it reads one key for a command.
+    read: Option<Request>,
+}
+
+impl SentJob {
+    /// The reply to the request's outcome. A script, or a read of a large collection, may need another request.
+    pub(crate) async fn reply(self, connection: &Rc<Connection>, outcome: Outcome) -> Reply {
+        match (self.shape, self.read) {
+            (Shape::Read(command), Some(read)) => match connection.read(&command, read, outcome) {
+                Ok(reply) => reply,
+                Err(program) => {
+                    let outcome = connection.server.store.request(*program).await;
+                    connection.answer(&Shape::Program, outcome, self.namespace)
+                }
+            },
+            (Shape::Script(plan), _) => plan.resume(connection, outcome).await,
+            (shape, _) => connection.answer(&shape, outcome, self.namespace),
+        }
+    }
+}
+
 impl Job {
     /// A job that has nothing to do with locks.
     pub(crate) fn plain(request: Request, shape: Shape) -> Self {
@@ -44,24 +69,17 @@ impl Job {
 
     /// Runs the job outside the lanes, for a command that has the connection to itself.
     pub(crate) async fn run(self, connection: &Rc<Connection>) -> Reply {
-        let outcome = connection.server.store.request(self.request.clone()).await;
-        self.reply(connection, outcome).await
+        let (request, sent) = self.split();
+        let outcome = connection.server.store.request(request).await;
+        sent.reply(connection, outcome).await
     }
 
-    /// The reply to the outcome of the job's request. A read of a large collection and a script may need another request.
-    pub(crate) async fn reply(self, connection: &Rc<Connection>, outcome: Outcome) -> Reply {
-        let namespace = self.request.namespace;
-        match self.shape {
-            Shape::Read(command) => match connection.read(&command, self.request, outcome) {
-                Ok(reply) => reply,
-                Err(program) => {
-                    let outcome = connection.server.store.request(*program).await;
-                    connection.answer(&Shape::Program, outcome, namespace)
-                }
-            },
-            Shape::Script(plan) => plan.resume(connection, outcome).await,
-            shape => connection.answer(&shape, outcome, namespace),
-        }
+    /// Separates the request from the data that its reply needs.
+    pub(crate) fn split(self) -> (Request, SentJob) {
+        let Self { request, shape, .. } = self;
+        let read = matches!(shape, Shape::Read(_)).then(|| request.clone());
+        let namespace = request.namespace;
+        (request, SentJob { shape, namespace, read })
     }
 
     /// The bytes of its commands if it is a transaction, and otherwise 0.

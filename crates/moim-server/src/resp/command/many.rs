@@ -100,8 +100,8 @@ pub(crate) fn in_windows(
     Box::pin(async move {
         let (server, mut replies, mut bytes) = (&connection.server, Vec::new(), 0);
         while jobs.len() > 0 {
-            let window: Vec<Job> = jobs.by_ref().take(WINDOW).collect();
-            let requests: Vec<_> = window.iter().map(|job| job.request.clone()).collect();
+            let (requests, window): (Vec<_>, Vec<_>) =
+                jobs.by_ref().take(WINDOW).map(Job::split).unzip();
             for (outcome, job) in server.store.all(requests).await.into_iter().zip(window) {
                 let reply = job.reply(&connection, outcome).await;
                 bytes += if together == Together::List { reply.weight() } else { 0 };
