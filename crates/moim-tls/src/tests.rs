@@ -17,6 +17,8 @@ use crate::{
     Mode, ServerPaths, ServerTls, Validity, client_config, explain, format_time, server_name,
 };
 
+type Encoder<'a> = &'a dyn Fn(&str) -> Vec<u8>;
+
 /// From 1999 to 2001, so that both centuries of two-digit years occur.
 const EXPIRED: Validity = Validity { from_s: 915_148_800, until_s: 1_000_000_000 };
 
@@ -207,7 +209,7 @@ fn files_are_read_however_they_were_saved() {
     let (certificate, key) = (directory.text("node.pem"), directory.text("node.key"));
     let utf16 =
         |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-    let forms: [&dyn Fn(&str) -> Vec<u8>; 11] = [
+    let forms: [Encoder<'_>; 11] = [
         &|text| format!("\u{feff}{text}").into(),
         &|text| text.replace('\n', "\r\n").into(),
         &|text| text.replace('\n', "\r").into(),

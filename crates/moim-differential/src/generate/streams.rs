@@ -77,7 +77,6 @@ pub(super) const FAMILY: Family = Family {
     ],
     checks: &[("XINFO", Check::Stream), ("XPENDING", Check::Stream)],
     value: Some(("stream", |key| Command::on_key("XRANGE", key).and("- +"))),
-    ..Family::EMPTY
 };
 
 /// A key for streams with groups.

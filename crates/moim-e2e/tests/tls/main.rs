@@ -208,7 +208,11 @@ fn wrong_certificates_and_plain_text_are_rejected_and_logged() -> Result<()> {
             Ok(())
         })?;
     }
+    check_plain_text_is_rejected(&cluster)?;
+    check_commands_name_the_remedy(&cluster)
+}
 
+fn check_plain_text_is_rejected(cluster: &Cluster) -> Result<()> {
     for _ in 0..50 {
         let reply = cluster.redis(1)?.call(&["AUTH", "s3cret"])?;
         ensure!(reply.error().is_some_and(|error| error.contains("requires TLS")), "{reply}");
@@ -217,14 +221,17 @@ fn wrong_certificates_and_plain_text_are_rejected_and_logged() -> Result<()> {
     ensure!(cluster.put(1, "/v1/kv/0/k", "v")?.json()?["type"] == "urn:moim:problem:tls-required");
     cluster.configure(2, |server| server.set("node.tls", "off"));
     cluster.launch(2)?;
-    await_log(&cluster, 2, "it requires TLS")?;
+    await_log(cluster, 2, "it requires TLS")?;
     for port in ["redis", "HTTP", "peer"] {
         let line = format!("{port} port: it does not use TLS");
-        await_log(&cluster, 1, &line)?;
+        await_log(cluster, 1, &line)?;
         ensure!(cluster.log(1).matches(&line).count() == 1, "the log repeats '{line}'");
     }
     ensure!(!cluster.log(1).contains("s3cret"));
+    Ok(())
+}
 
+fn check_commands_name_the_remedy(cluster: &Cluster) -> Result<()> {
     let own = "--tls-cert tls/app.pem --tls-key tls/app.key";
     let line = format!("moim put k v --tls-ca {CA} {own} && moim get k --tls-ca {CA} {own}");
     ensure!(cluster.shell(1, &line)?.successful()?.stdout.trim_end().ends_with('v'));

@@ -152,7 +152,7 @@ impl Slots {
     /// been stored.
     pub(crate) fn again(&self, owners: &[NodeId]) -> Self {
         let Self { doubtful, shown_globally, .. } = *self;
-        Self { doubtful, shown_globally, ..Self::among(owners, self.quotas.clone()) }
+        Self { shown_globally, doubtful, ..Self::among(owners, self.quotas.clone()) }
     }
 
     /// Like [`Self::again`], but with the `slots` of different owners.

@@ -115,7 +115,7 @@ impl Node {
             }
             Task::Fetch(op, holder, stub) => self.replica.fetch_for_read((op, holder), *stub, turn),
             Task::Fetched(op, holder, whole) => {
-                self.coordinator.on_fetched((op, holder), whole, turn)
+                self.coordinator.on_fetched((op, holder), whole, turn);
             }
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);

@@ -764,7 +764,7 @@ fn requests_and_pages_of_a_catch_up_round_trip() {
         CatchUpMessage::Page(OpId(4), None),
     ] {
         let (message, mut frame) = (Message::CatchUp(Box::new(step)), Vec::new());
-        super::encode(&message, &mut frame);
-        assert_eq!(super::decode(&Bytes::from(frame).slice(LENGTH_BYTES..)), Ok(message));
+        encode(&message, &mut frame);
+        assert_eq!(decode(&Bytes::from(frame).slice(LENGTH_BYTES..)), Ok(message));
     }
 }

@@ -31,7 +31,7 @@ impl Links {
             stream.write_all(&frame).await.map_err(HelloError::Io)?;
             match (stream.peek_socket().await.ok_or(HelloError::Closed)?, greeting) {
                 (TLS_FIRST_BYTE, _) => {
-                    transport.accept(stream, Protocol::Peer).await.map_err(HelloError::Tls)?
+                    transport.accept(stream, Protocol::Peer).await.map_err(HelloError::Tls)?;
                 }
                 (_, Greeting::TlsOffered(hello)) => {
                     return Ok(SentHello { hello: *hello, frame: frame.into() });

@@ -24,7 +24,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Certificates {
     pub(super) mode: Mode,
-    client_certificates: Mode,
+    client_mode: Mode,
     paths: ServerPaths,
     state: Mutex<State>,
     reload_requested: Notify,
@@ -43,17 +43,17 @@ impl Certificates {
     /// Loads the files. Returns `None` if TLS is off.
     pub(crate) fn load(node: &NodeConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some((files, tls)) = node.load_tls()? else { return Ok(None) };
-        let (mode, client_certificates) = (node.tls_mode(), node.tls_client_certs);
+        let (mode, client_mode) = (node.tls_mode(), node.tls_client_certs);
         info!(
             mode = mode.name(),
-            client_certs = client_certificates.name(),
+            client_certs = client_mode.name(),
             expires = format_time(tls.validity.until_s),
             "TLS is on"
         );
         tls.warning.iter().for_each(|warning| warn!("{warning}"));
         let state = Mutex::new(State { files, tls: Arc::new(tls), reload_error: None });
         let (paths, reload_requested) = (node.tls_paths(), Notify::new());
-        Ok(Some(Arc::new(Self { mode, client_certificates, paths, state, reload_requested })))
+        Ok(Some(Arc::new(Self { mode, client_mode, paths, state, reload_requested })))
     }
 
     /// The configurations for a new connection.
@@ -66,7 +66,7 @@ impl Certificates {
         let state = self.state.lock();
         document::Tls {
             mode: self.mode.name().to_owned(),
-            client_certs: self.client_certificates.name().to_owned(),
+            client_certs: self.client_mode.name().to_owned(),
             valid_from_s: state.tls.validity.from_s,
             expires_s: state.tls.validity.until_s,
             reload_error: state.reload_error.clone(),
@@ -107,7 +107,7 @@ impl Certificates {
         if files == self.state.lock().files {
             return Ok(());
         }
-        let (tls, now_s) = (ServerTls::new(&files, self.client_certificates)?, now_s());
+        let (tls, now_s) = (ServerTls::new(&files, self.client_mode)?, now_s());
         if let Some(problem) = tls.validity.problem(now_s)
             && self.current().validity.problem(now_s).is_none()
         {

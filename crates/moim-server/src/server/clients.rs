@@ -33,6 +33,9 @@ use crate::resp::{Port, RedisServer, RedisService, RespSettings};
 use crate::shards::ShardTask;
 use crate::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle};
 
+/// Takes over a socket that a listener has accepted.
+type Acceptor = Box<dyn Fn(TcpStream)>;
+
 /// How often it is looked whether all clients have gone.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -92,7 +95,7 @@ impl Clients {
             move |socket| admission.admit(socket)
         };
         let redis = admit(Protocol::Redis, Port::Plain);
-        let services: [(Protocol, Box<dyn Fn(TcpStream)>); 2] = [
+        let services: [(Protocol, Acceptor); 2] = [
             (Protocol::Cluster, Box::new(admit(Protocol::Cluster, Port::Cluster))),
             (Protocol::Redis, Box::new(dealt_out(session.shard.clone(), redis.clone()))),
         ];

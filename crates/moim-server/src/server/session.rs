@@ -139,12 +139,11 @@ pub(super) async fn serve(
     }
     let ended = tokio::select! {
         how = &mut stop => {
-            match how {
-                Stop::Gently => session.part(&mut clients).await,
-                Stop::AtOnce => {
-                    clients.close();
-                    session.stopping.tell(how);
-                }
+            if matches!(how, Stop::Gently) {
+                session.part(&mut clients).await;
+            } else {
+                clients.close();
+                session.stopping.tell(how);
             }
             Ok(())
         }

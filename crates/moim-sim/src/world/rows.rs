@@ -83,7 +83,7 @@ impl World {
                 is_large.then(|| format!("a whole collection of {} bytes", new.size().bytes))
             };
             if let Some(what) = what {
-                self.oversized.get_or_insert(format!("n{node} wrote {what} for {key:?}"));
+                self.oversized.get_or_insert_with(|| format!("n{node} wrote {what} for {key:?}"));
             }
         }
     }

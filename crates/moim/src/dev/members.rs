@@ -88,7 +88,7 @@ fn remove_one(home: &Home, number: u16) -> Result<(), Trouble> {
             )));
         }
     };
-    let host = someone(&home, &state, Some(number))?;
+    let host = someone(home, &state, Some(number))?;
     let members: Nodes = host.get("/v1/nodes")?;
     // One that never joined, or has left before somebody looked, is no member.
     if let Ok(target) = find(&members, &state.plan.address("http", number)) {

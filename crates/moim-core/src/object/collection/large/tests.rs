@@ -42,7 +42,7 @@ fn fetch(wanted: &Collection, start: Option<&Collection>, page_bytes: usize) -> 
             PageResult::Complete => return (assembly, bytes),
             PageResult::More => known = start,
             PageResult::Unaccounted => {
-                assert!(known.take().is_some(), "a whole page was not enough")
+                assert!(known.take().is_some(), "a whole page was not enough");
             }
         }
     }
