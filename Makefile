@@ -48,6 +48,7 @@ static-checks: bootstrap
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
 	scripts/check-python
+	scripts/render-kubernetes --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
 # Clippy covers all crates, so a change that breaks the build of another crate is found too.

@@ -1,11 +1,14 @@
-# Scales the StatefulSet of moim.yaml to what autoscale.yaml recommends, with KEDA.
-#
-# Kubernetes ignores differences of a tenth: beyond nine servers, set `tolerance: "0"` beside `policies`, for both directions
-# (Kubernetes 1.35).
+# Generated from deploy/helm/moim by scripts/render-kubernetes. See docs/operations/deployment.md.
+# Replace "default" in the URL with the namespace of Moim.
+---
+# Makes KEDA scale the StatefulSet to the number that `moim autoscale` recommends.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
   name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: moim}
   pollingInterval: 15
@@ -14,7 +17,6 @@ spec:
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        # One at a time: a server that leaves hands over what it has.
         scaleDown:
           policies:
             - {type: Pods, value: 1, periodSeconds: 60}
@@ -22,7 +24,8 @@ spec:
     - type: metrics-api
       metricType: AverageValue
       metadata:
-        url: http://moim-autoscale:9600/metrics
+        # KEDA runs in a namespace of its own, so this name must include the namespace of Moim.
+        url: http://moim-autoscale.default.svc:9600/metrics
         format: prometheus
         valueLocation: moim_autoscale_nodes_recommended
         targetValue: "1"

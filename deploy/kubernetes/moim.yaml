@@ -1,12 +1,50 @@
-# A cluster of Moim. Replace the image (one with moim, sh and curl), the storage, and the secret:
-#   kubectl create secret generic moim --from-literal=password=…
+# Generated from deploy/helm/moim by scripts/render-kubernetes. See docs/operations/deployment.md.
+# Replace the image and the size of the volumes. If you applied the file of release 2, read that page first.
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
+---
+# A terminating server reads the number of replicas to learn whether it must leave. The first server raises it from 1.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets/scale]
+    resourceNames: [moim]
+    verbs: [get, update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: moim}
+subjects:
+  - {kind: ServiceAccount, name: moim}
+---
+# Gives each server a DNS name.
 apiVersion: v1
 kind: Service
 metadata:
   name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
 spec:
   clusterIP: None
-  # Servers find each other before they serve.
+  # Servers must find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {app: moim}
   ports:
@@ -15,49 +53,92 @@ spec:
     - {name: http, port: 7379}
     - {name: peer, port: 8379}
 ---
+# The address for clients. It leads only to servers that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: moim-client
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
+spec:
+  type: ClusterIP
+  selector: {app: moim}
+  ports:
+    - {name: redis, port: 6379}
+    - {name: cluster, port: 6479}
+    - {name: http, port: 7379}
+---
+# Makes `kubectl drain` wait until the other servers are ready.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: moim}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: moim
+  labels:
+    app.kubernetes.io/name: moim
+    app.kubernetes.io/instance: moim
 spec:
+  # There is no `replicas`, so that applying this again keeps the size. The first pod scales a new set up to --founders.
   serviceName: moim
-  # An autoscaler sets it from then on. The first three found the cluster, so there are never fewer.
-  replicas: 3
+  # No founder is ready before all of them run.
   podManagementPolicy: Parallel
+  # Lets a restarted server receive the writes that it missed before the next one restarts.
+  minReadySeconds: 10
   selector:
     matchLabels: {app: moim}
-  # To stop the cluster and keep its data, scale it to 0, and later to what it had. The volume of a server that has left is
-  # emptied when it comes back; to have its space before, delete it.
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   template:
     metadata:
-      labels: {app: moim}
+      labels:
+        app: moim
+        app.kubernetes.io/name: moim
+        app.kubernetes.io/instance: moim
     spec:
       serviceAccountName: moim
       enableServiceLinks: false
-      # How long a server may take to hand over what it has. If it is killed before, tell the others: `moim node remove`.
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      # The time that a server has to hand over its data when it is scaled away. A restart takes only seconds.
       terminationGracePeriodSeconds: 21600
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels: {app: moim}
+      # Moim counts each pod as a machine, so two pods must never share a host.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: moim}
       containers:
         - name: moim
-          image: example.org/moim:latest
+          image: "moim:0.1.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command:
-            - sh
-            - -c
-            - |
-              founders=moim-0.moim:8379,moim-1.moim:8379,moim-2.moim:8379
-              if [ "${POD_NAME##*-}" -lt 3 ]; then how=--found; else how=--join; fi
-              # What this server had is with the others once it has left.
-              if [ -e /data/leaving ] && node=$(sed -n 's/^node = "\(.*\)"/\1/p' /data/moim/identity.toml) &&
-                ring=$(moim ring --addr moim-0.moim:7379) && ! echo "$ring" | grep -q "$node"; then
-                rm -rf /data/moim /data/leaving
-              fi
-              exec moim server --advertise "$POD_NAME.moim" $how $founders
+            - moim
+            - kubernetes
+            - --pod=$(POD_NAME)
+            - --founders=3
+            - --remove-after=1m
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -69,18 +150,26 @@ spec:
             - {name: MOIM_NODE_LISTEN_HTTP, value: "0.0.0.0:7379"}
             - {name: MOIM_NODE_LISTEN_PEER, value: "0.0.0.0:8379"}
             - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
-            # For `moim node leave`.
-            - {name: MOIM_ADDR, value: "127.0.0.1:7379"}
+            - {name: MOIM_LOG, value: "info"}
+            # With these, `kubectl exec moim-0 -- moim status` works.
+            - {name: MOIM_ADDR, value: "$(POD_NAME).moim.$(POD_NAMESPACE).svc:7379"}
             - {name: MOIM_PASSWORD_FILE, value: /secret/password}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 6479}
             - {name: http, containerPort: 7379}
             - {name: peer, containerPort: 8379}
-          # A server opens its ports only after it has replayed its log or converted its data. This allows six hours for that.
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
+          # A server answers only after it has replayed its log or converted its data. This allows six hours for that.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5
+            timeoutSeconds: 5
             failureThreshold: 4320
           # This restarts a server that has halted, for example after a failed sync. It does not depend on other servers.
           livenessProbe:
@@ -88,33 +177,18 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           # A rolling update stops at a server that cannot serve, for example because it has another password.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
-          lifecycle:
-            preStop:
-              exec:
-                command:
-                  - sh
-                  - -c
-                  # Only a server that is too many leaves. One that is restarted keeps its place and its data, as do all when
-                  # fewer are wanted than have to be: then the cluster is to stop.
-                  - |
-                    account=/var/run/secrets/kubernetes.io/serviceaccount
-                    sets=https://kubernetes.default.svc/apis/apps/v1/namespaces/$POD_NAMESPACE/statefulsets
-                    wanted=$(curl -sS --cacert $account/ca.crt -H "Authorization: Bearer $(cat $account/token)" \
-                      "$sets/moim/scale" | grep -o '"replicas": *[0-9]*' | head -n 1 | grep -o '[0-9]*$')
-                    if [ "${wanted:-0}" -ge 3 ] && [ "${POD_NAME##*-}" -ge "$wanted" ]; then
-                      touch /data/leaving
-                      moim node leave "$POD_NAME.moim:7379" || rm /data/leaving
-                    fi
+            timeoutSeconds: 5
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /secret, readOnly: true}
       volumes:
         - name: secret
-          secret: {secretName: moim}
+          secret: {secretName: "moim"}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -122,27 +196,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 100Gi}
----
-# A server asks how many are wanted before it ends.
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: moim
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: moim
-rules:
-  - apiGroups: [apps]
-    resources: [statefulsets/scale]
-    resourceNames: [moim]
-    verbs: [get]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: moim
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: moim}
-subjects:
-  - {kind: ServiceAccount, name: moim}

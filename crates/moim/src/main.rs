@@ -12,11 +12,13 @@ mod client;
 mod dev;
 mod doctor;
 mod ending;
+mod kubernetes;
 mod options;
 mod print;
 #[cfg(test)]
 mod reference;
 mod server;
+mod systemd;
 mod tls;
 mod version;
 
@@ -47,6 +49,12 @@ enum Command {
     ///
     /// Settings come from moim.toml, then MOIM_… variables, then these flags.
     Server(Box<server::Arguments>),
+    /// Run one server as a pod of a Kubernetes stateful set.
+    ///
+    /// The first pods found the cluster, and the others join it. A pod that is scaled away hands
+    /// over its data before it stops. Settings come from moim.toml and MOIM_… variables. The Helm
+    /// chart and the files in deploy/kubernetes use this command.
+    Kubernetes(Box<kubernetes::Arguments>),
     /// Run a whole cluster on this machine, to try things out.
     ///
     /// Ctrl-C stops the cluster. Run the command again with the same --data to continue with the
@@ -65,6 +73,8 @@ enum Command {
     Keys(client::keys::Keys),
     /// Show the state of the cluster: nodes, copies, traffic and disks.
     Status(client::status::Status),
+    /// Check whether one server can serve. If it cannot, print the reason and exit with 5.
+    Ready(client::probes::Ready),
     /// Check the cluster for problems, and print a remedy for each.
     ///
     /// It checks disks, clocks, certificates, file limits, advertised addresses, versions, copies, zones, the
@@ -113,12 +123,14 @@ fn main() -> ExitCode {
     let words = client::user::escape_rules(std::env::args_os().collect());
     let ended = match Arguments::parse_from(words).command {
         Command::Server(arguments) => arguments.run(),
+        Command::Kubernetes(arguments) => arguments.run(),
         Command::Dev(arguments) => arguments.run(),
         Command::Get(arguments) => arguments.run(),
         Command::Put(arguments) => arguments.run(),
         Command::Del(arguments) => arguments.run(),
         Command::Keys(arguments) => arguments.run(),
         Command::Status(arguments) => arguments.run(),
+        Command::Ready(arguments) => arguments.run(),
         Command::Doctor(arguments) => arguments.run(),
         Command::Advise(arguments) => arguments.run(),
         Command::Nodes(arguments) => arguments.run(),

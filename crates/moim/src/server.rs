@@ -98,7 +98,11 @@ impl Arguments {
             print::raw(config.print().as_bytes())?;
             return Ok(Ending::Done);
         }
-        match moim_server::server::run(config) {
+        let ended = moim_server::server::start(config).and_then(|server| {
+            crate::systemd::start_notifying(server.addresses().http);
+            moim_server::server::run(server)
+        });
+        match ended {
             Ok(()) => Ok(Ending::Done),
             Err(error) => Err(Trouble::failed(error.to_string())),
         }

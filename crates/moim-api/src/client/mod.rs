@@ -56,6 +56,8 @@ pub struct Call<'a> {
     pub path: String,
     /// The value of the header `X-Moim-Context`.
     pub context: Option<&'a str>,
+    /// A bearer token, for a client that has no password.
+    pub token: Option<&'a str>,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -133,6 +135,9 @@ impl Client {
             .uri(format!("{scheme}://{}{}", self.address, call.path));
         if self.user.is_some() || self.password.is_some() {
             request = request.header("Authorization", login(self.user(), self.password()));
+        }
+        if let Some(token) = call.token {
+            request = request.header("Authorization", format!("Bearer {token}"));
         }
         if let Some(context) = call.context {
             request = request.header("X-Moim-Context", context);

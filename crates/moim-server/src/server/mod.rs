@@ -78,8 +78,8 @@ impl std::fmt::Debug for Server {
     }
 }
 
-/// Runs a server on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files. Logs to stderr.
-pub fn run(mut config: Config) -> Result<(), ServerError> {
+/// Prepares this process for a server, and opens the server's ports and data. Logs to stderr.
+pub fn start(mut config: Config) -> Result<Server, ServerError> {
     start_log();
     file_size::handle_limit();
     for warning in config.warnings() {
@@ -90,7 +90,11 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     if config.node.memory_bytes < LARGE_PAGES_FROM_BYTES {
         do_without_large_pages();
     }
-    let server = Server::open(config)?;
+    Server::open(config)
+}
+
+/// Serves on this thread until SIGTERM or SIGINT. SIGHUP reloads the TLS files.
+pub fn run(server: Server) -> Result<(), ServerError> {
     let certificates = server.certificates.clone();
     server.serve(async {
         tokio::spawn(reload_on_hangup(certificates));

@@ -284,7 +284,7 @@ mod tests {
             format!("valueLocation: {}\n", serve::METRIC),
             format!("minReplicaCount: {servers_min}\n"),
             format!("maxReplicaCount: {servers_max}\n"),
-            "url: http://moim-autoscale:9600/metrics\n".to_owned(),
+            "url: http://moim-autoscale.default.svc:9600/metrics\n".to_owned(),
         ] {
             assert!(keda.contains(&line), "{line}");
         }

@@ -7,6 +7,7 @@ pub(crate) mod keys;
 pub(crate) mod members;
 pub(crate) mod namespace;
 pub(crate) mod node;
+pub(crate) mod probes;
 pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod ring;

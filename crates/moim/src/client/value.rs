@@ -216,7 +216,7 @@ impl Put {
         ];
         let path = place(&self.namespace, &self.key, &parameters);
         let context = self.context.as_deref();
-        written(&node, &self.key, Call { method: Method::PUT, path, context, body })
+        written(&node, &self.key, Call { method: Method::PUT, path, context, body, token: None })
     }
 }
 
@@ -230,7 +230,7 @@ impl Del {
         ];
         let path = place(&self.namespace, &self.key, &parameters);
         let context = self.context.as_deref();
-        written(&node, &self.key, Call { method: Method::DELETE, path, context, body: Vec::new() })
+        written(&node, &self.key, Call { method: Method::DELETE, path, context, ..Call::default() })
     }
 }
 

@@ -1,0 +1,177 @@
+//! Repairs differences between the pods and the members. Only founders do this, because they exist
+//! at every size of the cluster. Several of them may request the same repair, which is harmless.
+//!
+//! - The manifests set no number of replicas, so that applying them again does not resize the
+//!   cluster. Kubernetes then starts with one replica, and the first pod raises that number.
+//! - A founder with a new volume joins the cluster that exists, instead of waiting to found one.
+//! - A member is removed if its pod was scaled away without leaving, or has a new volume. That
+//!   happens only if the other members are verified to have all the writes that it acknowledged.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::Duration;
+
+use moim_api::document::{self, Nodes, RingChange, RingPlan, Status};
+use tracing::info;
+
+use super::api::ApiError;
+use super::pod::Pod;
+use super::{Context, WarningLog, post};
+use crate::client::node::Node;
+use crate::client::path;
+use crate::ending::Trouble;
+
+/// The pause between two checks. While all members are up, a check asks only the pod's own server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The number of replicas of a `StatefulSet` whose manifest sets none.
+const REPLICAS_DEFAULT: u32 = 1;
+
+/// Starts the thread, if this pod is a founder.
+pub(super) fn start(context: Arc<Context>, remove_after_ms: u64) {
+    if !context.pod.is_founder() {
+        return;
+    }
+    std::thread::spawn(move || {
+        let mut log = WarningLog::default();
+        while !context.is_terminating.load(Ordering::SeqCst) {
+            if context.is_open.load(Ordering::SeqCst) {
+                match check(&context, remove_after_ms) {
+                    Ok(()) => log = WarningLog::default(),
+                    Err(trouble) => {
+                        log.warn(format!("cannot match the members to the pods: {trouble}"));
+                    }
+                }
+            }
+            sleep(CHECK_INTERVAL);
+        }
+    });
+}
+
+fn check(context: &Context, remove_after_ms: u64) -> Result<(), Trouble> {
+    let pod = &context.pod;
+    let server = context.server(pod.ordinal)?;
+    let status: Status = server.get("/v1/status")?;
+    if status.cluster.is_none() {
+        join_existing_cluster(context, &status.node);
+        return raise_default_replicas(context, pod.founders);
+    }
+    if status.nodes_up == status.nodes {
+        return Ok(());
+    }
+    let members: Nodes = server.get("/v1/nodes")?;
+    raise_default_replicas(context, replicas_for(pod, &members))?;
+    for (ordinal, member) in absent(pod, &members, remove_after_ms) {
+        if pod.is_surplus(ordinal, context.api.replicas(&pod.set).map_err(ApiError::into_trouble)?)
+        {
+            remove(&server, member, "its pod was scaled away")?;
+        } else if has_new_volume(context, ordinal, member, &members) {
+            remove(&server, member, "its pod has a new volume")?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes this server join if another founder belongs to a cluster of which it is no member.
+fn join_existing_cluster(context: &Context, own_id: &str) {
+    let excludes_this_server = |ordinal| -> Result<bool, Trouble> {
+        let other = context.server(ordinal)?;
+        Ok(other.get::<Status>("/v1/status")?.cluster.is_some()
+            && other.get::<Nodes>("/v1/nodes")?.nodes.iter().all(|it| it.node != own_id))
+    };
+    let mut others = (0..context.pod.founders).filter(|&ordinal| ordinal != context.pod.ordinal);
+    // A founder that does not answer may not have started yet.
+    if others.any(|ordinal| excludes_this_server(ordinal) == Ok(true))
+        && context.switch_to_joining()
+    {
+        info!("the cluster exists already: restarting this server to join it");
+    }
+}
+
+fn raise_default_replicas(context: &Context, wanted: u32) -> Result<(), Trouble> {
+    let pod = &context.pod;
+    if pod.ordinal == 0
+        && pod.founders > REPLICAS_DEFAULT
+        && context
+            .api
+            .replace_replicas(&pod.set, REPLICAS_DEFAULT, wanted)
+            .map_err(ApiError::into_trouble)?
+    {
+        info!(replicas = wanted, "scaled the StatefulSet up from one replica");
+    }
+    Ok(())
+}
+
+/// The number of replicas that gives every member a pod.
+fn replicas_for(pod: &Pod, members: &Nodes) -> u32 {
+    let ordinals = members.nodes.iter().filter_map(|it| pod.ordinal_of(&it.addresses.http));
+    ordinals.map(|ordinal| ordinal.saturating_add(1)).fold(pod.founders, u32::max)
+}
+
+/// The members in this set that have been unreachable for at least `for_ms`, with their ordinals.
+fn absent<'a>(pod: &Pod, members: &'a Nodes, for_ms: u64) -> Vec<(u32, &'a document::Node)> {
+    let all = members.nodes.iter();
+    let absent = all.filter(|it| it.state == "unreachable" && it.state_for_ms >= for_ms);
+    absent.filter_map(|it| Some((pod.ordinal_of(&it.addresses.http)?, it))).collect()
+}
+
+/// Whether the member's pod now runs another server. All nodes of a server share its machine id.
+fn has_new_volume(
+    context: &Context,
+    ordinal: u32,
+    member: &document::Node,
+    members: &Nodes,
+) -> bool {
+    let status = context.server(ordinal).and_then(|server| server.get::<Status>("/v1/status"));
+    let mut same_server = members.nodes.iter().filter(|it| it.machine == member.machine);
+    status.is_ok_and(|status| same_server.all(|it| it.node != status.node))
+}
+
+fn remove(server: &Node, member: &document::Node, reason: &str) -> Result<(), Trouble> {
+    let (id, address) = (&member.node, &member.addresses.http);
+    let request = |dry_run| path(&[b"nodes", id.as_bytes(), b"remove"], &[("dry_run", dry_run)]);
+    let plan: RingPlan = post(server, request(Some("true")))?;
+    if plan.members_after == plan.members_before {
+        // The removal is running already.
+        return Ok(());
+    }
+    if !plan.data_is_elsewhere {
+        return Err(Trouble::failed(format!(
+            "the member {id} at {address} is down and {reason}, but it may hold the only copy of some writes. Bring \
+             back all members that are down, or accept the loss with `moim node remove {id}`"
+        )));
+    }
+    info!(node = id, address, "removing a member that is down, because {reason}");
+    post::<RingChange>(server, request(None)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(rows: &[(&str, &str, u64)]) -> Nodes {
+        let member = |&(host, state, state_for_ms): &(&str, &str, u64)| {
+            let mut node = document::Node { state_for_ms, ..document::Node::default() };
+            (node.state, node.addresses.http) = (state.to_owned(), format!("{host}:7379"));
+            node
+        };
+        Nodes { nodes: rows.iter().map(member).collect() }
+    }
+
+    #[test]
+    fn only_long_unreachable_pods_of_this_set_are_absent() {
+        let members = members(&[
+            ("moim-0.moim.shop.svc", "up", 9_000),
+            ("moim-3.moim.shop.svc", "unreachable", 999),
+            ("moim-4.moim.shop.svc", "unreachable", 1_000),
+            ("moim-5.moim.shop.svc", "silent", 9_000),
+            ("moim-6.moim.other.svc", "unreachable", 9_000),
+        ]);
+        let pod = Pod::new("moim-0", "shop", 3).unwrap();
+        let ordinals: Vec<_> = absent(&pod, &members, 1_000).iter().map(|it| it.0).collect();
+        assert_eq!(ordinals, [4]);
+        assert_eq!(replicas_for(&pod, &members), 6);
+        assert_eq!(replicas_for(&pod, &Nodes { nodes: Vec::new() }), 3);
+    }
+}

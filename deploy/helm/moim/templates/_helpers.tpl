@@ -1,0 +1,101 @@
+{{/* Labels of an object. Selectors use only `app`, which the manifests of release 2 chose and which cannot change. */}}
+{{- define "moim.labels" -}}
+app.kubernetes.io/name: moim
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{/* A value as text. Helm would print large whole numbers with an exponent. */}}
+{{- define "moim.text" -}}
+{{- if and (kindIs "float64" .) (eq (floor .) .) }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
+{{- end }}
+
+{{/* The fields that the pods of the servers and of the autoscaler share. */}}
+{{- define "moim.pod" -}}
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . | quote }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "moim.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (include "moim.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The variables with which the `moim` command logs in. */}}
+{{- define "moim.clientVariables" -}}
+- {name: MOIM_PASSWORD_FILE, value: /secret/password}
+{{- if .Values.tls.secret }}
+- {name: MOIM_TLS_CA, value: /tls/ca.crt}
+{{- if eq .Values.tls.clientCerts "required" }}
+- {name: MOIM_TLS_CERT, value: /tls/tls.crt}
+- {name: MOIM_TLS_KEY, value: /tls/tls.key}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "moim.secretMounts" -}}
+- {name: secret, mountPath: /secret, readOnly: true}
+{{- if .Values.tls.secret }}
+- {name: tls, mountPath: /tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "moim.passwordVolume" -}}
+- name: secret
+  secret: {secretName: {{ .Values.passwordSecret | default .Release.Name | quote }}}
+{{- end }}
+
+{{/* An autoscaler removes one server at a time. */}}
+{{- define "moim.scaleDown" -}}
+scaleDown:
+  policies:
+    - {type: Pods, value: 1, periodSeconds: 60}
+{{- end }}
+
+{{/* Rejects values that contradict each other. */}}
+{{- define "moim.validate" -}}
+{{- $founders := int .Values.founders }}
+{{- $autoscaling := .Values.autoscaling }}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,48}[a-z0-9])?$" .Release.Name) }}
+{{- fail "the name of the release becomes a host name: use at most 50 lower-case letters, digits and hyphens, and begin with a letter" }}
+{{- end }}
+{{- if not (kindIs "invalid" .Values.replicas) }}
+{{- if ne $autoscaling.driver "none" }}
+{{- fail "set either replicas or autoscaling.driver: every upgrade would undo the autoscaler's work" }}
+{{- end }}
+{{- if and (gt (int .Values.replicas) 0) (lt (int .Values.replicas) $founders) }}
+{{- fail "replicas must be 0 or at least founders; for a new cluster with fewer servers, lower founders too" }}
+{{- end }}
+{{- end }}
+{{- if ne $autoscaling.driver "none" }}
+{{- if or (lt (int $autoscaling.minReplicas) $founders) (lt (int $autoscaling.maxReplicas) (int $autoscaling.minReplicas)) }}
+{{- fail "autoscaling.minReplicas must be at least founders, and at most autoscaling.maxReplicas" }}
+{{- end }}
+{{- end }}
+{{- range list "data_dir" "found" "join" "advertise_client" "advertise_peer" "listen_redis" "listen_cluster" "listen_http" "listen_peer" "password" "password_file" "peer_secret_file" "tls" "tls_cert_file" "tls_key_file" "tls_ca_file" "tls_client_certs" }}
+{{- if hasKey ($.Values.settings.node | default dict) . }}
+{{- fail (printf "settings.node.%s cannot be set, because the chart sets it; see values.yaml" .) }}
+{{- end }}
+{{- end }}
+{{- end }}

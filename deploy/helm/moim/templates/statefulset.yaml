@@ -1,0 +1,159 @@
+{{- include "moim.validate" . -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels:
+    {{- include "moim.labels" . | nindent 4 }}
+spec:
+  {{- if kindIs "invalid" .Values.replicas }}
+  # There is no `replicas`, so that applying this again keeps the size. The first pod scales a new set up to --founders.
+  {{- else }}
+  replicas: {{ int .Values.replicas }}
+  {{- end }}
+  serviceName: {{ .Release.Name }}
+  # No founder is ready before all of them run.
+  podManagementPolicy: Parallel
+  # Lets a restarted server receive the writes that it missed before the next one restarts.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app: {{ .Release.Name }}}
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
+  template:
+    metadata:
+      labels:
+        app: {{ .Release.Name }}
+        {{- include "moim.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      serviceAccountName: {{ .Release.Name }}
+      {{- include "moim.pod" . | nindent 6 }}
+      # The time that a server has to hand over its data when it is scaled away. A restart takes only seconds.
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      {{- if .Values.oneServerPerHost }}
+      # Moim counts each pod as a machine, so two pods must never share a host.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: {{ .Release.Name }}}
+      {{- end }}
+      {{- if .Values.zones.enabled }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ .Values.zones.label | quote }}
+          whenUnsatisfiable: DoNotSchedule
+          # A zone whose nodes are all tainted does not count as an empty one.
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app: {{ .Release.Name }}}
+      {{- end }}
+      containers:
+        - name: moim
+          {{- include "moim.container" . | nindent 10 }}
+          command:
+            - moim
+            - kubernetes
+            - --pod=$(POD_NAME)
+            - --founders={{ int .Values.founders }}
+            - --remove-after={{ .Values.removeAfter }}
+            {{- if .Values.zones.enabled }}
+            - --zone-of=$(NODE_NAME)
+            - --zone-label={{ .Values.zones.label }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            {{- if .Values.zones.enabled }}
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
+            - {name: MOIM_NODE_DATA_DIR, value: /data/moim}
+            - {name: MOIM_NODE_LISTEN_REDIS, value: "0.0.0.0:6379"}
+            - {name: MOIM_NODE_LISTEN_CLUSTER, value: "0.0.0.0:6479"}
+            - {name: MOIM_NODE_LISTEN_HTTP, value: "0.0.0.0:7379"}
+            - {name: MOIM_NODE_LISTEN_PEER, value: "0.0.0.0:8379"}
+            - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
+            {{- if .Values.peerSecret }}
+            - {name: MOIM_NODE_PEER_SECRET_FILE, value: /peer-secret/secret}
+            {{- end }}
+            {{- if .Values.tls.secret }}
+            - {name: MOIM_NODE_TLS, value: {{ .Values.tls.mode | quote }}}
+            - {name: MOIM_NODE_TLS_CERT_FILE, value: /tls/tls.crt}
+            - {name: MOIM_NODE_TLS_KEY_FILE, value: /tls/tls.key}
+            - {name: MOIM_NODE_TLS_CA_FILE, value: /tls/ca.crt}
+            - {name: MOIM_NODE_TLS_CLIENT_CERTS, value: {{ .Values.tls.clientCerts | quote }}}
+            {{- end }}
+            {{- range $table, $settings := .Values.settings }}
+            {{- range $key, $value := $settings }}
+            {{- if kindIs "map" $value }}
+            {{- fail (printf "settings.%s.%s must be a single value or a list, as in its environment variable" $table $key) }}
+            {{- end }}
+            {{- $text := ternary (join " " $value) (include "moim.text" $value) (kindIs "slice" $value) }}
+            - {name: {{ printf "MOIM_%s_%s" $table $key | upper | quote }}, value: {{ $text | quote }}}
+            {{- end }}
+            {{- end }}
+            - {name: MOIM_LOG, value: {{ .Values.logLevel | quote }}}
+            # With these, `kubectl exec {{ .Release.Name }}-0 -- moim status` works.
+            - {name: MOIM_ADDR, value: "$(POD_NAME).{{ .Release.Name }}.$(POD_NAMESPACE).svc:7379"}
+            {{- include "moim.clientVariables" . | nindent 12 }}
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: cluster, containerPort: 6479}
+            - {name: http, containerPort: 7379}
+            - {name: peer, containerPort: 8379}
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          # A server answers only after it has replayed its log or converted its data. This allows six hours for that.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 4320
+          # This restarts a server that has halted, for example after a failed sync. It does not depend on other servers.
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 60
+          # A rolling update stops at a server that cannot serve, for example because it has another password.
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- include "moim.secretMounts" . | nindent 12 }}
+            {{- if .Values.peerSecret }}
+            - {name: peer-secret, mountPath: /peer-secret, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- include "moim.passwordVolume" . | nindent 8 }}
+        {{- with .Values.tls.secret }}
+        - name: tls
+          secret: {secretName: {{ . | quote }}}
+        {{- end }}
+        {{- with .Values.peerSecret }}
+        - name: peer-secret
+          secret: {secretName: {{ . | quote }}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}

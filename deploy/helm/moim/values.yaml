@@ -1,0 +1,106 @@
+# docs/operations/deployment.md explains how to use this chart. All objects are named after the release.
+
+image:
+  # Build the image with the Dockerfile, push it to your registry, and name it here.
+  repository: moim
+  # If empty, the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The Secret whose key `password` has the password. If empty, the name of the release.
+passwordSecret: ""
+# A Secret whose key `secret` has a separate secret for the servers (node.peer_secret_file).
+peerSecret: ""
+
+# The number of servers that found the cluster. It never has fewer. Do not change this later.
+founders: 3
+# If null, upgrades leave the size of the cluster alone, and `kubectl scale` or an autoscaler changes it.
+# A number is applied at every upgrade.
+replicas: null
+# How long a member must be down before it is removed, if its pod was scaled away or has a new volume.
+removeAfter: 1m
+# How long a server may take to hand over its data when it is scaled away.
+terminationGracePeriodSeconds: 21600
+
+# Settings as in moim.toml, such as `node: {memory_bytes: 4294967296}`. See docs/reference/settings.md.
+# Namespaces are a list: `cluster: {namespaces: ["carts:conflict=siblings"]}`.
+settings:
+  cluster: {}
+  node: {}
+# MOIM_LOG.
+logLevel: info
+
+# Give a server twice its node.memory_bytes, which is 1 GiB by default, and one core for each shard.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# Kubernetes refuses an upgrade that changes these.
+storage:
+  size: 100Gi
+  # If empty, the default StorageClass.
+  className: ""
+
+# Moim counts each pod as a machine. Turn this off only for experiments: one host can then hold all copies of a key.
+oneServerPerHost: true
+
+zones:
+  # Spreads the pods over zones, and the copies of each key too. Set this before the first start. It adds a ClusterRole
+  # that may read nodes.
+  enabled: false
+  label: topology.kubernetes.io/zone
+
+tls:
+  # A Secret with the keys tls.crt, tls.key and ca.crt. If empty, there is no TLS.
+  secret: ""
+  # node.tls: required, or optional while a running cluster moves to TLS.
+  mode: required
+  # node.tls_client_certs: "off", optional or required.
+  clientCerts: "off"
+
+# The Service for clients. It has only the pods that are ready.
+service:
+  type: ClusterIP
+  annotations: {}
+
+disruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+autoscaling:
+  # What follows the recommendation of `moim autoscale`: none, keda or hpa.
+  driver: none
+  minReplicas: 3
+  maxReplicas: 9
+  # More keys of the policy. `moim autoscale --print-policy` explains them.
+  policy:
+    processors_percent_min: 25
+    processors_percent_max: 60
+    disk_percent_min: 50
+    disk_percent_max: 75
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 256Mi}
+
+# A PodMonitor for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  # A Secret with the keys `username` and `password` of a user who may run INFO.
+  userSecret: ""
+  labels: {}
+
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
