@@ -1,0 +1,44 @@
+# Three servers on one machine, for development. See docs/operations/deployment.md.
+#
+#   MOIM_PASSWORD=… docker compose -f deploy/compose/compose.yaml up --build --wait
+name: moim
+
+x-server: &server
+  image: moim:0.1.0
+  # Only the first service builds the image.
+  pull_policy: never
+  environment:
+    MOIM_PASSWORD: ${MOIM_PASSWORD:?choose a password and export it as MOIM_PASSWORD}
+    MOIM_NODE_FOUND: moim-1:8379,moim-2:8379,moim-3:8379
+  # A server that has left the cluster exits with 0, and Docker does not restart it.
+  restart: on-failure
+  stop_grace_period: 30s
+  mem_limit: 1g
+  ulimits:
+    nofile: 65536
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+services:
+  moim-1:
+    <<: *server
+    build: ../..
+    command: [server, --advertise, moim-1]
+    volumes: ["moim-1:/data"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:7379:7379"]
+  moim-2:
+    <<: *server
+    command: [server, --advertise, moim-2]
+    volumes: ["moim-2:/data"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:7380:7379"]
+  moim-3:
+    <<: *server
+    command: [server, --advertise, moim-3]
+    volumes: ["moim-3:/data"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:7381:7379"]
+
+volumes:
+  moim-1:
+  moim-2:
+  moim-3:
