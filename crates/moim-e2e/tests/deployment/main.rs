@@ -1,6 +1,24 @@
-//! Scenarios for the files in `deploy`.
+//! Scenarios for the files in `deploy` and for the Dockerfile.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `image` | the image and the Compose file |
+//! | `systemd` | the unit, and the server's notifications |
+//! | `monitoring` | the alerts and the dashboard |
+//! | `kubernetes` | the chart and the generated manifests |
+//! | `control_plane` | a real Kubernetes control plane |
+//! | `kubelet` | a stand-in for the kubelet, which runs pods as processes |
+//! | `host` | a private network, and the tools of these scenarios |
 
+#![cfg(target_os = "linux")]
+
+mod control_plane;
+mod host;
+mod image;
+mod kubelet;
+mod kubernetes;
 mod monitoring;
+mod systemd;
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
