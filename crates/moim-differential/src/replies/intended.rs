@@ -163,6 +163,13 @@ const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
+        name: "a transaction cannot change collections of several slots that depend on each other",
+        section: ("scripts.md", "Transactions across slots"),
+        rule: Rule::Discard(|_, error| {
+            error.starts_with("CROSSSLOT the transaction changes collections in several slots")
+        }),
+    },
+    Intended {
         name: "SWAPDB is rejected",
         section: ("redis-compatibility.md", "Redis's own tests"),
         rule: Rule::Rejection(|command, error| command.is("SWAPDB") && error.starts_with("ERR")),
