@@ -10,7 +10,7 @@ use moim_e2e::{TIMEOUT, needs, step};
 use super::{CA, start};
 
 const FILES: [(&str, &str); 5] = [
-    ("client.py", include_str!("../../clients/tls/client.py")),
+    ("client.py", include_str!("../../clients/tls/tls_client.py")),
     ("client.js", include_str!("../../clients/tls/client.js")),
     ("client.go", include_str!("../../clients/tls/client.go")),
     ("Client.java", include_str!("../../clients/tls/Client.java")),
