@@ -314,3 +314,10 @@ fn a_node_on_an_old_disk_gets_its_vote_back() {
     let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(5) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// The check expected a wake-up for a push that another data centre had made at a local level.
+#[test]
+fn waiting_clients_are_woken_within_their_data_centre() {
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(440) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

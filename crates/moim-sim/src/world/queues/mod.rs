@@ -16,7 +16,7 @@ use self::requests::{COUNTER, GROUPS, LIST, Request, STREAM};
 use super::World;
 use crate::check::Property;
 use crate::check::queues::Ledger;
-use crate::history::{Key, Use};
+use crate::history::{CENTRES, Key, Use};
 use crate::nemesis::Fault;
 use crate::random::Random;
 use crate::run::SETTLING_US_MAX;
@@ -265,6 +265,11 @@ impl Act<'_> {
 
     /// Lets pushes race with blocking pops. Waiting clients try again only after a wake-up.
     fn race(&mut self) -> Verdict {
+        // At local levels each data centre has its own queue for the slot, and wake-ups stay within it.
+        if self.world.plan.levels().1.is_local() {
+            let centre = self.members[0] % CENTRES;
+            self.members.retain(|node| node % CENTRES == centre);
+        }
         while !self.must_succeed(&Request::Pop)?.is_empty() {}
         self.failures = 0;
         for _ in 0..RACES {
