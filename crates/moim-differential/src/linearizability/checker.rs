@@ -5,7 +5,8 @@
 //! model's state once, which keeps it fast for a few clients.
 //!
 //! The checker allows two things that the model does not:
-//! - The count of `DEL` may miss the value of a plain `SET` that overlaps the `DEL`.
+//! - The count of `DEL` may miss the value of a plain `SET` that overlaps the `DEL`. If the key was
+//!   missing before that `SET`, a watch of the key may then stay intact.
 //! - `EXEC` may abort if a write to a watched key overlaps the `WATCH`. `WATCH` is a plain read, so
 //!   it may see one key of a step before it sees the others.
 
@@ -78,10 +79,12 @@ impl Search<'_> {
                 !model.unwatch(client, keys) || self.watch_met_write(client, operation, keys)
             }
             Action::Run { watched, calls, .. } => {
-                (watched.is_empty() || model.unwatch(client, watched))
+                (watched.is_empty() || model.commit(client, watched))
                     && calls.iter().all(|(call, reply)| {
-                        let may_miss = self.del_may_miss(model, call, operation);
-                        let expected = model.apply(call);
+                        let unseen = self.unseen_by_del(model, call, operation);
+                        let may_miss =
+                            matches!(call, Call::Del(keys) if keys.len() == 1 && *keys == unseen);
+                        let expected = model.apply_unseen(call, &unseen);
                         reply.as_ref().is_none_or(|reply| {
                             *reply == expected || (may_miss && *reply == Reply::integer(0))
                         })
@@ -90,14 +93,17 @@ impl Search<'_> {
         }
     }
 
-    /// Whether this is a `DEL` of a value that an overlapping plain `SET` wrote.
-    fn del_may_miss(&self, model: &Model, call: &Call, operation: &Operation) -> bool {
-        let Call::Del(keys) = call else { return false };
-        self.overlapping_calls(operation).any(|(form, other)| {
-            matches!(*other, Call::Set(key, value) if form == Form::Command
-                && *keys == [key]
-                && model.value(key) == Some(value.to_string().into()))
-        })
+    /// If this is a `DEL`, returns its keys whose values an overlapping plain `SET` wrote.
+    fn unseen_by_del(&self, model: &Model, call: &Call, operation: &Operation) -> Vec<Key> {
+        let Call::Del(keys) = call else { return Vec::new() };
+        let is_unseen = |&deleted: &Key| {
+            self.overlapping_calls(operation).any(|(form, other)| {
+                matches!(*other, Call::Set(key, value) if form == Form::Command
+                    && key == deleted
+                    && model.value(key) == Some(value.to_string().into()))
+            })
+        };
+        keys.iter().copied().filter(is_unseen).collect()
     }
 
     /// Whether a write to one of the keys overlaps the `WATCH` that belongs to this `EXEC`.
@@ -189,6 +195,22 @@ mod tests {
     #[test]
     fn a_read_during_a_write_may_see_either_value() {
         assert!(is_valid([vec![set(0, 9, 1)], vec![get(1, 2, None), get(3, 4, Some(1))]]));
+    }
+
+    #[test]
+    fn a_watch_may_miss_only_a_set_of_a_missing_key_that_an_overlapping_del_removes() {
+        let del =
+            |start, count| vec![run(start, start + 4, Call::Del(vec![0]), Reply::integer(count))];
+        let (commits, aborts) = (transaction(4, 30, Some(2)), transaction(4, 30, None));
+        assert!(is_valid([
+            commits.clone(),
+            vec![set(10, 13, 1)],
+            del(11, 0),
+            vec![get(20, 21, None)]
+        ]));
+        assert!(is_valid([aborts, vec![set(10, 13, 1)], del(11, 1)]));
+        assert!(!is_valid([commits.clone(), vec![set(10, 13, 1)], del(15, 1)]));
+        assert!(!is_valid([commits, vec![set(0, 1, 3), set(10, 13, 1)], del(11, 1)]));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The sequential specification: what each command does to a few keys.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::collection::{self, Change, Collection, Kind};
@@ -130,6 +131,10 @@ pub(super) struct Model {
     entries: [Option<Entry>; KEYS.end],
     /// The client and key of every watch whose key has not changed yet, in sorted order.
     intact_watches: Vec<(usize, Key)>,
+    /// The watches of missing keys whose only change since is that the key was created.
+    interrupted_watches: BTreeSet<(usize, Key)>,
+    /// The watches whose `EXEC` may succeed or abort, because a `DEL` may have missed the key's creation.
+    doubtful_watches: BTreeSet<(usize, Key)>,
 }
 
 impl Model {
@@ -157,7 +162,29 @@ impl Model {
     pub(super) fn unwatch(&mut self, client: usize, keys: &[Key]) -> bool {
         let intact = keys.iter().all(|&key| self.intact_watches.contains(&(client, key)));
         self.intact_watches.retain(|(other, _)| *other != client);
+        self.interrupted_watches.retain(|(other, _)| *other != client);
+        self.doubtful_watches.retain(|(other, _)| *other != client);
         intact
+    }
+
+    /// Ends a client's watch of these keys, and returns whether its `EXEC` may succeed.
+    pub(super) fn commit(&mut self, client: usize, keys: &[Key]) -> bool {
+        let allows = |&key: &Key| {
+            self.intact_watches.contains(&(client, key))
+                || self.doubtful_watches.contains(&(client, key))
+        };
+        let may_succeed = keys.iter().all(allows);
+        self.unwatch(client, keys);
+        may_succeed
+    }
+
+    /// Runs a command that may delete the keys in `unseen` without having seen their values.
+    pub(super) fn apply_unseen(&mut self, call: &Call, unseen: &[Key]) -> Reply {
+        let mut doubtful = self.interrupted_watches.clone();
+        doubtful.retain(|(_, key)| unseen.contains(key));
+        let reply = self.apply(call);
+        self.doubtful_watches.append(&mut doubtful);
+        reply
     }
 
     /// Runs a command and returns its RESP2 reply.
@@ -223,7 +250,14 @@ impl Model {
     /// Replaces an entry and returns the old one. Deleting a missing key does not break a watch.
     fn put(&mut self, key: Key, entry: Option<Entry>) -> Option<Entry> {
         if entry.is_some() || self.entries[key].is_some() {
-            self.intact_watches.retain(|(_, watched)| *watched != key);
+            let is_other = |(_, watched): &(usize, Key)| *watched != key;
+            self.interrupted_watches.retain(is_other);
+            if self.entries[key].is_none() {
+                let watches = self.intact_watches.iter().chain(&self.doubtful_watches);
+                self.interrupted_watches.extend(watches.filter(|watch| !is_other(watch)));
+            }
+            self.intact_watches.retain(is_other);
+            self.doubtful_watches.retain(is_other);
         }
         std::mem::replace(&mut self.entries[key], entry)
     }
