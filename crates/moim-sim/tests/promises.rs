@@ -170,11 +170,12 @@ fn updates_travel_in_every_form_and_steps_in_groups() {
 
 /// Rules of revisions, and a seed of contention at which each is missed. Another workload draws other stories: look for new
 /// seeds then (`moim-sim sweep --profile contention --mutation NAME`), in some hundred runs.
-const REVISIONS: [(Mutation, u64); 4] = [
+const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
     (Mutation::RestampAtOnce, 83),
     (Mutation::DisplacedForgotten, 17),
+    (Mutation::ReadsContent, 486),
 ];
 
 /// Rules of collections, and a profile and seed from which to look for a run that misses each.
@@ -226,8 +227,7 @@ fn collections_need_their_rules() {
 }
 
 /// Rules whose absence shows too seldom for a test.
-const SELDOM: [Mutation; 7] = [
-    Mutation::ReadsContent,
+const SELDOM: [Mutation; 6] = [
     Mutation::RevisionsOfNothingFirst,
     Mutation::LaterUndated,
     Mutation::RevisionsTold,
