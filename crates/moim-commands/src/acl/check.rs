@@ -9,7 +9,7 @@ use crate::{Arguments, Flag, MoreKeys, glob, sort};
 /// A denial keeps this many bytes of the key, channel or namespace.
 const OBJECT_BYTES_MAX: usize = 256;
 
-/// What a user was not allowed to use.
+/// The part of a request that the user's rules forbid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The command.
@@ -213,7 +213,7 @@ fn uses_selected_namespace<F>(command: &Command<F>, arguments: Arguments<'_>) ->
         || inspects_key(command, arguments)
 }
 
-/// What a command does with its key of this number, in the words of Redis's key specifications.
+/// Returns the flags of Redis's key specification, such as `RW`, for the command's key at index `number`.
 pub fn key_uses<F>(
     command: &Command<F>,
     arguments: Arguments<'_>,

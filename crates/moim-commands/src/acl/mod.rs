@@ -26,7 +26,7 @@ pub use script::detach;
 /// The pattern that matches every key or channel.
 const ALL: &[u8] = b"*";
 
-/// What a user may do. The default allows no command, key or channel, in all namespaces.
+/// A user's permissions. The default allows every namespace, but no command, key or channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
     keys: Vec<KeyPattern>,

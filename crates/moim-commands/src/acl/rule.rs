@@ -29,7 +29,7 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// What the name of a command stands for.
+/// Whether the command that a rule names has subcommands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandKind {
     /// A command or subcommand that has no subcommands.

@@ -36,7 +36,7 @@ pub struct Code {
     pub listings: Option<Listings>,
     /// Whether the client's node waits for the program's keys, and wants to be told when they receive something.
     pub wants_wake_up: bool,
-    /// What its scripts may do; `None` allows everything. The client's node has checked the other commands.
+    /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
     pub permissions: Option<Arc<Permissions>>,
 }
 

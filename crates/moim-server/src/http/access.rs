@@ -24,7 +24,7 @@ use crate::resp::command_named;
 /// A logged path or query is cut after this many characters.
 const LOGGED_CHARS_MAX: usize = 300;
 
-/// What a request needs from its user's rules.
+/// The permission that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Requirement {
     /// Nothing here. The page is static, or its handler checks each operation.

@@ -98,7 +98,7 @@ fn parse(body: &Bytes) -> Result<Batch, Refusal> {
     Ok(batch)
 }
 
-/// What the operations of one batch share.
+/// The state that the operations of one batch share.
 struct Run {
     site: Rc<Site>,
     caller: Caller,

@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 256;
 /// The most bytes of the rules in one change, and of one user's rules. They travel with each script of that user.
 const RULES_BYTES_MAX: usize = 32 << 10;
 
-/// What to do with a user.
+/// A requested change of one user.
 #[derive(Clone, Copy)]
 pub(crate) enum Edit<'a> {
     /// Applies rules, and creates the user if it does not exist.

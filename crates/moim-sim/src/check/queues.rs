@@ -30,7 +30,7 @@ impl Numbers {
     }
 }
 
-/// What the clients know.
+/// The record of the clients' requests and replies.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     /// The entries of the stream.

@@ -15,14 +15,14 @@ use crate::codec::{DecodeError, Put, Reader};
 
 const HASH_BYTES: usize = 8;
 
-/// What the receiver of a page does next.
+/// The next step of a replica that has received a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageResult {
-    /// It asks for the next page.
+    /// The replica asks for the next page.
     More,
-    /// It asks for the same page with all elements.
+    /// The replica asks for the same page with all elements.
     Unaccounted,
-    /// It has all elements.
+    /// The replica has all elements.
     Complete,
 }
 
