@@ -196,13 +196,19 @@ fn execute(keys: &mut Keys, key: &[u8], operations: &[Operation]) -> Result<Repl
     let value = keys.string(key)?.unwrap_or_default();
     let held_length = value.len() as u64;
     let mut overlay = Overlay { value, changes: BTreeMap::new() };
-    let replies = operations.iter().map(|operation| overlay.run(*operation)).collect();
+    let replies: Vec<_> = operations.iter().map(|operation| overlay.run(*operation)).collect();
     // `Keys::edit` would have to copy a string that is still shared.
     drop(overlay.value);
     // As in Redis, a write that fails on overflow still pads the string.
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
     let length = writes.map(|operation| operation.field.end().div_ceil(8)).max().unwrap_or(0);
     if length > held_length || !overlay.changes.is_empty() {
+        let mut results = operations.iter().zip(&replies);
+        if results
+            .any(|(operation, reply)| operation.action != Action::Get && *reply != Reply::Null)
+        {
+            keys.note_event(crate::events::Class::String, "setbit", key);
+        }
         keys.edit(key, length, |value| {
             for (index, byte) in overlay.changes {
                 value[index] = byte;

@@ -18,6 +18,8 @@ pub enum Content {
     SortedSet(Vec<(Bytes, f64)>),
     /// The fields of a hash, each with its value.
     Hash(Vec<(Bytes, Bytes)>),
+    /// The same if a field expires. Each field also has its deadline in Unix milliseconds, or 0 for none.
+    ExpiringHash(Vec<(Bytes, Bytes, u64)>),
     /// A stream with its groups.
     Stream(Stream),
 }
@@ -34,14 +36,25 @@ impl Content {
             Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
             Kind::Stream => Self::Stream(Stream::of(contents.clone()).unwrap_or_default()),
             Kind::Hash => {
-                let hash = Hash::of(contents);
-                Self::Hash(hash.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
+                let hash = Hash::of(contents.clone(), 0);
+                let fields = hash.fields().into_iter();
+                let owned =
+                    fields.map(|it| (it.name().clone(), it.value().clone(), it.expires_ms()));
+                Self::of_fields(owned.collect())
             }
             Kind::SortedSet => {
                 let members = contents.range_by_score(0..contents.len());
                 Self::SortedSet(members.map(|it| (it.name().clone(), it.score())).collect())
             }
         }
+    }
+
+    /// A hash with these names, values and deadlines.
+    pub(crate) fn of_fields(fields: Vec<(Bytes, Bytes, u64)>) -> Self {
+        if fields.iter().any(|(_, _, deadline_ms)| *deadline_ms != 0) {
+            return Self::ExpiringHash(fields);
+        }
+        Self::Hash(fields.into_iter().map(|(name, value, _)| (name, value)).collect())
     }
 
     /// The number of elements. A string counts as one.
@@ -51,6 +64,7 @@ impl Content {
             Self::List(items) | Self::Set(items) => items.len(),
             Self::SortedSet(members) => members.len(),
             Self::Hash(fields) => fields.len(),
+            Self::ExpiringHash(fields) => fields.len(),
             Self::Stream(stream) => stream.contents().len(),
         }
     }
@@ -67,6 +81,9 @@ impl Content {
                 let records = stream.contents().range(0..self.elements());
                 records.map(|record| record.name().len() + record.value().len()).sum()
             }
+            Self::ExpiringHash(fields) => {
+                fields.iter().map(|(field, value, _)| field.len() + value.len()).sum()
+            }
             Self::Hash(fields) => {
                 fields.iter().map(|(field, value)| field.len() + value.len()).sum()
             }
@@ -80,8 +97,9 @@ impl Keys {
         if self.kind(key)? == Some(KeyType::String) {
             return Ok(self.string(key)?.map(Content::String));
         }
-        let Some(contents) = self.collection(key)? else { return Ok(None) };
+        let Some(mut contents) = self.collection(key)? else { return Ok(None) };
         Work::Lookup.charge(self, contents.len())?;
+        contents.remove_expired_fields(self.now_ms(), usize::MAX);
         Ok(Some(Content::of(&contents)))
     }
 
@@ -106,6 +124,12 @@ impl Keys {
             Content::Set(members) => filled(Kind::Set, members, Contents::put_member),
             Content::Hash(fields) => {
                 filled(Kind::Hash, fields, |hash, (name, value)| hash.put_field(name, value, None))
+            }
+            Content::ExpiringHash(fields) => {
+                filled(Kind::Hash, fields, |hash, (name, value, deadline_ms)| {
+                    hash.put_field(name.clone(), value, None);
+                    hash.set_field_deadline(&name, deadline_ms);
+                })
             }
             // Adding zero turns a score of -0 into 0, as the commands of sorted sets do.
             Content::SortedSet(members) => {

@@ -52,7 +52,9 @@ impl Thresholds {
             Kind::List => "quicklist",
             Kind::Counter => "int",
             Kind::Stream => "stream",
-            Kind::Hash if fits(self.hash_entries, self.hash_bytes) => "listpack",
+            Kind::Hash if fits(self.hash_entries, self.hash_bytes) => {
+                contents.next_field_deadline_ms().map_or("listpack", |_| "listpackex")
+            }
             Kind::Set if is_intset() => "intset",
             Kind::Hash | Kind::Set => "hashtable",
             Kind::SortedSet if fits(self.sorted_set_entries, self.sorted_set_bytes) => "listpack",

@@ -16,6 +16,9 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "persist" 2 [WRITE FAST] (1 1 1 [RW update]) Generic "2.2.0" persist, "Removes the expiry of a key.";
 };
 
+/// The latest deadline that Redis accepts for a field of a hash, in Unix milliseconds.
+const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
+
 /// When a written value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
@@ -84,11 +87,33 @@ impl Unit {
         Self::named(word, ["EX", "PX", "EXAT", "PXAT"])
     }
 
-    fn named(word: &[u8], names: [&str; 4]) -> Option<Self> {
+    pub(crate) fn named(word: &[u8], names: [&str; 4]) -> Option<Self> {
         let units =
             [Self::SECONDS, Self::MILLISECONDS, Self::UNIX_SECONDS, Self::UNIX_MILLISECONDS];
         let at = names.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes()))?;
         Some(units[at])
+    }
+
+    /// The deadline of a hash's field that an argument gives, in Unix milliseconds. It is never 0.
+    pub(crate) fn field_deadline(
+        self,
+        arguments: Arguments<'_>,
+        at: usize,
+        now_ms: u64,
+    ) -> Result<u64, Reply> {
+        if arguments.integer(at)? < 0 {
+            return Err(Reply::error("ERR invalid expire time, must be >= 0"));
+        }
+        match self.any(arguments, at, now_ms)? {
+            Expiry::At(at_ms @ ..=FIELD_DEADLINE_MS_MAX) => Ok(at_ms),
+            _ => Err(invalid_time(arguments)),
+        }
+    }
+
+    /// A field's deadline in this unit. Unlike `TTL`, the commands for fields round seconds up.
+    pub(crate) fn of_field_deadline(self, deadline_ms: u64, now_ms: u64) -> u64 {
+        let ms = if self.absolute { deadline_ms } else { deadline_ms.saturating_sub(now_ms) };
+        if self.millis { ms } else { ms.div_ceil(1_000) }
     }
 
     /// The expiry that an argument gives. The argument must be above zero.
@@ -133,6 +158,33 @@ pub enum ExpiryCondition {
     IfEarlier,
 }
 
+impl ExpiryCondition {
+    /// The condition that an option names.
+    pub(crate) fn of_option(word: &[u8]) -> Option<Self> {
+        let options = [
+            ("NX", Self::IfNone),
+            ("XX", Self::IfSome),
+            ("GT", Self::IfLater),
+            ("LT", Self::IfEarlier),
+        ];
+        let named =
+            options.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        named.map(|(_, condition)| condition)
+    }
+
+    /// Whether the deadline `held` may be changed to `new`. Both are 0 for never.
+    pub(crate) fn allows(self, held: u64, new: u64) -> bool {
+        let or_infinite = |ms: u64| if ms == 0 { u64::MAX } else { ms };
+        match self {
+            Self::Always => true,
+            Self::IfNone => held == 0,
+            Self::IfSome => held != 0,
+            Self::IfLater => or_infinite(new) > or_infinite(held),
+            Self::IfEarlier => or_infinite(new) < or_infinite(held),
+        }
+    }
+}
+
 /// Changes the expiry of a key if all conditions hold, and returns whether it did.
 pub fn expire_if(
     keys: &mut Keys,
@@ -141,15 +193,8 @@ pub fn expire_if(
     conditions: &[ExpiryCondition],
 ) -> Result<bool, Reply> {
     let Some(held) = keys.expires_ms(key)? else { return Ok(false) };
-    let or_infinite = |ms: u64| if ms == 0 { u64::MAX } else { ms };
     let new = keys.deadline(expiry);
-    let holds = |condition: &ExpiryCondition| match condition {
-        ExpiryCondition::Always => true,
-        ExpiryCondition::IfNone => held == 0,
-        ExpiryCondition::IfSome => held != 0,
-        ExpiryCondition::IfLater => or_infinite(new) > or_infinite(held),
-        ExpiryCondition::IfEarlier => or_infinite(new) < or_infinite(held),
-    };
+    let holds = |condition: &ExpiryCondition| condition.allows(held, new);
     if (expiry == Expiry::Never && held == 0) || !conditions.iter().all(holds) {
         return Ok(false);
     }
@@ -161,13 +206,12 @@ pub fn parse_expire(
     arguments: Arguments<'_>,
     now_ms: u64,
 ) -> Result<(Expiry, Vec<ExpiryCondition>), Reply> {
-    use ExpiryCondition::{IfEarlier, IfLater, IfNone, IfSome};
+    use ExpiryCondition::{IfEarlier, IfLater, IfNone};
     let mut conditions = Vec::new();
     for word in arguments.skip(3) {
-        let options = [("NX", IfNone), ("XX", IfSome), ("GT", IfLater), ("LT", IfEarlier)];
-        match options.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())) {
-            Some((_, condition)) if conditions.contains(condition) => {}
-            Some((_, condition)) => conditions.push(*condition),
+        match ExpiryCondition::of_option(word) {
+            Some(condition) if conditions.contains(&condition) => {}
+            Some(condition) => conditions.push(condition),
             None => {
                 return Err(Reply::error(
                     [b"ERR Unsupported option ", error_ending(word)].concat(),

@@ -10,6 +10,7 @@
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
 //! | [`publish`] | messages that scripts publish |
+//! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
 //! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`] | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
@@ -25,6 +26,7 @@ pub mod decimal;
 mod double;
 pub mod encoding;
 mod errors;
+pub mod events;
 pub mod expiry;
 mod flag;
 mod generic;

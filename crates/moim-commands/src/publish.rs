@@ -87,7 +87,7 @@ pub fn check_name(name: &[u8]) -> Result<(), Reply> {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     is_allowed: bool,
-    publications: Vec<Publication>,
+    pub(crate) publications: Vec<Publication>,
     bytes: usize,
 }
 

@@ -25,6 +25,7 @@ const GROUPS: &[&[Command<Function>]] = &[
     hyperloglog::COMMANDS,
     lcs::COMMANDS,
     crate::hashes::COMMANDS,
+    crate::hashes::expiry::COMMANDS,
     crate::sets::COMMANDS,
     crate::lists::COMMANDS,
     sorted_sets::COMMANDS,
@@ -192,6 +193,7 @@ impl Command<Function> {
             return wrong_arity(self.name);
         }
         let result = keys.spend(COMMAND_NS).and_then(|()| (self.run)(keys, arguments));
+        keys.end_command(self, arguments, &result);
         result.unwrap_or_else(|error| error)
     }
 }

@@ -7,10 +7,12 @@
 //! - `replies` sends a sequence to both servers, compares the replies and shrinks differences.
 //! - `linearizability` runs concurrent clients and checks their history against a model.
 //! - `pubsub` compares the replies and messages that several clients of pub/sub get.
+//! - `events` compares the keyspace notifications that a sequence causes.
 //! - `servers` starts and stops the processes, `resp` is the client, and `run` loops over seeds.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line tool")]
 
+mod events;
 mod generate;
 mod linearizability;
 mod pubsub;
@@ -29,6 +31,8 @@ use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Parser, ValueEnum, value_parser};
 
 /// Compares a Moim cluster with Redis 7.0, and checks concurrent histories for linearizability.
+///
+/// With Redis 8.8 or later as the reference, it compares only hashes and the expiry of their fields.
 ///
 /// Exit codes: 0 nothing found, 1 a difference or a violation found, 2 the test could not run.
 #[derive(Parser)]
@@ -88,7 +92,9 @@ enum Mode {
     Linearizability,
     /// Compare subscriptions and messages with those of Redis
     Pubsub,
-    /// Compare with Redis, including pub/sub, and check histories
+    /// Compare keyspace notifications with those of Redis
+    Events,
+    /// Compare with Redis, including pub/sub and notifications, and check histories
     Both,
 }
 

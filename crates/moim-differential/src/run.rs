@@ -12,16 +12,18 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::{self, Features};
 use crate::replies::{self, Pair};
 use crate::servers::{self, Servers};
-use crate::{Mode, Options, linearizability, pubsub};
+use crate::{Mode, Options, events, linearizability, pubsub};
 
 const SEEDS_DEFAULT: u64 = 100;
+/// The first version of Redis that parses the commands for the expiry of fields as Moim does.
+const FIELD_EXPIRY_SINCE: [u32; 2] = [8, 8];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the test and returns the number of distinct findings.
 pub(crate) fn run(options: &Options) -> Result<usize> {
-    let features = Features::without(&options.without);
+    let mut features = Features::without(&options.without);
     let mut servers = Servers::new(&options.ports)?;
-    let reference = start_reference(options, &mut servers)?;
+    let reference = start_reference(options, &mut features, &mut servers)?;
     let nodes = start_subject(options, &features, &mut servers)?;
     let mut run = Run { options, features, nodes, reference, totals: Totals::default() };
     let result = run.all_seeds(&mut servers);
@@ -35,8 +37,13 @@ pub(crate) fn run(options: &Options) -> Result<usize> {
     Ok(run.totals.findings.len())
 }
 
-/// Returns the address of the reference, or `None` if replies are not compared.
-fn start_reference(options: &Options, servers: &mut Servers) -> Result<Option<SocketAddr>> {
+/// Returns the address of the reference, or `None` if replies are not compared. Switches off the
+/// features that this version of Redis cannot judge.
+fn start_reference(
+    options: &Options,
+    features: &mut Features,
+    servers: &mut Servers,
+) -> Result<Option<SocketAddr>> {
     if options.mode == Mode::Linearizability {
         return Ok(None);
     }
@@ -45,12 +52,18 @@ fn start_reference(options: &Options, servers: &mut Servers) -> Result<Option<So
         None => servers.start_redis(&options.redis_server, &[])?,
     };
     let version = servers::info_field(address, "redis_version")?;
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    if numbers[..] >= FIELD_EXPIRY_SINCE[..] {
+        features.keep_only_field_expiry();
+        return Ok(Some(address));
+    }
+    features.remove(generate::FIELD_EXPIRY);
     if version.starts_with("7.0.") || options.against_redis {
         return Ok(Some(address));
     }
     let problem = format!(
         "the reference is Redis {version}, but Moim follows the replies of Redis 7.0; \
-         set REDIS_SERVER to the path of a redis-server 7.0"
+         set REDIS_SERVER to the path of a redis-server 7.0, or of 8.8 for the expiry of fields"
     );
     ensure!(options.mode == Mode::Both, problem);
     eprintln!("warning: replies are NOT compared, only linearizability is checked: {problem}");
@@ -113,17 +126,19 @@ impl Run<'_> {
 
     fn one_seed(&mut self, seed: u64) -> Result<()> {
         self.totals.seeds += 1;
-        if let Some(reference) = self.reference.filter(|_| self.options.mode != Mode::Replies) {
-            let round = pubsub::run_round(reference, &self.nodes, seed)?;
-            self.totals.replies += round.replies;
-            if let Some((signature, description)) = round.difference
-                && self.totals.record(signature.clone(), seed)
-            {
-                println!("\nDIFFERENCE at seed {seed}: {signature}\n{description}");
-                println!("{}", self.repeat_hint("pubsub", seed));
+        let mode = self.options.mode;
+        if let Some(reference) = self.reference {
+            let is_for_fields = self.features.has(generate::FIELD_EXPIRY);
+            if mode == Mode::Pubsub || (mode == Mode::Both && !is_for_fields) {
+                let round = pubsub::run_round(reference, &self.nodes, seed)?;
+                self.report_round(round, "pubsub", seed);
+            }
+            if matches!(mode, Mode::Events | Mode::Both) {
+                let round = events::run_round(reference, &self.nodes, seed, &self.features)?;
+                self.report_round(round, "events", seed);
             }
         }
-        if self.options.mode == Mode::Pubsub {
+        if matches!(mode, Mode::Pubsub | Mode::Events) {
             return Ok(());
         }
         if let Some(reference) = self.reference {
@@ -155,6 +170,16 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    fn report_round(&mut self, round: pubsub::Round, mode: &str, seed: u64) {
+        self.totals.replies += round.replies;
+        if let Some((signature, description)) = round.difference
+            && self.totals.record(signature.clone(), seed)
+        {
+            println!("\nDIFFERENCE at seed {seed}: {signature}\n{description}");
+            println!("{}", self.repeat_hint(mode, seed));
+        }
     }
 
     fn repeat_hint(&self, mode: &str, seed: u64) -> String {

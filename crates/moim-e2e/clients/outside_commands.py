@@ -82,7 +82,7 @@ def small_databases(r):
 
 def settings(r):
     for name, value, remedy in [
-        ("notify-keyspace-events", "Ex", "ConfigureRedisAction.NO_OP"),
+        ("notify-keyspace-events", "Ex!", "Invalid event class"),
         ("latency-monitor-threshold", "1", "LATENCY HISTOGRAM"),
         ("appendonly", "no", "node.durability"),
         ("timeout", "-5", "between 0 and"),

@@ -508,6 +508,9 @@ pub enum Input {
     Queued(u32),
     /// A client sent a request.
     Request(RequestId, Request),
+    /// Like [`Self::Request`], but causes no keyspace notifications. It is a part of a command that takes several
+    /// requests, and the server announces that command as a whole.
+    SilentRequest(RequestId, Box<Request>),
     /// A client publishes a message, or asks about subscriptions.
     Channels(Box<crate::pubsub::ChannelRequest>),
     /// A peer sent a message.

@@ -56,8 +56,15 @@ pub const META_COMPLETE: &[u8] = b"complete";
 /// whose other keys are longer.
 const TREES_PASSED: &[u8] = b"passed";
 
-/// Sorts after every key of the trees family.
+/// Sorts after every cell of the trees family. The deadline rows follow, and begin with these bytes.
 pub const TREES_END: [u8; 17] = [0xff; 17];
+
+/// Sorts after every key of the trees family, including the deadline rows.
+pub const DEADLINES_END: [u8; 26] = [0xff; 26];
+
+/// A key of the trees family that exists while older values may still lack their deadline rows.
+pub(crate) const DEADLINES_INCOMPLETE: &[u8] = &TREES_END;
+
 /// The meta key of the generation of this node's latest start.
 pub const META_GENERATION: &[u8] = b"generation";
 
@@ -226,6 +233,19 @@ pub(crate) fn partition(number: u16) -> Option<Partition> {
     PartitionCount::new(u64::from(SLOTS)).ok()?.partition(number)
 }
 
+/// Returns the row which says that a key has to be examined at this Unix millisecond. Rows sort by time.
+pub(crate) fn deadline_row(deadline_ms: u64, data_key: &[u8]) -> Bytes {
+    [&TREES_END[..], &deadline_ms.to_be_bytes(), data_key].concat().into()
+}
+
+/// Splits a deadline row into its time and its data key. A malformed row is due at once and has no key.
+pub(crate) fn split_deadline_row(row: &Bytes) -> (u64, Bytes) {
+    let time = row.get(TREES_END.len()..).and_then(<[u8]>::first_chunk::<8>);
+    time.map_or((0, Bytes::new()), |time| {
+        (u64::from_be_bytes(*time), row.slice(TREES_END.len() + 8..))
+    })
+}
+
 /// Encodes a set of partitions as a bitmap.
 pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> Bytes {
     let mut bits = vec![0_u8; usize::from(SLOTS) / 8];
@@ -299,9 +319,14 @@ pub(crate) fn decode_complete(
     Ok((namespaces, reached))
 }
 
-/// Rebuilds the Merkle trees from their entries on disk, before the node starts.
+/// Rebuilds the Merkle trees from their entries on disk, before the node starts. It also notes whether deadline rows
+/// follow them.
 #[derive(Clone, Debug, Default)]
-pub struct StoredTrees(Trees);
+pub struct StoredTrees {
+    trees: Trees,
+    has_deadlines: bool,
+    pub(crate) lacks_deadlines: bool,
+}
 
 impl StoredTrees {
     /// Adds a page of entries from [`Family::Trees`].
@@ -309,17 +334,26 @@ impl StoredTrees {
         for (key, value) in entries {
             if key == TREES_PASSED {
                 let mut reader = Reader::new(value.clone());
-                self.0.restore_passed(reader.u64("passed slices")?);
+                self.trees.restore_passed(reader.u64("passed slices")?);
+            } else if key == DEADLINES_INCOMPLETE {
+                self.lacks_deadlines = true;
+            } else if key.starts_with(&TREES_END) {
+                self.has_deadlines = true;
             } else {
                 let (id, cell) = decode_cell(key, value)?;
-                self.0.restore(id, cell);
+                self.trees.restore(id, cell);
             }
         }
         Ok(())
     }
 
+    /// Whether a deadline row was among the entries. No further entries are needed then.
+    pub fn has_deadlines(&self) -> bool {
+        self.has_deadlines
+    }
+
     pub(crate) fn into_trees(self) -> Trees {
-        self.0
+        self.trees
     }
 }
 

@@ -314,6 +314,16 @@ pub enum Mutation {
     FsyncSkippedOnOneNode,
     /// A node goes on delivering messages to its subscribers after it has missed some.
     GapsIgnored,
+    /// Every owner announces that a key has expired.
+    ExpiryByEveryOwner,
+    /// An owner announces each deadline that a key has had, without reading the key.
+    ExpiryUnread,
+    /// An expired key is not announced if a client overwrites it first.
+    OverwriteHidesExpiry,
+    /// A node that restarts does not load its deadline rows.
+    DeadlinesLost,
+    /// Steps do not remove the expired fields of a hash.
+    ExpiredFieldsKept,
     /// A restarted node serialises updates at once, although another node may still be serialising
     /// the same keys.
     SerialiseAtOnce,
@@ -397,7 +407,7 @@ pub enum Mutation {
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 48] = [
+pub const MUTATIONS: [Mutation; 53] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -410,6 +420,11 @@ pub const MUTATIONS: [Mutation; 48] = [
     Mutation::ExpiryStaysInTrees,
     Mutation::FsyncSkippedOnOneNode,
     Mutation::GapsIgnored,
+    Mutation::ExpiryByEveryOwner,
+    Mutation::ExpiryUnread,
+    Mutation::OverwriteHidesExpiry,
+    Mutation::DeadlinesLost,
+    Mutation::ExpiredFieldsKept,
     Mutation::SerialiseAtOnce,
     Mutation::RevisionsAsWrites,
     Mutation::RevisionsOfNothingFirst,

@@ -144,6 +144,15 @@ impl NodeHandle {
         self.shared.inbox.push(Input::Request(id, request));
     }
 
+    /// Like [`Self::submit`], but the request causes no keyspace notifications.
+    pub(crate) fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
+        if self.view(|node| node.notifier(request.namespace).is_none()) {
+            return self.submit(request, reply);
+        }
+        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        self.shared.inbox.push(Input::SilentRequest(id, Box::new(request)));
+    }
+
     /// Hands a request to the next turn and waits for its end. Dropping the future does not cancel the request.
     pub async fn request(&self, request: Request) -> Outcome {
         let (sender, receiver) = tokio::sync::oneshot::channel();

@@ -34,6 +34,9 @@ const NOTICE_FAR_OFF_US: u64 = 12_000_000;
 /// Runs of a thousand that end with pub/sub, among those without a forced recovery.
 const PUBSUB_RUNS: u32 = 200;
 
+/// Runs of a thousand that end with expiring keys and fields, among those without another last act.
+const EXPIRY_RUNS: u32 = 200;
+
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -99,6 +102,11 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::ExpiryStaysInTrees => "expiry-stays-in-trees",
         Mutation::FsyncSkippedOnOneNode => "fsync-skipped-on-one-node",
         Mutation::GapsIgnored => "gaps-ignored",
+        Mutation::ExpiryByEveryOwner => "expiry-by-every-owner",
+        Mutation::ExpiryUnread => "expiry-unread",
+        Mutation::OverwriteHidesExpiry => "overwrite-hides-expiry",
+        Mutation::DeadlinesLost => "deadlines-lost",
+        Mutation::ExpiredFieldsKept => "expired-fields-kept",
         Mutation::SerialiseAtOnce => "serialise-at-once",
         Mutation::RevisionsAsWrites => "revisions-as-writes",
         Mutation::RevisionsOfNothingFirst => "revisions-of-nothing-first",
@@ -199,9 +207,10 @@ impl Stage {
     }
 
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
-    /// collections end with streams, blocking pops and a counter.
+    /// collections end with streams, blocking pops and a counter, and some of the rest with expiry.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
+        let mut of_expiry = Random::new(settings.seed).fork("expiry");
         let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
             Some(random) => self.world.play_disaster(random),
@@ -209,6 +218,7 @@ impl Stage {
             None if self.world.plan.workload == Workload::Collections => {
                 self.world.play_queues(Random::new(settings.seed).fork("queues"))
             }
+            None if of_expiry.chance(EXPIRY_RUNS) => self.world.play_expiry(of_expiry),
             None => return,
         };
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));

@@ -150,10 +150,6 @@ fn bad_dump(error: DumpError) -> Reply {
         DumpError::Type => Reply::error(
             "ERR Bad data format: only strings, hashes, lists, sets, sorted sets and streams can be restored",
         ),
-        DumpError::FieldExpiry => Reply::error(
-            "ERR Bad data format: a field of the hash has an expiry, which Moim does not support. Remove it with \
-             HPERSIST before DUMP",
-        ),
         DumpError::TooLong => Reply::error(format!(
             "ERR Bad data format: the value unpacks to more than {RESTORED_BYTES_MAX} bytes, which exceeds every pair \
              limit. Split it over several keys"

@@ -1,4 +1,6 @@
-//! Hash commands.
+//! Hash commands. The commands for the deadlines of fields are in `expiry`.
+
+pub(crate) mod expiry;
 
 use bytes::Bytes;
 use moim_core::object::Amount;
@@ -112,7 +114,7 @@ fn hincrbyfloat(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     // Concurrent increments are merged as 64-bit floats. An amount beyond their range sets the field instead.
     match double::strict(amount) {
         Some(amount) => hash.add(name, sum.clone(), Amount::Float(amount)),
-        None => drop(hash.insert(name, sum.clone())),
+        None => hash.replace(&name, sum.clone()),
     }
     keys.save(key, hash)?;
     Ok(Reply::Bulk(sum))
@@ -148,7 +150,7 @@ fn hlen(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 /// The hash of a command that visits all fields.
 fn whole(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Hash, Reply> {
     let hash = keys.hash(arguments.get(1))?;
-    Work::Visit.charge(keys, 2 * hash.len())?;
+    Work::Visit.charge(keys, 2 * hash.len() + hash.hidden())?;
     Ok(hash)
 }
 
@@ -169,7 +171,9 @@ fn hrandfield(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let has_count = arguments.len() > 2;
     let (count, with_values) =
         if has_count { random::count_with(arguments, "WITHVALUES")? } else { (1, false) };
-    let hash = keys.hash(arguments.get(1))?;
+    let mut hash = keys.hash(arguments.get(1))?;
+    Work::Change.charge(keys, hash.hidden())?;
+    hash.remove_hidden();
     let ranks = random::picks(keys, hash.len(), count)?;
     let mut fields = ranks.into_iter().filter_map(|rank| hash.at(rank));
     Ok(if with_values {

@@ -11,7 +11,11 @@ impl Keys {
         let (number, now_ms) = (self.run.number, self.now_ms());
         let Some(entry) = self.fetch(key)? else { return Ok(Held::Missing) };
         entry.seen_in = number;
-        Ok(if entry.held.is_live(now_ms) { entry.held.clone() } else { Held::Missing })
+        if entry.held.is_live(now_ms) {
+            return Ok(entry.held.clone());
+        }
+        self.note_miss(key);
+        Ok(Held::Missing)
     }
 
     /// The key's entry. If there is none, the key is noted as unread.
@@ -71,6 +75,7 @@ impl Keys {
         pair_length: u64,
     ) -> Result<&mut Entry, Reply> {
         self.admit(key)?;
+        self.note_write(key);
         let number = self.run.number;
         let before = self.entries.get(key).cloned();
         if let Some(Entry { held: Held::Siblings(siblings), .. }) = before {

@@ -71,7 +71,7 @@ pub(super) use view;
 impl Keys {
     /// The key's hash, which is empty if the key is missing. Fails with `WRONGTYPE` for another type.
     pub fn hash(&mut self, key: &[u8]) -> Result<Hash, Reply> {
-        self.contents(key, Kind::Hash).map(Hash)
+        Ok(Hash::of(self.contents(key, Kind::Hash)?, self.now_ms()))
     }
 
     /// The key's set, which is empty if the key is missing. Fails with `WRONGTYPE` for another type.

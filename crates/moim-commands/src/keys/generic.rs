@@ -1,6 +1,7 @@
 //! The methods of [`Keys`] that work on a value of any type.
 
 use super::{Held, KeyType, Keys, Refusal, Value};
+use crate::work::Work;
 use crate::{Expiry, Reply};
 
 impl Keys {
@@ -52,7 +53,9 @@ impl Keys {
             Held::Value(value) => {
                 self.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?;
             }
-            Held::Collection(contents) => {
+            Held::Collection(mut contents) => {
+                Work::Change.charge(self, contents.expired_fields(self.now_ms()))?;
+                contents.remove_expired_fields(self.now_ms(), usize::MAX);
                 let expiry = Expiry::of_deadline(contents.expires_ms());
                 self.store(target, contents, expiry)?;
             }

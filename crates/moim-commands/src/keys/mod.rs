@@ -85,6 +85,8 @@ pub struct Keys {
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
+    pub(crate) notifier: Option<crate::events::Notifier>,
+    pub(crate) journal: crate::events::Journal,
 }
 
 /// The state of one run of one program.
@@ -176,6 +178,7 @@ impl Keys {
     pub fn begin(&mut self, now_ms: u64) {
         let (number, mut undo) = (self.run.number + 1, std::mem::take(&mut self.run.undo));
         undo.clear();
+        self.journal = crate::events::Journal::default();
         self.run = Run { number, now_us: now_ms.saturating_mul(1_000), undo, ..Run::default() };
     }
 
@@ -307,6 +310,11 @@ impl Keys {
     pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, Option<KeyType>)> {
         let type_of = |held: &Held| held.key_type().filter(|_| held.is_live(self.now_ms()));
         self.entries.iter().map(move |(key, entry)| (key, type_of(&entry.held)))
+    }
+
+    /// Whether a key that is loaded or written has a value now. This does not count as looking at it.
+    pub(crate) fn has_value(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.held.is_live(self.now_ms()))
     }
 
     /// By how much this run has changed the number of keys.

@@ -68,7 +68,7 @@ impl Keys {
 
     pub(super) fn put(&mut self, key: &[u8], value: Value) -> Result<(), Reply> {
         let has_listings = self.run.listings.as_ref().is_some_and(|it| !it.is_empty());
-        if self.rules.reads_before_writes || has_listings {
+        if self.rules.reads_before_writes || has_listings || self.events_need_reads() {
             self.fetch(key)?;
         }
         let length = value.bytes.len() as u64;

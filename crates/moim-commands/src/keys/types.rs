@@ -29,7 +29,7 @@ pub enum Held {
         /// When it expires, in Unix milliseconds; 0 for never.
         expires_ms: u64,
     },
-    /// A hash, set, sorted set or list. It counts as missing if it is empty.
+    /// A hash, set, sorted set or list. It counts as missing if it is empty, or if all its fields have expired.
     Collection(Contents),
     /// A collection that the caller did not keep, like [`Held::Omitted`].
     OmittedCollection {
@@ -66,7 +66,9 @@ impl Held {
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
-            Self::Collection(contents) if contents.is_empty() => false,
+            Self::Collection(contents) if contents.expired_fields(now_ms) == contents.len() => {
+                false
+            }
             _ => !(1..=now_ms).contains(&self.expires_ms()),
         }
     }

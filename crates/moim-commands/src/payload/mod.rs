@@ -4,7 +4,7 @@
 //! A payload consists of a type byte, the value, the version of the format and a checksum of all that. Moim writes only
 //! the plain, uncompressed types, which every Redis since version 5 reads. It reads every type that Redis 6.2 to 8 and
 //! Valkey write for strings, lists, sets, sorted sets and hashes. A stream is written as Redis 7.0 writes it, and read
-//! in the formats of Redis 5 to 8.2.
+//! in the formats of Redis 5 to 8.2. A hash whose fields expire is written as Redis 7.4 writes it.
 //!
 //! | file | contents |
 //! |---|---|
@@ -29,6 +29,9 @@ const VERSION: u16 = 9;
 
 /// The format of Redis 7.0, which is the first to have the counters of a stream.
 const STREAM_VERSION: u16 = 10;
+
+/// The format of Redis 7.4, which is the first to have the deadlines of fields.
+const FIELD_EXPIRY_VERSION: u16 = 12;
 
 /// The newest version that is read. It leaves room for later releases of Redis and of Valkey, which continues at 80.
 const VERSION_MAX: u16 = 255;
@@ -67,8 +70,6 @@ pub enum DumpError {
     Checksum,
     /// It has a type that Moim does not store, such as that of a module.
     Type,
-    /// It is a hash in which a field has an expiry of its own.
-    FieldExpiry,
     /// Its value exceeds the limit when it is unpacked.
     TooLong,
     /// Its checksum is right, but its value is malformed.
@@ -85,6 +86,7 @@ pub fn encode(content: &Content) -> Bytes {
         Content::Set(_) => kind::SET,
         Content::SortedSet(_) => kind::SORTED_SET,
         Content::Hash(_) => kind::HASH,
+        Content::ExpiringHash(_) => kind::HASH_WITH_EXPIRY,
         Content::Stream(_) => kind::STREAM_WITH_COUNTERS,
     });
     match content {
@@ -103,6 +105,7 @@ pub fn encode(content: &Content) -> Bytes {
                 out.put_f64_le(*score);
             }
         }
+        Content::ExpiringHash(fields) => put_expiring_fields(&mut out, fields),
         Content::Hash(fields) => {
             put_length(&mut out, fields.len());
             for (field, value) in fields {
@@ -111,9 +114,26 @@ pub fn encode(content: &Content) -> Bytes {
             }
         }
     }
-    out.put_u16_le(if let Content::Stream(_) = content { STREAM_VERSION } else { VERSION });
+    out.put_u16_le(match content {
+        Content::Stream(_) => STREAM_VERSION,
+        Content::ExpiringHash(_) => FIELD_EXPIRY_VERSION,
+        _ => VERSION,
+    });
     out.put_u64_le(CHECKSUM.checksum(&out));
     out.into()
+}
+
+/// Each deadline is written as its distance from the earliest one, plus 1. A field without a deadline has 0.
+fn put_expiring_fields(out: &mut Vec<u8>, fields: &[(Bytes, Bytes, u64)]) {
+    let deadlines = fields.iter().map(|(_, _, deadline_ms)| *deadline_ms);
+    let earliest_ms = deadlines.filter(|deadline_ms| *deadline_ms != 0).min().unwrap_or(0);
+    out.put_u64_le(earliest_ms);
+    put_length(out, fields.len());
+    for (field, value, deadline_ms) in fields {
+        put_number(out, if *deadline_ms == 0 { 0 } else { deadline_ms - earliest_ms + 1 });
+        put_string(out, field);
+        put_string(out, value);
+    }
 }
 
 fn put_string(out: &mut Vec<u8>, string: &[u8]) {

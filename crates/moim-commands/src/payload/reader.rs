@@ -47,6 +47,7 @@ impl Reader {
             Content::String(_) | Content::List(_) | Content::Stream(_) => true,
             Content::Set(members) => are_distinct(members.iter()),
             Content::Hash(fields) => are_distinct(fields.iter().map(|(field, _)| field)),
+            Content::ExpiringHash(fields) => are_distinct(fields.iter().map(|(field, ..)| field)),
             Content::SortedSet(members) => {
                 are_distinct(members.iter().map(|(member, _)| member))
                     && members.iter().all(|(_, score)| !score.is_nan())
@@ -88,23 +89,25 @@ impl Reader {
             kind::HASH_ZIPLIST => hash(&self.packed(input, packed::ziplist)?)?,
             kind::HASH_LISTPACK => hash(&self.packed(input, packed::listpack)?)?,
             kind::VALKEY_HASH_WITH_EXPIRY if is_valkey => {
-                Content::Hash(self.repeated(input, |it, input| {
-                    let field = it.field(input)?;
-                    without_expiry(field, take_integer(input, 8)? == -1)
+                Content::of_fields(self.repeated(input, |it, input| {
+                    let (field, deadline_ms) = (it.field(input)?, take_integer(input, 8)?);
+                    expiring(field, if deadline_ms == -1 { 0 } else { deadline_ms.into() })
                 })?)
             }
             kind::HASH_WITH_EXPIRY if !is_valkey => {
-                let _earliest_expiry = take(input, 8)?;
-                Content::Hash(self.repeated(input, |it, input| {
-                    let expiry = length(input)?;
-                    without_expiry(it.field(input)?, expiry == 0)
+                let earliest_ms = i128::from(take_integer(input, 8)?);
+                Content::of_fields(self.repeated(input, |it, input| {
+                    let distance = i128::from(number(input)?);
+                    let deadline_ms = if distance == 0 { 0 } else { earliest_ms + distance - 1 };
+                    expiring(it.field(input)?, deadline_ms)
                 })?)
             }
             kind::HASH_LISTPACK_WITH_EXPIRY if !is_valkey => {
                 let _earliest_expiry = take(input, 8)?;
                 let entries = self.packed(input, packed::listpack)?;
-                Content::Hash(groups(&entries, |[field, value, expiry]| {
-                    without_expiry((field.clone(), value.clone()), expiry == "0")
+                Content::of_fields(groups(&entries, |[field, value, deadline]| {
+                    let deadline_ms = crate::number::integer(deadline).ok_or(DumpError::Content)?;
+                    expiring((field.clone(), value.clone()), deadline_ms.into())
                 })?)
             }
             kind::STREAM | kind::STREAM_WITH_COUNTERS | kind::STREAM_WITH_ACTIVITY => {
@@ -250,9 +253,10 @@ fn sorted_set(entries: &[Bytes]) -> Result<Content, DumpError> {
     groups(entries, |[member, text]| Ok((member.clone(), score(text)?))).map(Content::SortedSet)
 }
 
-/// Redis keeps the type for expiring fields after the last expiry has been removed. Such a hash can be restored.
-fn without_expiry<T>(field: T, is_lasting: bool) -> Result<T, DumpError> {
-    if is_lasting { Ok(field) } else { Err(DumpError::FieldExpiry) }
+/// Adds a deadline to a field, if it is one that Redis can store.
+fn expiring(field: (Bytes, Bytes), deadline_ms: i128) -> Result<(Bytes, Bytes, u64), DumpError> {
+    let deadline_ms = u64::try_from(deadline_ms).ok().filter(|it| *it < 1 << 48);
+    Ok((field.0, field.1, deadline_ms.ok_or(DumpError::Content)?))
 }
 
 fn are_distinct<'a>(names: impl Iterator<Item = &'a Bytes>) -> bool {

@@ -127,14 +127,25 @@ fn the_rare_entries_of_a_ziplist_are_read() {
 }
 
 #[test]
-fn a_field_with_an_expiry_is_rejected() {
-    for (body, version) in [
-        ("19bbebb7bba201000017170000000300816602817602f4bbebb7bba201000009ff", 13),
-        ("18bbebb7bba2010000010101660176", 13),
-        ("16010166017672b6b7bba2010000", 80),
+fn the_deadlines_of_fields_are_read_and_written() {
+    for (body, version, deadline_ms) in [
+        (
+            "19bbebb7bba201000017170000000300816602817602f4bbebb7bba201000009ff",
+            13,
+            0x01a2_bbb7_ebbb,
+        ),
+        ("18bbebb7bba2010000010101660176", 13, 0x01a2_bbb7_ebbb),
+        ("16010166017672b6b7bba2010000", 80, 0x01a2_bbb7_b672),
     ] {
-        assert_eq!(read(&payload(&bytes(body), version)), Err(DumpError::FieldExpiry), "{body}");
+        let expected = Content::ExpiringHash(vec![("f".into(), "v".into(), deadline_ms)]);
+        assert_eq!(read(&payload(&bytes(body), version)), Ok(expected), "{body}");
     }
+    let fields = [("a", 9_000), ("b", 0), ("c", 7_000)];
+    let mixed =
+        Content::ExpiringHash(fields.map(|(name, ms)| (name.into(), "v".into(), ms)).into());
+    assert_eq!(read(&encode(&mixed)), Ok(mixed));
+    let negative = payload(&bytes("18f0ffffffffffffff010101660176"), 13);
+    assert_eq!(read(&negative), Err(DumpError::Content));
     assert_eq!(read(&payload(&bytes("18bbebb7bba2010000010001660176"), 13)), Ok(hash("f v")));
     assert_eq!(read(&payload(&bytes("160101660176ffffffffffffffff"), 80)), Ok(hash("f v")));
 }

@@ -95,7 +95,7 @@ pub(crate) fn add(
 ) -> Result<Reply, Reply> {
     let mut set = keys.sorted_set(key)?;
     keys.spend(members.iter().map(|(name, _)| CHANGE_NS + lookup_ns(name)).sum())?;
-    let (mut count, mut last_score) = (0_usize, None);
+    let (mut count, mut last_score, mut is_changed) = (0_usize, None, false);
     for &(name, given) in members {
         let old = set.score(name);
         last_score = options.new_score(old, given)?;
@@ -108,6 +108,11 @@ pub(crate) fn add(
             set.insert(name, score);
         }
         count += usize::from(old.is_none() || options.counts_changed);
+        is_changed = true;
+    }
+    if is_changed {
+        let event = if options.increments { "zincr" } else { "zadd" };
+        keys.note_event(crate::events::Class::SortedSet, event, key);
     }
     keys.save(key, set)?;
     Ok(if options.increments { score_reply(last_score) } else { Reply::count(count) })

@@ -35,7 +35,9 @@ pub(super) fn xadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     charge_bytes(keys, words.clone().map(|word| word.len() as u64).sum())?;
     charge_state(keys, &stream)?;
     stream.append(id, words);
-    trim.apply(keys, &mut stream)?;
+    if trim.apply(keys, &mut stream)? > 0 {
+        keys.note_event(crate::events::Class::Stream, "xtrim", key);
+    }
     keys.save(key, stream)?;
     Ok(id_reply(id))
 }

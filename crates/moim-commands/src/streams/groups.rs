@@ -81,7 +81,7 @@ pub(super) fn createconsumer(keys: &mut Keys, arguments: Arguments<'_>) -> Answe
     let mut stream = stream_with_group(keys, arguments)?;
     let is_new = stream.consumer(group, name).is_none();
     if is_new {
-        note_contact(keys, &mut stream, (group, name), Contact::Seen)?;
+        note_contact(keys, (arguments.get(2), &mut stream), (group, name), Contact::Seen)?;
         keys.save(arguments.get(2), stream)?;
     }
     Ok(Reply::count(is_new))
@@ -124,12 +124,15 @@ pub(super) enum Contact {
 /// Creates the consumer if necessary, and updates its times.
 pub(super) fn note_contact(
     keys: &mut Keys,
-    stream: &mut Stream,
+    (key, stream): (&[u8], &mut Stream),
     (group, name): (&[u8], &[u8]),
     contact: Contact,
 ) -> Result<(), Reply> {
     charge_records(keys, 1, group.len() + name.len())?;
     let (now_ms, old) = (keys.now_ms(), stream.consumer(group, name));
+    if old.is_none() {
+        keys.note_event(crate::events::Class::Stream, "xgroup-createconsumer", key);
+    }
     let is_recent = old.is_some_and(|old| now_ms.saturating_sub(old.seen_ms) < SEEN_PRECISION_MS);
     let active_ms = match contact {
         Contact::Idle if is_recent => return Ok(()),

@@ -164,7 +164,7 @@ impl<'a> Claim<'a> {
 
     fn save(&self, keys: &mut Keys, mut stream: Stream) -> Result<(), Reply> {
         let contact = if self.claimed.is_empty() { Contact::Idle } else { Contact::Active };
-        note_contact(keys, &mut stream, (self.group, &self.consumer), contact)?;
+        note_contact(keys, (self.key, &mut stream), (self.group, &self.consumer), contact)?;
         keys.save_deliveries(self.key, stream)
     }
 }

@@ -139,7 +139,7 @@ impl<'a> Read<'a> {
             Some(id) => self.redeliver(keys, &mut stream, member, id)?,
             None => self.deliver(keys, &mut stream, member)?,
         };
-        note_contact(keys, &mut stream, member, contact)?;
+        note_contact(keys, (key, &mut stream), member, contact)?;
         keys.save_deliveries(key, stream)?;
         Ok((after.is_some() || !entries.is_empty()).then_some(Reply::Array(entries)))
     }

@@ -13,6 +13,7 @@ mod databases;
 mod draw;
 mod dump;
 mod expiry;
+mod field_expiry;
 mod geo;
 mod hashes;
 mod hyperloglog;
@@ -44,6 +45,7 @@ const FAMILIES: &[Family] = &[
     hyperloglog::FAMILY,
     lcs::FAMILY,
     hashes::FAMILY,
+    field_expiry::FAMILY,
     sets::FAMILY,
     lists::FAMILY,
     sorted_sets::FAMILY,
@@ -60,6 +62,7 @@ const FAMILIES: &[Family] = &[
 pub(crate) const SCRIPTS: &str = scripts::FAMILY.name;
 pub(crate) const BITS: &str = bits::FAMILY.name;
 pub(crate) const COLLECTIONS: &str = collections::FAMILY.name;
+pub(crate) const FIELD_EXPIRY: &str = field_expiry::FAMILY.name;
 pub(crate) const TRANSACTIONS: &str = "transactions";
 pub(crate) const ONE_SLOT: &str = "one-slot";
 /// The database that has `slots = "one"` in Moim.
@@ -120,6 +123,17 @@ pub(crate) struct Features {
 impl Features {
     pub(crate) fn without(names: &[String]) -> Self {
         Self { without: names.to_vec() }
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.without.push(name.to_owned());
+    }
+
+    /// Removes all families but those of hashes, because Redis 8 answers other commands differently than Redis 7.0.
+    pub(crate) fn keep_only_field_expiry(&mut self) {
+        let is_kept = |name: &str| name == FIELD_EXPIRY || name == hashes::FAMILY.name;
+        let others = FAMILIES.iter().map(|family| family.name).filter(|name| !is_kept(name));
+        self.without.extend(others.map(str::to_owned));
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {

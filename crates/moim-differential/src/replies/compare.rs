@@ -125,6 +125,17 @@ impl Comparison {
         };
         match generate::check_for(command) {
             Check::Exact => false,
+            // The commands for fields return one time for each field.
+            Check::Duration(_) | Check::Deadline(_)
+                if let (Some(expected), Some(found)) =
+                    (reference.as_items(), subject.as_items()) =>
+            {
+                expected.len() == found.len()
+                    && expected
+                        .iter()
+                        .zip(found)
+                        .all(|(one, other)| self.agree(command, one, other))
+            }
             Check::Duration(unit_ms) => self.are_close(unit_ms, reference, subject),
             Check::Deadline(unit_ms) => {
                 let seconds = reference.as_integer().map(|time| time / i64::from(1000 / unit_ms));

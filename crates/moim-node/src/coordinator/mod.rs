@@ -27,6 +27,7 @@
 //! | `staleness` | sampling reads to measure how stale they are |
 //! | `sibling_write` | writes in `siblings` namespaces |
 //! | `update` | read-modify-write requests, with one queue for each slot |
+//! | `notifying` | keyspace notifications for writes that are not programs |
 //! | `heat` | collecting the load reports of all members |
 //! | `idle` | the time since a key was last read |
 //! | `listing` | listing keys, and inspecting every copy of a key |
@@ -42,6 +43,7 @@ mod hedge;
 mod holders;
 mod idle;
 mod listing;
+mod notifying;
 mod operations;
 mod read;
 mod relay;
@@ -75,6 +77,7 @@ use crate::target::Target;
 use crate::turn::Timer;
 use crate::turn::Turn;
 use hedge::Hedging;
+use notifying::Notifying;
 use operations::{Operation, Operations};
 use sharing::{Reader, Sharing};
 use update::{Event, ForwardOp, Handover, Outbox, RecentForwards, StepPart, Task, Updates};
@@ -110,11 +113,18 @@ pub(crate) enum Origin {
     DeleteOfRead(Box<Job>),
     /// Several reads that share one quorum read.
     Readers(Vec<Reader>),
+    /// A request that is handled in a special way for the sake of keyspace notifications.
+    Notifying(Box<Notifying>),
     /// No receiver. Used for read repair.
     Nobody,
 }
 
 impl Origin {
+    /// Whether the request is the one that a client of this node has sent.
+    fn is_of_client(&self) -> bool {
+        matches!(self, Self::Client(_)) || matches!(self, Self::Notifying(it) if it.is_of_client())
+    }
+
     /// Whether the outcome goes directly to clients, rather than to a write that depends on it.
     pub(crate) fn is_asked(&self) -> bool {
         matches!(self, Self::Client(_) | Self::Forwarded(..) | Self::Readers(_))
@@ -218,7 +228,7 @@ impl Coordinator {
             let failure = Failure::Overloaded { queue: Queue::TurnDelay, limit };
             return self.finish(Origin::Client(id), Outcome::Failed(failure), turn);
         }
-        self.coordinate(Origin::Client(id), request, 0, turn);
+        self.coordinate_for_client(id, request, turn);
     }
 
     /// Serves a request here, or forwards it to the node that must serve it. `allowed_bytes` is the forwarding node's limit
@@ -243,7 +253,7 @@ impl Coordinator {
             Err(failure) => return self.finish(origin, Outcome::Failed(failure), turn),
         };
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
-        if matches!(origin, Origin::Client(_)) && request.action.is_of_key() {
+        if origin.is_of_client() && request.action.is_of_key() {
             turn.heat.count(&admitted.target);
         }
         let job = Job { origin, admitted };
@@ -331,6 +341,7 @@ impl Coordinator {
             }
             Origin::Step(part) => self.updates.note(part, Event::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
+            Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
             Origin::Readers(_) | Origin::Nobody => {}
         }
     }

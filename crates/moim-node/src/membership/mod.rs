@@ -31,6 +31,7 @@ pub use users::{USERS_BYTES_MAX, USERS_MAX, UserChange, UserEntry, Users};
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use moim_commands::events::Classes;
 use moim_core::ring::{Member, Partition, Ring};
 use moim_core::{NamespaceId, NodeId};
 
@@ -152,6 +153,8 @@ pub struct Record {
     pub losses: Vec<Loss>,
     /// The users, except for `default` as long as it is unrestricted.
     pub users: Users,
+    /// The values of `notify-keyspace-events` that are not empty, by [`Record::events_entry`].
+    pub events: BTreeMap<NamespaceId, Classes>,
 }
 
 impl Record {
@@ -172,12 +175,25 @@ impl Record {
             switching: BTreeSet::new(),
             losses: Vec::new(),
             users: Users::default(),
+            events: BTreeMap::new(),
         }
     }
 
     /// The member with this id.
     pub fn member(&self, node: NodeId) -> Option<&MemberInfo> {
         self.members.iter().find(|info| info.member.node == node)
+    }
+
+    /// The entry of [`Self::events`] that applies to a namespace. The numbered namespaces share one, because Redis has
+    /// one setting for all its databases.
+    pub fn events_entry(namespace: NamespaceId) -> NamespaceId {
+        if namespace.0 < NamespaceId::NUMBERED { NamespaceId(0) } else { namespace }
+    }
+
+    /// The keyspace notifications that are switched on in a namespace.
+    #[inline]
+    pub fn events_of(&self, namespace: NamespaceId) -> Classes {
+        self.events.get(&Self::events_entry(namespace)).copied().unwrap_or_default()
     }
 
     /// The partition of a key.
@@ -217,6 +233,8 @@ pub enum Change {
     OneSlot(NamespaceId),
     /// Creates, changes or deletes a user.
     User(Box<UserChange>),
+    /// Sets an entry of [`Record::events`].
+    Events(NamespaceId, Classes),
     /// Raises the feature level.
     Raise(FeatureLevel),
     /// Cancels the running change and all queued ones. It holds the record's version at the time of

@@ -7,7 +7,6 @@ use moim_core::{NamespaceId, NodeId};
 use super::Node;
 use crate::anti_entropy::check_terms;
 use crate::api::{Input, ListedPage, ReadId, ReplicaError};
-use crate::coordinator::Origin;
 use crate::exchange::{ExchangeQuestion, Terms};
 use crate::message::{Message, OpId, ReadPart, RelayedWrite, WriteResult};
 use crate::overload::prefers_waiting;
@@ -26,9 +25,12 @@ impl Node {
         let turn = &mut self.turn;
         match input {
             Input::Request(id, request) if prefers_waiting(&request, &turn.options) => {
-                self.coordinator.coordinate(Origin::Client(id), request, 0, turn);
+                self.coordinator.coordinate_for_client(id, request, turn);
             }
             Input::Request(id, request) => self.coordinator.on_request(id, request, turn),
+            Input::SilentRequest(id, request) => {
+                self.coordinator.on_silent_request(id, *request, turn);
+            }
             Input::Channels(request) => self.channels.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),
@@ -60,8 +62,8 @@ impl Node {
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
-            // Every turn ends by advancing the steps and the deliveries.
-            Timer::Updates | Timer::Channels => {}
+            // Every turn ends by advancing the deadlines, the steps and the deliveries.
+            Timer::Expiry | Timer::Updates | Timer::Channels => {}
             Timer::CatchUp => self.replica.on_catch_up_tick(turn),
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
@@ -385,6 +387,9 @@ impl Node {
     fn on_listed(&mut self, id: ReadId, mut page: Result<ListedPage, String>) {
         let turn = &mut self.turn;
         turn.listed(id);
+        if turn.deadlines.awaits_page(id) {
+            return turn.on_deadline_page(id, page.as_ref().ok());
+        }
         if self.replica.awaits_hints(id) {
             return self.replica.on_hints_listed(page, turn);
         }

@@ -143,12 +143,15 @@ impl Node {
         // The start of the turn may have queued local messages, even if there were no inputs or
         // timers.
         self.run_local();
+        self.coordinator.check_deadlines(&mut self.turn);
+        self.run_local();
         while self.coordinator.advance_updates(scripts, &mut self.turn) {
             self.run_local();
         }
         while self.channels.advance(&mut self.turn) {
             self.run_local();
         }
+        self.turn.plan_deadlines();
         self.coordinator.hand_over_keys(&mut self.turn);
         self.announce_drain();
         self.continue_changes();

@@ -4,9 +4,10 @@
 //! step.
 
 use bytes::Bytes;
-use moim_core::NodeId;
+use moim_commands::events::Notifier;
 use moim_core::register::Ballot;
 use moim_core::ring::Ring;
+use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Family, Write};
 
 use super::Node;
@@ -43,6 +44,11 @@ impl Node {
         connected.all(|peer| self.turn.peers.record_of(peer) >= version)
     }
 
+    /// The maker of a namespace's keyspace notifications, unless they are off.
+    pub fn notifier(&self, namespace: NamespaceId) -> Option<Notifier> {
+        self.turn.notifier(namespace)
+    }
+
     /// Returns the reason if a change is invalid.
     pub fn check_change(&self, change: &Change) -> Result<(), String> {
         RingChange::check(change, &self.turn)
@@ -77,8 +83,10 @@ impl Node {
         debug_assert!(record.level <= self.stored_level(), "the directory was not marked");
         let ring_before = self.turn.placement.ring().map(Ring::version);
         let has_strayed = self.has_strayed_from(&record);
+        let previous = self.turn.placement.record().cloned();
         let OwnershipChange { gained, dropped } = self.turn.placement.set_record(record.clone());
         self.turn.forget_prefetched();
+        self.turn.events_changed(previous.as_ref());
         self.tell_version();
         let mono_ms = self.turn.now.mono_ms;
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);

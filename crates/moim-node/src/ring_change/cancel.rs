@@ -64,6 +64,7 @@ fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
         | Change::Delete(_)
         | Change::OneSlot(_)
         | Change::User(_)
+        | Change::Events(..)
         | Change::Raise(_)
         | Change::Cancel(_) => false,
     }

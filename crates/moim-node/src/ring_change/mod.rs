@@ -165,7 +165,12 @@ impl RingChange {
         if !moves_members(&change) {
             self.policy_mono_ms = turn.now.mono_ms;
         }
-        self.is_urgent |= matches!(change, Change::OneSlot(_) | Change::User(_));
+        if let Change::Events(id, _) = change {
+            // Two queued values of one setting would replace each other in turn.
+            self.asked.retain(|other| !matches!(other, Change::Events(known, _) if *known == id));
+        }
+        self.is_urgent |=
+            matches!(change, Change::OneSlot(_) | Change::User(_) | Change::Events(..));
         self.asked.push(change);
     }
 

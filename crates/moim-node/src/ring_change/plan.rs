@@ -44,6 +44,9 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
                 && !record.switching.contains(id)
         }
         Change::User(user) => record.users.awaits(user),
+        Change::Events(id, classes) => {
+            namespace(record, configured, *id).is_some() && record.events_of(*id) != *classes
+        }
         Change::Raise(level) => record.level < *level,
         // A withdrawn change may already have votes for the next version. Deciding that version
         // settles its fate.
@@ -136,6 +139,7 @@ pub(super) fn check(
         Change::User(user) => {
             check_level(record, "changing users").and_then(|()| record.users.check(user))
         }
+        Change::Events(..) => check_level(record, "changing notify-keyspace-events"),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
         }
@@ -234,6 +238,7 @@ pub(super) fn begun(
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::User(user) => next.users.apply(user),
+            Change::Events(id, classes) => next.events.extend([(*id, *classes)]),
             Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {
                 let known = namespace(record, configured, *id);
@@ -249,6 +254,7 @@ pub(super) fn begun(
         |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
     next.one_slot.retain(is_kept);
     next.switching.retain(is_kept);
+    next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
     forget_deleted(&mut next.namespaces, configured);
     members.sort_by_key(|member| member.node);
     next.next = next_ring(record, &next, configured, members).ok()?;

@@ -10,12 +10,14 @@
 //! | `gate` | holding messages until their data is durable |
 //! | `clock_bound` | the persisted upper bound of the clock |
 //! | `peer_clocks` | how far this node's clock is ahead of the majority |
+//! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
 
 mod clock_bound;
+mod deadlines;
 mod disk_room;
 mod gate;
 mod peer_clocks;
@@ -32,6 +34,8 @@ use moim_core::merkle::Place;
 use moim_core::ring::PartitionCount;
 use moim_storage::Family;
 
+use deadlines::Deadlines;
+pub(crate) use deadlines::{field_deadline_ms, key_deadline_ms};
 use disk_room::FullDisks;
 pub(crate) use disk_room::Purpose;
 pub(crate) use gate::{KeptRecord, NOTHING};
@@ -87,6 +91,7 @@ pub(crate) struct Turn {
     pub(crate) drain: Drain,
 
     pub(crate) store: Store,
+    pub(crate) deadlines: Deadlines,
     pub(crate) copies: Copies,
     pub(crate) epochs: Epochs,
     pub(crate) disk_room: DiskRoom,
@@ -152,6 +157,7 @@ impl Turn {
             latest_wall_ms: bound_ms,
             peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
             clock_bounds: vec![ClockBound::stored(bound_ms)],
+            deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
             store: Store::new(boot.seed, &boot.options, stored_batch)
                 .with_origin(own, boot.run, &boot.options)
                 .with_trees(boot.stored_trees.into_trees()),

@@ -29,7 +29,7 @@ pub(crate) enum Task {
     Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
     /// Gives the coordinator those elements.
     Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
-    /// Asks for a message to be published. A script has published it, and its step is acknowledged.
+    /// Asks for a message to be published. It comes from a script or is a keyspace notification.
     Publish(crate::pubsub::Publication),
     /// Tells all parts to adopt a newer cluster record, which is now durable.
     Adopt(Box<Record>),

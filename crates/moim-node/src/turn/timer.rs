@@ -23,6 +23,8 @@ pub(crate) enum Timer {
     Channels,
     /// Continue the transfers of large collections.
     CatchUp,
+    /// A key or a field of a hash may have expired.
+    Expiry,
     /// Ping quiet peers and update their states.
     PeerTick,
     /// Increment the heartbeat and gossip it.

@@ -139,6 +139,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         namespace::put_ids(out, &record.switching);
         recovery::put_losses(out, &record.losses);
         put_users(out, &record.users);
+        namespace::put_events(out, &record.events);
     }
 }
 
@@ -228,6 +229,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;
         record.users = users(reader)?;
+        record.events = namespace::events(reader)?;
     }
     Ok(record)
 }

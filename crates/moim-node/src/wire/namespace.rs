@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BufMut;
+use moim_commands::events::Classes;
 use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::quorum::{COPIES_MAX, Level};
@@ -50,6 +51,23 @@ pub(super) fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<NamespaceId>) {
 pub(super) fn ids(reader: &mut Reader) -> Result<BTreeSet<NamespaceId>, DecodeError> {
     let count = reader.count("namespaces", AGREED_MAX)?;
     (0..count).map(|_| reader.u32("namespace id").map(NamespaceId)).collect()
+}
+
+pub(super) fn put_events(out: &mut Vec<u8>, events: &BTreeMap<NamespaceId, Classes>) {
+    out.put_varint(events.len() as u64);
+    for (id, classes) in events {
+        out.put_u32(id.0);
+        out.put_u16(classes.bits());
+    }
+}
+
+pub(super) fn events(reader: &mut Reader) -> Result<BTreeMap<NamespaceId, Classes>, DecodeError> {
+    let count = reader.count("namespaces", AGREED_MAX)?;
+    let entry = |_| {
+        let (id, bits) = (NamespaceId(reader.u32("namespace id")?), reader.u16("event classes")?);
+        Ok((id, Classes::from_bits(bits).ok_or(DecodeError::Invalid("event classes"))?))
+    };
+    (0..count).map(entry).collect()
 }
 
 pub(super) fn put_settings(out: &mut Vec<u8>, settings: &Settings) {

@@ -221,6 +221,7 @@ fn records() -> [Message; 4] {
         panic!("a lone founder agrees at once")
     };
     let later = changed(&record);
+    let events = [(NamespaceId(0), moim_commands::events::Classes::parse("Egx").unwrap())].into();
     let (one_slot, switching) = ([NamespaceId(1)].into(), [NamespaceId(2)].into());
     let losses = vec![Loss {
         since_ms: 9,
@@ -230,8 +231,15 @@ fn records() -> [Message; 4] {
     }];
     let user = crate::membership::UserEntry { created: 3, rules: "on nopass ~a:* +get".into() };
     let users = [("app".to_owned(), user)].into_iter().collect();
-    let raised =
-        Record { level: FeatureLevel::STEPS, one_slot, switching, losses, users, ..later.clone() };
+    let raised = Record {
+        level: FeatureLevel::STEPS,
+        one_slot,
+        switching,
+        losses,
+        users,
+        events,
+        ..later.clone()
+    };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
     [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
 }

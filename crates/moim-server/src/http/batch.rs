@@ -154,7 +154,7 @@ async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Ref
         Verb::Get => {
             none(&operation, &["context", "w", "value", "ttl"])?;
             let found = operation::read(site, &place, wanted).await?;
-            found_result(&place, &found, room)
+            found_result(site, &place, &found, room)
         }
         Verb::Delete => {
             none(&operation, &["value", "ttl"])?;
@@ -225,6 +225,7 @@ fn limit(detail: String, limit_bytes: u64) -> Refusal {
 }
 
 fn found_result(
+    site: &Site,
     place: &NamespacedKey,
     found: &Found,
     room: &Cell<usize>,
@@ -234,7 +235,7 @@ fn found_result(
         1 => 200,
         _ => 300,
     };
-    let contents = operation::contents(found);
+    let contents = operation::contents(site, found);
     let bytes = match &contents {
         Some(contents) => usize::try_from(contents.bytes()).unwrap_or(usize::MAX),
         None => found.versions.iter().filter_map(|version| version.value()).map(Bytes::len).sum(),

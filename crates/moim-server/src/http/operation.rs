@@ -157,8 +157,10 @@ pub(super) fn expiry(site: &Site, ttl: Option<&str>) -> Result<Expiry, Refusal> 
 }
 
 /// The elements that a read has found, if the key holds a collection.
-pub(super) fn contents(found: &Found) -> Option<Contents> {
-    found.collection.as_ref().map(Collection::contents)
+pub(super) fn contents(site: &Site, found: &Found) -> Option<Contents> {
+    let mut contents = found.collection.as_ref().map(Collection::contents)?;
+    contents.remove_expired_fields(site.context.handle.now().wall_ms, usize::MAX);
+    Some(contents)
 }
 
 /// Versions as documents, with their values.

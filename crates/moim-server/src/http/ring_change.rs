@@ -181,6 +181,7 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
         Change::Delete(id) => node.namespaces().get(*id).is_none(),
         Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
         Change::User(user) => record.users.get(&user.name) == user.after.as_ref(),
+        Change::Events(id, classes) => record.events_of(*id) == *classes,
         Change::Raise(level) => record.level >= *level,
         Change::Join(_) | Change::Disk(..) => true,
     }
@@ -317,7 +318,11 @@ pub(super) fn words(change: &Change) -> Option<String> {
         Change::Define(policy) => Some(format!("namespace {}", policy.name)),
         Change::Raise(level) => Some(format!("feature level {level}")),
         Change::Cancel(_) => Some("cancel".to_owned()),
-        Change::Disk(..) | Change::Delete(_) | Change::OneSlot(_) | Change::User(_) => None,
+        Change::Disk(..)
+        | Change::Delete(_)
+        | Change::OneSlot(_)
+        | Change::User(_)
+        | Change::Events(..) => None,
     }
 }
 

@@ -74,7 +74,7 @@ async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult 
     let found = operation::read(site, place, wanted).await?;
     let mut reply = match found.versions.as_slice() {
         [] => respond(&absent(&found)),
-        [version] => one(site, request, version, operation::contents(&found).as_ref())?,
+        [version] => one(site, request, version, operation::contents(site, &found).as_ref())?,
         several => reply::json_in(
             site.gather()?,
             StatusCode::MULTIPLE_CHOICES,

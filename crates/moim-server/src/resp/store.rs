@@ -43,6 +43,9 @@ pub(crate) const DISK_FULL_PERCENT: u64 = 85;
 /// How often a paused connection checks whether it may go on.
 pub(crate) const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A way to hand a request to the node.
+type Submit = fn(&Store, Request, Box<dyn FnOnce(Outcome)>);
+
 /// Where requests go.
 #[derive(Clone, Debug)]
 pub(crate) enum Store {
@@ -123,8 +126,30 @@ impl Store {
         outcomes.pop().expect("one request has one outcome")
     }
 
+    /// Like [`Self::request`], but without keyspace notifications.
+    pub(crate) async fn request_silently(&self, request: Request) -> Outcome {
+        self.all_silently(vec![request]).await.pop().expect("one request has one outcome")
+    }
+
+    /// Like [`Self::all`], but without keyspace notifications.
+    pub(crate) async fn all_silently(&self, requests: Vec<Request>) -> Vec<Outcome> {
+        self.all_by(requests, Self::submit_silently).await
+    }
+
+    fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
+        match self {
+            Self::Node(handle) => handle.submit_silently(request, reply),
+            #[cfg(test)]
+            Self::Fake(fake) => fake.submit(request, reply),
+        }
+    }
+
     /// Hands requests in, [`WINDOW`] or [`BATCH_BYTES`] at a time, and waits for the end of all; outcomes come in the same order.
     pub(crate) async fn all(&self, requests: Vec<Request>) -> Vec<Outcome> {
+        self.all_by(requests, Self::submit).await
+    }
+
+    async fn all_by(&self, requests: Vec<Request>, submit: Submit) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
@@ -148,7 +173,7 @@ impl Store {
             {
                 self.wait_for_disk(timeout_ms).await;
             }
-            outcomes.extend(self.window(window).await);
+            outcomes.extend(self.window(window, submit).await);
         }
         outcomes
     }
@@ -199,18 +224,22 @@ impl Store {
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
             let few = requests.by_ref().take(FEW).collect();
-            self.window(few).await.into_iter().try_for_each(&mut take)?;
+            self.window(few, Self::submit).await.into_iter().try_for_each(&mut take)?;
         }
         Ok(())
     }
 
-    async fn window(&self, requests: Vec<Request>) -> Vec<Outcome> {
+    async fn window(&self, requests: Vec<Request>, submit: Submit) -> Vec<Outcome> {
         let missing = requests.len();
         let gathering = PendingOutcomes { outcomes: vec![None; missing], missing, waker: None };
         let gathering = Rc::new(RefCell::new(gathering));
         for (at, request) in requests.into_iter().enumerate() {
             let gathering = Rc::clone(&gathering);
-            self.submit(request, Box::new(move |outcome| gathering.borrow_mut().fill(at, outcome)));
+            submit(
+                self,
+                request,
+                Box::new(move |outcome| gathering.borrow_mut().fill(at, outcome)),
+            );
         }
         poll_fn(|context| gathering.borrow_mut().poll(context.waker())).await
     }

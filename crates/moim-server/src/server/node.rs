@@ -164,11 +164,12 @@ fn trees(engine: &dyn Engine) -> Result<StoredTrees, ServerError> {
     let mut trees = StoredTrees::default();
     let mut from = Bytes::new();
     loop {
-        let page = engine.scan(Family::Trees, &from..&keyspace::TREES_END, limit)?;
+        let page = engine.scan(Family::Trees, &from..&keyspace::DEADLINES_END, limit)?;
         trees.add(&page.entries).map_err(|error| {
             StorageError::Corruption(format!("the stored Merkle trees cannot be read: {error}"))
         })?;
-        let Some((last, _)) = page.entries.last().filter(|_| page.more) else { return Ok(trees) };
+        let needs_more = page.more && !trees.has_deadlines();
+        let Some((last, _)) = page.entries.last().filter(|_| needs_more) else { return Ok(trees) };
         from = [&last[..], &[0]].concat().into();
     }
 }

@@ -131,6 +131,8 @@ pub enum Property {
     AcknowledgedIsHeld,
     /// A subscriber gets each message once and in order, or its connection closes.
     MessagesArriveInOrder,
+    /// An expiry is never announced early. While nothing fails, it is announced once and within a second.
+    ExpiriesAreAnnounced,
     /// A listing of keys has every live key, and no other.
     ListingsAreRight,
     /// A node starts with whatever its disk kept, and never panics.
@@ -180,6 +182,7 @@ impl Property {
             Self::DeletedIsGone => "deleted namespaces are gone",
             Self::AcknowledgedIsHeld => "acknowledged writes are durable",
             Self::MessagesArriveInOrder => "messages arrive once and in order",
+            Self::ExpiriesAreAnnounced => "expiries are announced once and on time",
             Self::ListingsAreRight => "listings are right",
             Self::NodesRun => "nodes run",
         }

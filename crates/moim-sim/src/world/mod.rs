@@ -18,6 +18,7 @@
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
+//! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
@@ -37,6 +38,7 @@ mod commands;
 mod delivery;
 mod disaster;
 pub(crate) mod disk;
+mod expiry;
 mod fallbacks;
 mod faults;
 mod holders;

@@ -26,7 +26,7 @@ const STEPS: usize = 200;
 /// Long enough for every reply and every report of a gap, once nothing fails. In microseconds.
 const QUIET_US: u64 = 5_000_000;
 
-const FAULTS: [(u32, Fault); 6] = [
+pub(super) const FAULTS: [(u32, Fault); 6] = [
     (2, Fault::Crash),
     (1, Fault::Restart),
     (2, Fault::Pause),

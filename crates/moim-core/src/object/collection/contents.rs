@@ -21,12 +21,14 @@ pub(super) type Elements = Tree<Arc<Element>>;
 pub struct Contents {
     kind: Kind,
     pub(super) elements: Elements,
-    /// The members of a sorted set by score, or the pending entries of a stream by consumer. The index is built at its
-    /// first use, and clones share it.
+    /// The members of a sorted set by score, or the pending entries of a stream by consumer, or the expiring fields of a
+    /// hash by deadline. The index is built at its first use, and clones share it.
     by_score: Arc<OnceLock<Elements>>,
     bytes: u64,
     /// The highest ordinal of a field.
     ordinal: u64,
+    /// The number of fields that have a deadline of their own.
+    pub(super) expiring: usize,
     expires_ms: u64,
     /// The changes since the collection was read. It is `None` if the contents started empty, and so replace the key.
     pub(super) delta: Option<Delta>,
@@ -67,7 +69,9 @@ impl Contents {
     fn of(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
         let bytes = elements.iter().map(|element| element.bytes()).sum();
         let ordinal = elements.iter().map(|element| element.ordinal()).max().unwrap_or(0);
+        let expiring = elements.iter().filter(|element| element.expires_ms() != 0).count();
         Self {
+            expiring,
             kind,
             elements,
             by_score: Arc::default(),
@@ -242,12 +246,27 @@ impl Contents {
         }
     }
 
-    /// Sets a field, and returns whether it is new. If the value results from an increment, `added` is its amount.
+    /// Sets a field, and returns whether it is new. If the value results from an increment, `added` is its amount, and
+    /// the field keeps its deadline.
     pub fn put_field(&mut self, name: Bytes, value: Bytes, added: Option<Amount>) -> bool {
         let next = self.ordinal.saturating_add(1);
-        let ordinal = self.get(&name).map_or(next, Element::ordinal);
+        let old = self.get(&name);
+        let ordinal = old.map_or(next, Element::ordinal);
+        let expires_ms = old.filter(|_| added.is_some()).map_or(0, Element::expires_ms);
         self.ordinal = self.ordinal.max(ordinal);
-        self.put(Body::Field { name, value, ordinal }, added).is_none()
+        self.put(Body::Field { name, value, ordinal, expires_ms }, added).is_none()
+    }
+
+    /// Sets the deadline of a field in Unix milliseconds, or removes it with 0. A missing field stays missing.
+    pub fn set_field_deadline(&mut self, name: &[u8], deadline_ms: u64) {
+        let (rank, Some(old)) = find(&self.elements, Key::Field(name)) else { return };
+        let mut new = Element { sum: Sum::unchanged(old), ..Element::pending(old.body.clone()) };
+        if let Body::Field { expires_ms, .. } = &mut new.body {
+            *expires_ms = deadline_ms;
+        }
+        let new = Arc::new(new);
+        let old = self.elements.replace(rank, Arc::clone(&new));
+        self.record(Some(&old), Some(&new));
     }
 
     /// Adds a member to a set, and returns whether it is new.
@@ -336,7 +355,15 @@ impl Contents {
                 delta.touched.insert(rank, Arc::clone(element));
             }
         }
-        if old.or(new).is_some_and(|element| element.is_indexed())
+        let (old, new) = (old.filter(|it| it.is_indexed()), new.filter(|it| it.is_indexed()));
+        if self.kind == Kind::Hash {
+            if self.expiring == 0 && new.is_some() {
+                // The index is known to be empty, so it need not be built from all fields.
+                self.by_score = Arc::new(Elements::default().into());
+            }
+            self.expiring = self.expiring + usize::from(new.is_some()) - usize::from(old.is_some());
+        }
+        if old.or(new).is_some()
             && let Some(index) = Arc::make_mut(&mut self.by_score).get_mut()
         {
             if let Some(old) = old {
@@ -365,8 +392,8 @@ fn score_rank(index: &Elements, member: &Element) -> usize {
 /// Contents are equal if readers cannot tell them apart.
 impl PartialEq for Contents {
     fn eq(&self, other: &Self) -> bool {
-        fn shown(element: &Arc<Element>) -> (&Bytes, &Bytes, Float) {
-            (element.name(), element.value(), Float(element.score()))
+        fn shown(element: &Arc<Element>) -> (&Bytes, &Bytes, Float, u64) {
+            (element.name(), element.value(), Float(element.score()), element.expires_ms())
         }
         (self.kind, self.expires_ms) == (other.kind, other.expires_ms)
             && self.elements.iter().map(shown).eq(other.elements.iter().map(shown))

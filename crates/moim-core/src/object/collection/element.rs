@@ -70,11 +70,13 @@ impl Eq for Float {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// The ordinal tells the order in which the fields of a hash were first set.
+    /// The ordinal tells the order in which the fields of a hash were first set. The field's own deadline is in
+    /// Unix milliseconds, or 0 for none.
     Field {
         name: Bytes,
         value: Bytes,
         ordinal: u64,
+        expires_ms: u64,
     },
     Member {
         name: Bytes,
@@ -164,6 +166,11 @@ impl Element {
         if let Body::Field { ordinal, .. } = self.body { ordinal } else { 0 }
     }
 
+    /// Returns the deadline of a field in Unix milliseconds. It is 0 if the field has none, and for other elements.
+    pub fn expires_ms(&self) -> u64 {
+        if let Body::Field { expires_ms, .. } = self.body { expires_ms } else { 0 }
+    }
+
     pub(super) fn place(&self) -> Option<&Place> {
         if let Body::Item { place, .. } = &self.body { Some(place) } else { None }
     }
@@ -202,17 +209,19 @@ impl Element {
     pub(super) fn is_indexed(&self) -> bool {
         match self.body {
             Body::Record { .. } => super::stream::is_pending(self),
+            Body::Field { expires_ms, .. } => expires_ms != 0,
             _ => self.kind() == Some(Kind::SortedSet),
         }
     }
 
     /// The order of a sorted set. As in Redis, the scores 0 and -0 are equal. The pending entries of a stream are ordered
-    /// by their consumers instead.
+    /// by their consumers instead, and the fields of a hash by their deadlines.
     pub(super) fn score_order(&self, other: &Self) -> Ordering {
         if let Body::Record { .. } = self.body {
             return super::stream::owner_order(self, other);
         }
         let by_score = self.score().partial_cmp(&other.score()).expect("a score is never NaN");
+        let by_score = by_score.then_with(|| self.expires_ms().cmp(&other.expires_ms()));
         by_score.then_with(|| self.name().cmp(other.name()))
     }
 

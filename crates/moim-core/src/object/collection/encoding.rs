@@ -24,7 +24,7 @@ const KIND_REMNANT: u8 = 20;
 /// The stub of a large collection.
 pub(in crate::object) const KIND_LARGE: u8 = 21;
 
-/// The low five bits of an element's tag are its type. The other types and the two highest bits are not assigned yet.
+/// The low five bits of an element's tag are its type. The other types and the highest bit are not assigned yet.
 const TAG_FIELD: u8 = 1;
 const TAG_MEMBER: u8 = 2;
 const TAG_SCORED: u8 = 3;
@@ -33,6 +33,8 @@ const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
 const TAG_COUNTER: u8 = 7;
 const TAG_HAS_SUM: u8 = 1 << 5;
+/// A field with a deadline of its own.
+const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;
 
 pub(super) fn digest(head: &Head) -> u128 {
     let mut bytes = Vec::with_capacity(80 + 80 * head.writers.len());
@@ -208,7 +210,8 @@ fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
 
 pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
     let tag = match element.body {
-        Body::Field { .. } => TAG_FIELD,
+        Body::Field { expires_ms: 0, .. } => TAG_FIELD,
+        Body::Field { .. } => TAG_EXPIRING_FIELD,
         Body::Member { .. } => TAG_MEMBER,
         Body::Scored { .. } => TAG_SCORED,
         Body::Item { .. } => TAG_ITEM,
@@ -222,10 +225,13 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
     bytes.put_varint(writer as u64);
     put_earlier(bytes, element.id.time, head.writers[writer].newest);
     match &element.body {
-        Body::Field { name, value, ordinal } => {
+        Body::Field { name, value, ordinal, expires_ms } => {
             bytes.put_length_prefixed(name);
             bytes.put_length_prefixed(value);
             bytes.put_varint(*ordinal);
+            if *expires_ms != 0 {
+                bytes.put_varint(*expires_ms);
+            }
         }
         Body::Member { name } => bytes.put_length_prefixed(name),
         Body::Scored { name, score } => {
@@ -261,10 +267,11 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
     check(writer.could_add(id.time, head.mark), "element time")?;
     let has_sum = tag & TAG_HAS_SUM != 0;
     let body = match (tag & !TAG_HAS_SUM, has_sum) {
-        (TAG_FIELD, _) => Body::Field {
+        (tag @ (TAG_FIELD | TAG_EXPIRING_FIELD), _) => Body::Field {
             name: reader.slice("field name")?,
             value: reader.slice("field value")?,
             ordinal: reader.varint("field ordinal")?,
+            expires_ms: if tag == TAG_FIELD { 0 } else { field_deadline(reader)? },
         },
         (TAG_MEMBER, false) => Body::Member { name: reader.slice("member")? },
         (TAG_SCORED, _) => {
@@ -288,6 +295,11 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
     };
     let sum = has_sum.then(|| sum(reader, id.time).map(Box::new)).transpose()?;
     Ok((at, Element { id, body, sum }))
+}
+
+fn field_deadline(reader: &mut Reader) -> Result<u64, DecodeError> {
+    let expires_ms = reader.varint("field deadline")?;
+    check(expires_ms != 0, "field deadline").map(|()| expires_ms)
 }
 
 /// Writes a signed number so that small magnitudes take few bytes.

@@ -27,6 +27,7 @@ pub(super) fn any_write() -> impl Strategy<Value = Write> {
         5 => name().prop_map(|name| Write::HSet(name, "5")),
         5 => (name(), -9_i64..9).prop_map(|(name, amount)| Write::HIncr(name, amount)),
         5 => name().prop_map(Write::HDel),
+        3 => (name(), prop_oneof![Just(0), 1_u64..6_000]).prop_map(|(name, at_ms)| Write::HExpire(name, at_ms)),
         1 => name().prop_map(Write::SAdd),
         2 => name().prop_map(|name| Write::ZIncr(name, 0.5)),
         4 => (0_usize..9, name()).prop_map(|(at, item)| Write::Insert(at, item)),
@@ -116,6 +117,14 @@ proptest! {
         let amount = |event: &Event| if let Event::Write(_, Write::Incr(amount)) = event { *amount } else { 0 };
         let sum: i64 = events.iter().map(amount).sum();
         prop_assert_eq!(play(&events).0.healed(), if sum == 0 { String::new() } else { sum.to_string() });
+    }
+
+    #[test]
+    fn changing_a_deadline_loses_no_increment(
+        events in history(prop_oneof![Just(Write::HIncr("n", 1)), Just(Write::HExpire("n", 0))])
+    ) {
+        let sum = events.iter().filter(|event| matches!(event, Event::Write(_, Write::HIncr(..)))).count();
+        prop_assert_eq!(play(&events).0.healed(), if sum == 0 { String::new() } else { format!("n={sum}") });
     }
 
     #[test]

@@ -20,6 +20,7 @@
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
 //! | `counter` | strings that were incremented |
+//! | `field_expiry` | the deadlines of single fields of a hash |
 //! | `indexed` | keeping the contents between commands |
 //! | `stream` | the records of a stream, and their merge rules |
 //! | `revise` | turning changed contents into the next collection |
@@ -30,6 +31,7 @@ mod contents;
 mod counter;
 mod element;
 mod encoding;
+mod field_expiry;
 mod head;
 mod indexed;
 mod join;
@@ -61,6 +63,7 @@ use bytes::Bytes;
 
 use self::contents::Elements;
 use self::element::{Body, WriteId};
+use self::field_expiry::FieldDeadlines;
 use self::head::{Head, Rank};
 use super::{Content, Stamp, Version};
 use crate::NodeId;
@@ -101,6 +104,7 @@ struct Outline {
     /// The kind of the latest element. Concurrent writes can leave elements of other kinds, which are hidden.
     kind: Option<(WriteId, Kind)>,
     expires_ms: u64,
+    fields: FieldDeadlines,
 }
 
 impl Outline {
@@ -112,6 +116,7 @@ impl Outline {
             self.expires_ms =
                 if let Body::Counter { expires_ms, .. } = element.body { expires_ms } else { 0 };
         }
+        self.fields.note(element);
         if let Body::Deadline { expires_ms } = element.body {
             self.expires_ms = expires_ms;
         }
@@ -141,7 +146,7 @@ impl Collection {
 
     /// Whether it has elements that have not expired at `wall_ms`.
     pub fn is_live(&self, wall_ms: u64) -> bool {
-        self.kind().is_some() && !self.has_expired(wall_ms)
+        self.kind().is_some() && !self.has_expired(wall_ms) && !self.have_fields_expired(wall_ms)
     }
 
     fn has_expired(&self, wall_ms: u64) -> bool {
@@ -198,7 +203,7 @@ impl Collection {
 
     fn remnant_of(mark: Option<Rank>, rank: Rank, digest: u128, expires_ms: u64) -> Self {
         let (head, outline) =
-            (Head { mark, writers: Vec::new() }, Outline { kind: None, expires_ms });
+            (Head { mark, writers: Vec::new() }, Outline { expires_ms, ..Outline::default() });
         Self(Arc::new(State { head, rank, digest, outline, storage: Storage::Remnant }))
     }
 

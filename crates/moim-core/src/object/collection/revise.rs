@@ -66,7 +66,8 @@ impl Collection {
         let Revision { mut head, elements, id, .. } = revision;
         head.prune();
         let kind = (!contents.is_empty()).then_some((id, contents.kind()));
-        Self::new(head, Outline { kind, expires_ms }, Storage::Decoded(elements))
+        let fields = contents.field_deadlines();
+        Self::new(head, Outline { kind, expires_ms, fields }, Storage::Decoded(elements))
     }
 }
 

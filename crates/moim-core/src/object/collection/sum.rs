@@ -89,6 +89,13 @@ impl Sum {
         Some(sum)
     }
 
+    /// Returns the sum of an element that replaces `old` and keeps its value. It keeps the origin, so that a concurrent
+    /// write of the value wins against it, and concurrent increments add to it.
+    pub(super) fn unchanged(old: &Element) -> Option<Box<Self>> {
+        let first = || Self { origin: origin_of(old), folded: Hlc::ZERO, shares: Vec::new() };
+        old.sum.clone().or_else(|| (old.id != WriteId::pending()).then(|| Box::new(first())))
+    }
+
     fn take_pending(&mut self) -> Option<Share> {
         self.shares.pop_if(|share| share.first == moment(WriteId::pending()))
     }

@@ -19,6 +19,8 @@ pub(super) enum Write {
     HSet(&'static str, &'static str),
     HIncr(&'static str, i64),
     HDel(&'static str),
+    /// Sets the deadline of a field, in Unix milliseconds.
+    HExpire(&'static str, u64),
     /// `DEL` and `HSET` in one step.
     Replace(&'static str),
     SAdd(&'static str),
@@ -36,7 +38,11 @@ impl Write {
     fn apply(self, held: Option<Contents>) -> Option<Contents> {
         let kind = match self {
             Self::Set | Self::Del | Self::Assign | Self::Incr(_) => return None,
-            Self::HSet(..) | Self::HIncr(..) | Self::HDel(_) | Self::Replace(_) => Kind::Hash,
+            Self::HSet(..)
+            | Self::HIncr(..)
+            | Self::HDel(_)
+            | Self::HExpire(..)
+            | Self::Replace(_) => Kind::Hash,
             Self::SAdd(_) => Kind::Set,
             Self::ZIncr(..) => Kind::SortedSet,
             Self::Push(_) | Self::Insert(..) | Self::LSet(..) | Self::Pop => Kind::List,
@@ -55,6 +61,7 @@ impl Write {
                 it.put_field(name.into(), sum.into(), Some(Amount::Integer(amount)));
             }
             Self::HDel(name) => _ = it.remove(name.as_bytes()),
+            Self::HExpire(name, at_ms) => it.set_field_deadline(name.as_bytes(), at_ms),
             Self::SAdd(name) => _ = it.put_member(name.into()),
             Self::ZIncr(name, amount) => {
                 let old = it.get(name.as_bytes()).map_or(0.0, super::Element::score);
@@ -270,6 +277,14 @@ impl Cluster {
             return object.live(self.now_ms).filter_map(Version::value).map(text).collect();
         };
         let shown = contents.range(0..contents.len()).map(|element| match contents.kind() {
+            Kind::Hash if element.expires_ms() != 0 => {
+                format!(
+                    "{}={}@{}",
+                    text(element.name()),
+                    text(element.value()),
+                    element.expires_ms()
+                )
+            }
             Kind::Hash => format!("{}={}", text(element.name()), text(element.value())),
             Kind::Set => text(element.name()),
             Kind::SortedSet => format!("{}={}", text(element.name()), element.score()),

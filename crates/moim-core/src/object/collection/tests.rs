@@ -2,7 +2,8 @@
 
 use super::testing::Cluster;
 use super::testing::Write::{
-    self, Del, Expire, HDel, HIncr, HSet, Insert, LSet, Pop, Push, Replace, SAdd, Set, ZIncr,
+    self, Del, Expire, HDel, HExpire, HIncr, HSet, Insert, LSet, Pop, Push, Replace, SAdd, Set,
+    ZIncr,
 };
 use super::{Amount, Contents, Kind};
 use crate::object::{Object, is_plain_value};
@@ -71,6 +72,27 @@ fn increments_add_up_unless_the_value_was_set() {
     assert_eq!(split(&[HSet("n", "10")], &[HSet("n", "20")], &[HIncr("n", 1)]), "n=20");
     assert_eq!(split(&[ZIncr("m", 1.5)], &[ZIncr("m", 2.0)], &[ZIncr("m", 0.25)]), "m=3.75");
     assert_eq!(split(&[], &[ZIncr("m", f64::INFINITY)], &[ZIncr("m", -1.0)]), "m=inf");
+}
+
+#[test]
+fn the_deadline_of_a_field_belongs_to_its_value() {
+    let (before, expire) = ([HSet("n", "1")], [HExpire("n", 90)]);
+    assert_eq!(split(&before, &expire, &[HExpire("n", 60)]), "n=1@60");
+    assert_eq!(split(&before, &expire, &[HExpire("n", 0)]), "n=1");
+    assert_eq!(split(&before, &[HSet("n", "2")], &expire), "n=2");
+    assert_eq!(split(&before, &[HIncr("n", 5)], &expire), "n=6@90");
+    assert_eq!(split(&before, &expire, &[HIncr("n", 5)]), "n=6");
+    assert_eq!(split(&before, &[HDel("n")], &expire), "n=1@90");
+}
+
+#[test]
+fn a_hash_is_missing_once_all_its_fields_have_expired() {
+    let mut cluster =
+        cluster_after(&[HSet("a", "1"), HSet("b", "2"), HExpire("a", 50), HExpire("b", 60)]);
+    cluster.now_ms = 59;
+    assert_ne!(cluster.shown(1), "");
+    cluster.now_ms = 60;
+    assert_eq!(cluster.shown(1), "");
 }
 
 #[test]

@@ -21,12 +21,14 @@
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
 //! | `wake_ups` | telling other nodes when a key that their clients wait for has received something |
+//! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
 //! | `group` | sending all writes of a step to each replica in one message |
 
 mod collection;
 mod commit;
+mod expiry;
 mod forward;
 mod group;
 mod handover;

@@ -10,16 +10,17 @@ use moim_core::object::Header;
 use moim_core::object::stream::IdLane;
 
 use super::commit::SingleWrite;
+use super::expiry::Expiries;
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
-use crate::program::{Program, outcome_of};
+use crate::program::{KEPT_BYTES_MAX, Program, outcome_of};
 use crate::stored::StoredObject;
 use crate::target::Target;
-use crate::turn::Turn;
+use crate::turn::{Turn, field_deadline_ms};
 use crate::update::Update;
 
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
@@ -149,6 +150,7 @@ pub(super) struct Step {
     /// Requests that go back to the front of the queue.
     postponed: VecDeque<Waiter>,
     pub(super) keys: Keys,
+    pub(super) expiries: Expiries,
     parts: Vec<Part>,
     positions: BTreeMap<Bytes, usize>,
     /// The number of parts whose reads have started.
@@ -199,13 +201,16 @@ impl Step {
         } else {
             IdLane::of_substitute(turn.own())
         };
+        let mut keys = Keys::new(rules).with_id_lane(id_lane);
+        keys.set_notifier(turn.notifier(queue.0));
         Self {
             queue,
             admitted,
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
-            keys: Keys::new(rules).with_id_lane(id_lane),
+            keys,
+            expiries: Expiries::default(),
             parts: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,
@@ -236,9 +241,11 @@ impl Step {
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key());
         }
-        let is_lww = self.admitted.conflict == Conflict::Lww;
+        let needs_reads = self.admitted.conflict != Conflict::Lww || self.keys.events_need_reads();
+        self.expiries.removes_fields |= waiter.origin.is_deadline();
         for program in waiter.task.programs() {
-            if !(is_lww && program.access() == Access::Overwrite) {
+            self.expiries.removes_fields |= program.access() != Access::Read;
+            if needs_reads || program.access() != Access::Overwrite {
                 for key in &program.keys {
                     self.want(key);
                 }
@@ -263,6 +270,15 @@ impl Step {
         } else {
             Target::new(first.namespace, key, first.partition)
         }
+    }
+
+    /// The key with this position among the step's reads.
+    pub(super) fn target_at(&self, at: usize) -> Target {
+        self.parts[at].target.clone()
+    }
+
+    pub(super) fn serves_clients(&self) -> bool {
+        self.pending.iter().any(|waiter| !waiter.origin.is_deadline())
     }
 
     /// The part of a key, if the step has read it.
@@ -310,7 +326,14 @@ impl Step {
             *it = turn.store.large.indexed(&part.target.data_key, it);
         }
         let key = part.target.shared_key();
-        let found = turn.store.found(stored.as_ref(), turn.now.wall_ms);
+        let mut wall_ms = turn.now.wall_ms;
+        if let Some(StoredObject { header, .. }) = &stored {
+            self.expiries.note(at, header, self.keys.events_need_reads());
+            // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
+            let has_room = self.kept_bytes <= KEPT_BYTES_MAX;
+            wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
+        }
+        let found = turn.store.found(stored.as_ref(), wall_ms);
         let held = found.held_within(&mut self.kept_bytes);
         if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
@@ -434,6 +457,7 @@ impl Coordinator {
                 return Progress::Ended;
             }
             if step.is_writing {
+                step.expiries.publish(turn);
                 for mut waiter in step.ran.drain(..) {
                     let outcome = waiter.take_outcome();
                     self.answer_waiter(waiter, outcome, turn);
@@ -481,6 +505,7 @@ impl Coordinator {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> Option<Stop> {
+        step.pass_deadlines(turn);
         while let Some(mut waiter) = step.pending.pop_front() {
             if waiter.results.is_empty()
                 && let Some(timeout) = waiter.timeout(turn)

@@ -16,6 +16,8 @@ pub(super) fn is_unchanged(
 ) -> bool {
     let versions = held.into_iter().flat_map(Header::version_headers);
     let live = versions.filter(|version| version.is_live(turn.now.wall_ms)).last();
+    // A hash has no value once all its fields have expired.
+    let live = live.filter(|_| held.is_some_and(|it| it.created_ms(turn.now.wall_ms).is_some()));
     if live.map(|version| version.dot) != watched.live {
         return false;
     }

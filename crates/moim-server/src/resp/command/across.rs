@@ -106,7 +106,7 @@ pub(super) async fn run(
             Outcome::Ran(Some(reply)) => reply.starts_with(b"-"),
             outcome => matches!(outcome, Outcome::Failed(_)),
         };
-        let failed = store.all(requests).await.into_iter().find(is_failure);
+        let failed = store.all_silently(requests).await.into_iter().find(is_failure);
         return failed
             .unwrap_or_else(|| Outcome::Ran(Some(connection.server.publish_attached(reply))));
     }
@@ -123,6 +123,7 @@ async fn run_once(
 ) -> Result<Run, Outcome> {
     let store = &connection.server.store;
     let mut keys = Keys::new(rules_of(store, template.namespace));
+    keys.set_notifier(store.notifier(template.namespace));
     let (mut seen, mut kept_bytes, mut has_too_large) = (BTreeMap::new(), 0, false);
     let mut unread = program.keys.clone();
     for _ in 0..READS_MAX {
@@ -182,7 +183,7 @@ async fn write_step(
     connection
         .server
         .store
-        .request(Request { key, action: Action::Run(Box::new(program)), ..*template })
+        .request_silently(Request { key, action: Action::Run(Box::new(program)), ..*template })
         .await
 }
 

@@ -4,8 +4,10 @@
 //! value. For any other value, the error explains why Moim cannot do that and what to do instead.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use moim_commands::encoding::Thresholds;
+use moim_commands::events::Classes;
 
 use super::super::encode::Reply;
 use super::super::glob::Glob;
@@ -23,14 +25,17 @@ enum Kind {
     Integer(i64, i64),
     /// To `yes` or `no`: what either asks for is done anyway.
     Either,
+    /// To the letters of event classes.
+    EventClasses,
     /// To what it is already; why to nothing else.
     Always(&'static str),
     /// Not while the node runs; what sets it.
     Fixed(&'static str),
 }
 
-const EVENTS: &str = "Moim sends no events when keys change or expire. Use ConfigureRedisAction.NO_OP in Spring Session, an \
-                empty keyspaceNotificationsConfigParameter in Spring Data, or polling";
+/// The one setting that belongs to the cluster and not to this node.
+const EVENTS: &str = "notify-keyspace-events";
+
 const KEPT: &str = "every write is stored before it is acknowledged, as set by node.durability; Moim has no snapshots and no \
                 append-only file";
 const NO_REPLICAS: &str = "all nodes are equal, so there are no replicas to protect from writes";
@@ -83,7 +88,7 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("maxmemory", Kind::Fixed(OF_MEMORY), "0"),
     ("maxmemory-policy", Kind::Always(NO_EVICTION), "noeviction"),
     ("maxmemory-samples", Kind::Always(NO_EVICTION), "5"),
-    ("notify-keyspace-events", Kind::Always(EVENTS), ""),
+    (EVENTS, Kind::EventClasses, ""),
     ("proto-max-bulk-len", Kind::Fixed(OF_PROGRAM), ""),
     ("rdbcompression", Kind::Always(KEPT), "yes"),
     ("replica-read-only", Kind::Always(NO_REPLICAS), "yes"),
@@ -205,13 +210,15 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
         );
     }
     let pairs = found.into_iter();
-    let pairs = pairs.map(|(name, value)| (Reply::word(name), shown(name, value, call.server())));
+    let pairs = pairs.map(|(name, value)| (Reply::word(name), shown(name, value, call)));
     Ok(Step::Done(Reply::Map(pairs.collect())))
 }
 
 /// What a setting is now. The memory budget is known only once the server has handed it out, as in `INFO memory`.
-fn shown(name: &str, value: &str, server: &RedisServer) -> Reply {
+fn shown(name: &str, value: &str, call: &Call<'_>) -> Reply {
+    let (server, namespace) = (call.server(), call.connection.session.borrow().namespace);
     match server.memory.get() {
+        _ if name == EVENTS => Reply::text(server.store.events_of(namespace).to_string()),
         Some(ledger) if name == "maxmemory" => Reply::text(ledger.budget.total_bytes.to_string()),
         _ => Reply::text(value),
     }
@@ -234,13 +241,29 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
         }
         changes.push((name, value));
     }
+    let (server, namespace) =
+        (Rc::clone(call.server()), call.connection.session.borrow().namespace);
+    let events = changes.iter().find(|(name, _)| *name == EVENTS);
+    let classes = events.and_then(|(_, letters)| Classes::parse(letters));
+    let Some(classes) = classes.filter(|it| *it != server.store.events_of(namespace)) else {
+        return Ok(Step::Done(apply(&server, changes)));
+    };
+    Ok(Step::Task(Box::pin(async move {
+        match server.store.set_events(namespace, classes).await {
+            Ok(()) => apply(&server, changes),
+            Err(why) => failed(EVENTS, &why),
+        }
+    })))
+}
+
+/// Changes the settings of this node.
+fn apply(server: &RedisServer, changes: Vec<(&'static str, String)>) -> Reply {
     for (name, value) in changes {
-        let server = call.server();
         server.configuration.borrow_mut().set(name, &value, &server.slow_log);
     }
     // A connection that rests has set its alarm by the old timeout.
-    call.server().each(|connection| connection.wake());
-    Ok(Step::Done(Reply::OK))
+    server.each(|connection| connection.wake());
+    Reply::OK
 }
 
 fn failed(name: &str, why: &str) -> Reply {
@@ -268,6 +291,12 @@ impl Configuration {
                 return Ok((*name, present.clone()));
             }
             Kind::Always(why) => format!("it is always '{present}': {why}"),
+            Kind::EventClasses if Classes::parse(value).is_some() => {
+                return Ok((*name, value.to_owned()));
+            }
+            Kind::EventClasses => {
+                "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()
+            }
             Kind::Either if word == "yes" || word == "no" => return Ok((*name, word)),
             Kind::Either => "argument must be 'yes' or 'no'".to_owned(),
             Kind::Integer(least, most) => match number::integer(value.as_bytes()) {

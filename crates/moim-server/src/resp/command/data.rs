@@ -12,6 +12,7 @@
 
 use std::rc::Rc;
 
+use moim_commands::events::Class;
 use moim_commands::expiry::Unit;
 use moim_commands::strings::{Condition, Options};
 use moim_commands::{
@@ -31,7 +32,22 @@ use super::{Call, Command, Decided, Step, Together, across, elements, first_rele
 use crate::buffer_pool;
 
 pub(super) fn get(call: &Call<'_>) -> Decided {
-    Ok(Step::One(Job::plain(call.connection.request(call.get(1), Action::Get), Shape::Value)))
+    let request = call.connection.request(call.get(1), Action::Get);
+    if reports_misses(call.connection, &request) {
+        return Ok(Step::One(get_as_program(call.connection, &request, Shape::Value)));
+    }
+    Ok(Step::One(Job::plain(request, Shape::Value)))
+}
+
+/// Whether reads cause the event `keymiss`. They then run as programs, which report it.
+fn reports_misses(connection: &Connection, request: &Request) -> bool {
+    let classes = connection.server.store.events_of(request.namespace);
+    classes.has(Class::Miss) && classes.is_active()
+}
+
+fn get_as_program(connection: &Connection, request: &Request, shape: Shape) -> Job {
+    let command = OwnedArguments::of(&[b"get", &*request.key]);
+    Job { shape, ..Plan::command(connection, request, command).into_job(Role::Plain) }
 }
 
 pub(super) fn set(call: &Call<'_>) -> Decided {
@@ -70,8 +86,8 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
         MoreKeys::Patterns | MoreKeys::SortStore => sort::sample_keys(arguments).collect(),
         _ => Vec::new(),
     };
-    if count == 1 && pattern_keys.is_empty() && !command.has(Flag::WRITE) && command.name != "mget"
-    {
+    let is_plain_read = !command.has(Flag::WRITE) && !reports_misses(connection, &template);
+    if count == 1 && pattern_keys.is_empty() && is_plain_read && command.name != "mget" {
         let request = Request { action: read_of(command), ..template };
         return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
     }
@@ -165,11 +181,15 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
         _ => Together::Sum,
     };
     let is_old = first_release::is_member(&connection.server.store);
+    let reports_misses = reports_misses(&connection, &template);
     let make = move |arguments: Arguments<'_>, at| {
         let key = arguments.get(at);
         let request = |action| Request { key: buffer_pool::key(key), action, ..template.clone() };
         let alone = || OwnedArguments::of(&[arguments.get(0), key]);
         match together {
+            Together::List if reports_misses => {
+                get_as_program(&connection, &request(Action::Get), Shape::StringOrNull)
+            }
             Together::List => Job::plain(request(Action::Get), Shape::StringOrNull),
             Together::Ok => {
                 let value = buffer_pool::draft(arguments.get(at + 1));
@@ -178,7 +198,7 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
                     Shape::Ok,
                 )
             }
-            Together::Sum if !command.has(Flag::WRITE) => {
+            Together::Sum if !command.has(Flag::WRITE) && !reports_misses => {
                 Job::plain(request(read_of(command)), Shape::Read(alone()))
             }
             Together::Sum if is_old => first_release::deletion(request(Action::Get)),

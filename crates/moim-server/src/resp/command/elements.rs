@@ -13,7 +13,9 @@ use moim_node::api::Action;
 
 use super::super::answer::mismatch;
 use super::super::connection::Connection;
+use super::super::dispatch::Job;
 use super::super::encode::Reply;
+use super::super::order::Role;
 use super::program::Plan;
 use super::{Call, Command, Decided, Step};
 
@@ -31,15 +33,29 @@ impl Runner {
 
     /// Returns the encoded reply, or the error.
     async fn run(&self, command: OwnedArguments) -> Result<Bytes, Reply> {
-        match Plan::command(&self.connection, &self.template, command).run(&self.connection).await {
-            error if error.is_error() => Err(error),
-            Reply::Encoded(reply) => Ok(reply),
-            _ => Err(mismatch()),
-        }
+        encoded(
+            Plan::command(&self.connection, &self.template, command).run(&self.connection).await,
+        )
+    }
+
+    /// Like [`Self::call`], for a read that the client has not asked for and that therefore causes no `keymiss`.
+    async fn look(&self, words: &[&[u8]]) -> Result<Bytes, Reply> {
+        let plan = Plan::command(&self.connection, &self.template, OwnedArguments::of(words));
+        let Job { request, shape, .. } = plan.into_job(Role::Plain);
+        let outcome = self.connection.server.store.request_silently(request).await;
+        encoded(self.connection.answer(&shape, outcome, self.template.namespace))
     }
 
     async fn call(&self, words: &[&[u8]]) -> Result<Bytes, Reply> {
         self.run(OwnedArguments::of(words)).await
+    }
+}
+
+fn encoded(reply: Reply) -> Result<Bytes, Reply> {
+    match reply {
+        error if error.is_error() => Err(error),
+        Reply::Encoded(reply) => Ok(reply),
+        _ => Err(mismatch()),
     }
 }
 
@@ -138,9 +154,9 @@ impl Move {
             None => (b"llen", b"+list\r\n", Reply::Null),
         };
         // As in Redis, the target's type matters only if the source exists.
-        let target_type = runner.call(&[b"type", &self.target]).await?;
+        let target_type = runner.look(&[b"type", &self.target]).await?;
         if target_type != type_reply && target_type != b"+none\r\n"[..] {
-            let is_missing = runner.call(&[count, &self.source]).await? == b":0\r\n"[..];
+            let is_missing = runner.look(&[count, &self.source]).await? == b":0\r\n"[..];
             return if is_missing { Ok(nothing) } else { Err(wrong_type()) };
         }
         let take = [self.take, &self.source].into_iter().chain(self.member.as_deref());

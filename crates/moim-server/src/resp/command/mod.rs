@@ -19,6 +19,7 @@ mod conversation;
 mod counts;
 mod data;
 mod elements;
+mod events;
 mod first_release;
 mod info;
 mod introspect;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use moim_commands::events::Class;
 use moim_commands::{Arguments, OwnedArguments};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Version};
@@ -45,6 +46,7 @@ pub(super) fn rename(call: &Call<'_>) -> Decided {
     Ok(Step::Task(Box::pin(async move {
         let moved =
             if same { plan.stay(&connection).await } else { plan.rename(&connection).await };
+        plan.announce(&moved, Some("rename_from"), "rename_to", &connection.server.store);
         match moved {
             Err(error) => error,
             Ok(Moved::NoSource) => Reply::error("ERR no such key"),
@@ -112,7 +114,12 @@ pub(super) fn copy_across(call: &Call<'_>) -> Decided {
     let plan = Move { from, to, if_missing };
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
-        match plan.copy(&connection).await {
+        let (copied, store) = (plan.copy(&connection).await, &connection.server.store);
+        plan.announce(&copied, None, "copy_to", store);
+        if matches!(copied, Ok(Moved::NoSource)) {
+            store.announce(plan.from.namespace, Class::Miss, "keymiss", &plan.from.key);
+        }
+        match copied {
             Err(error) => error,
             Ok(Moved::Done) => Reply::Integer(1),
             Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
@@ -131,7 +138,9 @@ pub(super) fn move_away(call: &Call<'_>) -> Decided {
     let plan = Move { from, to, if_missing: true };
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
-        match plan.rename(&connection).await {
+        let moved = plan.rename(&connection).await;
+        plan.announce(&moved, Some("move_from"), "move_to", &connection.server.store);
+        match moved {
             Err(error) => error,
             Ok(Moved::Done) => Reply::Integer(1),
             Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
@@ -166,6 +175,23 @@ impl Source {
 }
 
 impl Move {
+    /// Publishes the events for the source and the target, if the move was done.
+    fn announce(
+        &self,
+        moved: &Result<Moved, Reply>,
+        of_source: Option<&'static str>,
+        of_target: &'static str,
+        store: &Store,
+    ) {
+        if matches!(moved, Ok(Moved::Done)) {
+            store.announce(self.to.namespace, Class::New, "new", &self.to.key);
+            if let Some(event) = of_source {
+                store.announce(self.from.namespace, Class::Generic, event, &self.from.key);
+            }
+            store.announce(self.to.namespace, Class::Generic, of_target, &self.to.key);
+        }
+    }
+
     async fn copy(&self, connection: &Connection) -> Result<Moved, Reply> {
         let Some(source) = read(&self.from, connection).await? else { return Ok(Moved::NoSource) };
         let written = self.write(&source, &mut None, connection).await?;
@@ -249,7 +275,7 @@ impl Move {
         } else {
             Action::Put { value: value.into(), expiry, context: copied.take() }
         };
-        match store.request(Request { action, ..self.to.clone() }).await {
+        match store.request_silently(Request { action, ..self.to.clone() }).await {
             Outcome::Written { context, .. } => {
                 *copied = Some(context);
                 Ok(true)
@@ -307,7 +333,7 @@ async fn delete_if_equal(
     } else {
         Action::Update(Update::DeleteIfEqual(source.version.value().cloned().ok_or_else(mismatch)?))
     };
-    match store.request(Request { action, ..request.clone() }).await {
+    match store.request_silently(Request { action, ..request.clone() }).await {
         Outcome::Updated(update::Reply::Integer(deleted)) => Ok(deleted == 1),
         Outcome::Ran(Some(error)) if error.starts_with(b"-") => Err(Reply::Encoded(error)),
         Outcome::Ran(reply) => Ok(reply.is_some()),
@@ -339,7 +365,10 @@ pub(super) fn msetnx(call: &Call<'_>) -> Decided {
         let check = |outcome| goes_on(outcome, namespace, store);
         let written = async {
             store.for_each(reads, check).await?;
+            let key = claim.key.clone();
             check(store.request(claim).await)?;
+            store.announce(namespace, Class::New, "new", &key);
+            store.announce(namespace, Class::String, "set", &key);
             store.all(others).await.into_iter().try_for_each(check)
         };
         written.await.map_or_else(|reply| reply, |()| Reply::Integer(1))

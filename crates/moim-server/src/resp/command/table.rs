@@ -114,7 +114,7 @@ const OWN: &[Command] = commands! {
     "info" -1 [LOADING STALE DANGEROUS] (0 0 0) {VARIES ALL_SHARDS SPECIAL_RESPONSE} Server "1.0.0" info::info, "Returns information and statistics about this node.";
     "config" -2 [CONTAINER] (0 0 0) Server "2.0.0" refused::subcommand, "Subcommands that read and change settings of this node.";
     "config|get" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.0.0" config::get, "Returns the values of settings.";
-    "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.0.0" config::set, "Changes settings until the node restarts.";
+    "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Server "2.0.0" config::set, "Changes settings until the node restarts, or notify-keyspace-events for the cluster.";
     "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.0.0" config::resetstat, "Resets the statistics of this node.";
     "config|rewrite" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Server "2.8.0" config::rewrite, "Returns an error: Moim never writes its configuration file.";
     "config|help" 2 [LOADING STALE] (0 0 0) Server "5.0.0" introspect::help, "Lists the subcommands.";

@@ -306,7 +306,7 @@ impl Walk {
                 action: Action::Delete { context: None },
                 ..self.template.clone()
             };
-            for outcome in self.store().all(keys.into_iter().map(delete).collect()).await {
+            for outcome in self.store().all_silently(keys.into_iter().map(delete).collect()).await {
                 if let Outcome::Failed(failure) = outcome {
                     let namespace = self.template.namespace;
                     return Err(failure::reply(&failure, namespace, self.store()));

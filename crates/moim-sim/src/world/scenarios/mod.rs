@@ -117,3 +117,24 @@ fn a_hanging_node_is_waited_for_by_nobody() {
     wait(&mut world, SECOND_US);
     assert_eq!(read(&mut world, 2), [Value(1)]);
 }
+
+/// The act on expiry passes, and fails when any of its rules is switched off.
+#[test]
+fn expiries_are_announced_once_and_on_time() {
+    let play = |seed, mutation| {
+        founded_with(seed, Profile::Calm, mutation).play_expiry(crate::random::Random::new(seed))
+    };
+    for seed in 1..=4 {
+        assert_eq!(play(seed, None), Ok(()), "seed {seed}");
+    }
+    for mutation in [
+        Mutation::ExpiryByEveryOwner,
+        Mutation::ExpiryUnread,
+        Mutation::OverwriteHidesExpiry,
+        Mutation::DeadlinesLost,
+        Mutation::ExpiredFieldsKept,
+    ] {
+        let caught = (1..=4).any(|seed| play(seed, Some(mutation)).is_err());
+        assert!(caught, "{mutation:?} went unnoticed");
+    }
+}
