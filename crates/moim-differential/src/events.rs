@@ -166,6 +166,10 @@ fn comparable(mut events: Vec<Event>, case: &Case, command: &Command, reply: &Re
     events.retain(|event| {
         let is_repeated = missed.contains(event);
         missed.push(event.clone());
+        // Across slots, `MSET` is a series of plain `SET`s that run at the same time.
+        if event.1 == "new" && command.is("MSET") {
+            return !is_repeated;
+        }
         event.1 != "keymiss" || !(is_repeated || is_compound || reply.as_error().is_some())
     });
     if case.database != generate::ONE_SLOT_DATABASE {

@@ -94,7 +94,7 @@ enum Mode {
     Pubsub,
     /// Compare keyspace notifications with those of Redis
     Events,
-    /// Compare with Redis, including pub/sub and notifications, and check histories
+    /// Compare with Redis, including pub/sub, and check histories
     Both,
 }
 

@@ -133,7 +133,7 @@ impl Run<'_> {
                 let round = pubsub::run_round(reference, &self.nodes, seed)?;
                 self.report_round(round, "pubsub", seed);
             }
-            if matches!(mode, Mode::Events | Mode::Both) {
+            if mode == Mode::Events {
                 let round = events::run_round(reference, &self.nodes, seed, &self.features)?;
                 self.report_round(round, "events", seed);
             }

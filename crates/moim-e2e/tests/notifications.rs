@@ -51,6 +51,7 @@ fn ensure_reply(cluster: &Cluster, server: u16, command: &str, expected: &[&str]
         if let Reply::Array(items) = &reply { &items[..] } else { std::slice::from_ref(&reply) };
     let text = |item: &Reply| match item {
         Reply::Integer(number) => number.to_string(),
+        Reply::Status(status) => status.clone(),
         other => other.text().unwrap_or_default(),
     };
     ensure!(items.iter().map(text).eq(expected.iter().copied()), "{command} returned {reply}");

@@ -134,6 +134,7 @@ impl Features {
         let is_kept = |name: &str| name == FIELD_EXPIRY || name == hashes::FAMILY.name;
         let others = FAMILIES.iter().map(|family| family.name).filter(|name| !is_kept(name));
         self.without.extend(others.map(str::to_owned));
+        self.remove(TRANSACTIONS);
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
