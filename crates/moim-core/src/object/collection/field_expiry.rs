@@ -5,6 +5,7 @@
 //! survives.
 
 use super::{Collection, Contents, Element, Kind};
+use crate::codec::{DecodeError, Put, Reader};
 
 /// The range of the deadlines of a hash's fields, in Unix milliseconds. It may include elements that concurrent writes
 /// have hidden, so it can be wider than the range of the visible fields.
@@ -26,6 +27,20 @@ impl FieldDeadlines {
                 self.last_ms = self.last_ms.max(at_ms);
             }
         }
+    }
+
+    /// Writes the range into the stub of a large hash, which has no elements to compute it from.
+    pub(super) fn put(self, bytes: &mut Vec<u8>) {
+        bytes.put_varint(self.first_ms);
+        if self.first_ms != 0 {
+            bytes.put_varint(self.last_ms);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let first_ms = reader.varint("first field deadline")?;
+        let last_ms = if first_ms == 0 { u64::MAX } else { reader.varint("last field deadline")? };
+        Ok(Self { first_ms, last_ms })
     }
 }
 

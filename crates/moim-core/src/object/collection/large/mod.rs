@@ -26,6 +26,7 @@ use std::sync::{Arc, Weak};
 use bytes::{BufMut, Bytes};
 
 use super::element::WriteId;
+use super::field_expiry::FieldDeadlines;
 use super::head::Head;
 use super::{Collection, Kind, Outline, State, Storage};
 use crate::NodeId;
@@ -170,6 +171,9 @@ impl Collection {
         bytes.put_varint(large.size.bytes);
         bytes.put_u64(large.location.node.0);
         bytes.put_u128(large.location.rows);
+        if self.kind() == Some(Kind::Hash) {
+            self.0.outline.fields.put(bytes);
+        }
     }
 
     /// Decodes the output of [`Self::put_stub`]. A delta may follow it, which is validated when it is applied.
@@ -181,11 +185,15 @@ impl Collection {
         let kind = KINDS[reader.count("type of a large collection", KINDS.len() - 1)?];
         let (elements, bytes) = (reader.varint("element count")?, reader.varint("element bytes")?);
         let (node, rows) = (NodeId(reader.u64("source node")?), reader.u128("id of the rows")?);
+        let fields = match kind {
+            Kind::Hash => FieldDeadlines::decode(&mut reader)?,
+            _ => FieldDeadlines::default(),
+        };
         let (size, location) = (Size { elements, bytes }, Location { node, rows });
         let large = Large { size, location, whole: None, delta: reader.rest() };
         let newest = head.rank().own;
         let id = WriteId { time: newest.written, actor: newest.dot.actor };
-        let outline = Outline { kind: Some((id, kind)), expires_ms };
+        let outline = Outline { kind: Some((id, kind)), expires_ms, fields };
         Ok(Self::new(head, outline, Storage::Large(Box::new(large))))
     }
 }
