@@ -11,7 +11,7 @@ CARGO ?= cargo
 # Exported so that cargo uses this directory even if the user's cargo settings name another.
 export CARGO_TARGET_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BINARIES = $(CARGO_TARGET_DIR)
-# `make dev` uses a profile that compiles quickly. Benchmarks and long runs use the release profile.
+# `make dev` uses a profile that compiles quickly, and leaves out the feature `full`. Benchmarks and long runs use the release profile.
 PROFILE = dev-release
 ENGINE_ARGS = $(addprefix --engine ,$(ENGINE))
 # `make test` always runs the same seeds. `make sim` runs many more, and resumes where it was stopped.
@@ -40,7 +40,7 @@ help:
 	@echo 'make measure       measure Moim when idle, during faults and with much data; ARGS=--help lists the measurements'
 
 dev: bootstrap
-	$(CARGO) build --profile $(PROFILE) -p moim
+	$(CARGO) build --profile $(PROFILE) -p moim --no-default-features
 	"$(BINARIES)/$(PROFILE)/moim" dev $(ENGINE_ARGS) $(ARGS)
 
 static-checks: BOOTSTRAP = --checks

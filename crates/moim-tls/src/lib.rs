@@ -36,6 +36,13 @@ pub use self::server::{Mode, ServerFiles, ServerPaths, ServerTls};
 pub use self::x509::{Validity, format_time, now_s};
 
 /// Returns the implementation of the ciphers.
+#[cfg(feature = "aws-lc-rs")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// Returns an implementation of the ciphers that compiles quickly, for `make dev`.
+#[cfg(not(feature = "aws-lc-rs"))]
 fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "it lacks only post-quantum key exchange")]
     Arc::new(rustls::crypto::ring::default_provider())

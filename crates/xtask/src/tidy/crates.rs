@@ -36,7 +36,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "moim-tls",
         ],
     ),
-    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server", "moim-tls"]),
+    ("moim-transfer", &["moim-core", "moim-commands", "moim-api", "moim-tls"]),
+    ("moim", &["moim-alloc", "moim-core", "moim-api", "moim-server", "moim-tls", "moim-transfer"]),
     // A black-box test: code shared with the server could hide a bug in both.
     ("moim-differential", &[]),
     ("moim-e2e", &[]),

@@ -1,0 +1,1 @@
+//! Moves data into and out of a Moim cluster: backup, restore, import and export.
