@@ -9,12 +9,14 @@
 //! | `loss` | partitions whose only copies are on removed nodes |
 //! | `settings` | the settings that all members must share |
 //! | `users` | the users that may log in |
+//! | `libraries` | the function libraries |
 //!
 //! `gossip` and `peers` track which members are alive and reachable, and `ring_change` changes the
 //! record.
 
 mod founding;
 mod level;
+mod libraries;
 mod lineage;
 mod loss;
 mod settings;
@@ -22,6 +24,7 @@ mod users;
 
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
+pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};
 pub use lineage::recoveries;
 pub(crate) use lineage::{are_recovered_apart, recovered_version};
 pub(crate) use loss::{Damage, LOSSES_MAX};
@@ -155,6 +158,8 @@ pub struct Record {
     pub users: Users,
     /// The values of `notify-keyspace-events` that are not empty, by [`Record::events_entry`].
     pub events: BTreeMap<NamespaceId, Classes>,
+    /// The function libraries.
+    pub libraries: Libraries,
 }
 
 impl Record {
@@ -176,6 +181,7 @@ impl Record {
             losses: Vec::new(),
             users: Users::default(),
             events: BTreeMap::new(),
+            libraries: Libraries::default(),
         }
     }
 
@@ -235,6 +241,8 @@ pub enum Change {
     User(Box<UserChange>),
     /// Sets an entry of [`Record::events`].
     Events(NamespaceId, Classes),
+    /// Replaces the function libraries with their next revision.
+    Libraries(Libraries),
     /// Raises the feature level.
     Raise(FeatureLevel),
     /// Cancels the running change and all queued ones. It holds the record's version at the time of

@@ -65,6 +65,7 @@ fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
         | Change::OneSlot(_)
         | Change::User(_)
         | Change::Events(..)
+        | Change::Libraries(_)
         | Change::Raise(_)
         | Change::Cancel(_) => false,
     }

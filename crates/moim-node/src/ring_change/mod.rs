@@ -169,8 +169,10 @@ impl RingChange {
             // Two queued values of one setting would replace each other in turn.
             self.asked.retain(|other| !matches!(other, Change::Events(known, _) if *known == id));
         }
-        self.is_urgent |=
-            matches!(change, Change::OneSlot(_) | Change::User(_) | Change::Events(..));
+        self.is_urgent |= matches!(
+            change,
+            Change::OneSlot(_) | Change::User(_) | Change::Events(..) | Change::Libraries(_)
+        );
         self.asked.push(change);
     }
 

@@ -44,6 +44,7 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
                 && !record.switching.contains(id)
         }
         Change::User(user) => record.users.awaits(user),
+        Change::Libraries(next) => record.libraries.awaits(next),
         Change::Events(id, classes) => {
             namespace(record, configured, *id).is_some() && record.events_of(*id) != *classes
         }
@@ -138,6 +139,9 @@ pub(super) fn check(
         Change::OneSlot(_) => check_one_slot(record),
         Change::User(user) => {
             check_level(record, "changing users").and_then(|()| record.users.check(user))
+        }
+        Change::Libraries(next) => {
+            check_level(record, "loading functions").and_then(|()| next.check())
         }
         Change::Events(..) => check_level(record, "changing notify-keyspace-events"),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
@@ -238,6 +242,11 @@ pub(super) fn begun(
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
             Change::User(user) => next.users.apply(user),
+            Change::Libraries(libraries) => {
+                if next.libraries.awaits(libraries) {
+                    next.libraries = libraries.clone();
+                }
+            }
             Change::Events(id, classes) => next.events.extend([(*id, *classes)]),
             Change::Raise(level) => next.level = next.level.max(*level),
             Change::Delete(id) => {

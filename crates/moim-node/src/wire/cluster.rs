@@ -140,6 +140,8 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         recovery::put_losses(out, &record.losses);
         put_users(out, &record.users);
         namespace::put_events(out, &record.events);
+        out.put_varint(record.libraries.revision);
+        out.put_length_prefixed(&record.libraries.encoded);
     }
 }
 
@@ -230,6 +232,8 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
         record.losses = recovery::losses(reader)?;
         record.users = users(reader)?;
         record.events = namespace::events(reader)?;
+        record.libraries.revision = reader.varint("revision of the libraries")?;
+        record.libraries.encoded = reader.slice("libraries")?;
     }
     Ok(record)
 }

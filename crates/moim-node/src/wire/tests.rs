@@ -238,6 +238,7 @@ fn records() -> [Message; 4] {
         losses,
         users,
         events,
+        libraries: crate::membership::Libraries::default().followed_by("code".into()),
         ..later.clone()
     };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };

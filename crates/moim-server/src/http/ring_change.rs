@@ -181,6 +181,7 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
         Change::Delete(id) => node.namespaces().get(*id).is_none(),
         Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
         Change::User(user) => record.users.get(&user.name) == user.after.as_ref(),
+        Change::Libraries(libraries) => record.libraries == *libraries,
         Change::Events(id, classes) => record.events_of(*id) == *classes,
         Change::Raise(level) => record.level >= *level,
         Change::Join(_) | Change::Disk(..) => true,
@@ -322,7 +323,8 @@ pub(super) fn words(change: &Change) -> Option<String> {
         | Change::Delete(_)
         | Change::OneSlot(_)
         | Change::User(_)
-        | Change::Events(..) => None,
+        | Change::Events(..)
+        | Change::Libraries(_) => None,
     }
 }
 

@@ -39,7 +39,8 @@ impl FieldDeadlines {
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let first_ms = reader.varint("first field deadline")?;
-        let last_ms = if first_ms == 0 { u64::MAX } else { reader.varint("last field deadline")? };
+        let last_ms =
+            if first_ms == 0 { u64::MAX } else { reader.varint("last field deadline")? };
         Ok(Self { first_ms, last_ms })
     }
 }
