@@ -76,6 +76,8 @@ impl Graph {
     pub(super) fn of(checkout: &Path) -> Result<Self> {
         let output = Command::new("cargo")
             .args(["metadata", "--format-version", "1", "--locked"])
+            // For WebAssembly, some crates depend on a runtime that is never built here.
+            .args(["--filter-platform", "host-tuple"])
             .current_dir(checkout)
             .output()
             .context("run `cargo metadata`")?;
