@@ -130,8 +130,15 @@ fn after_prelude_position(message: &[u8]) -> Option<&[u8]> {
     rest[digits..].strip_prefix(b": ")
 }
 
-/// The reply to a script that ended with an error, worded as in Redis.
-pub(super) fn reply(host: &Host, lua: &Lua, error: Value, sha: &str) -> mlua::Result<Reply> {
+/// The reply to a script that ended with an error, worded as in Redis. With the script's SHA-1 or the function's name, it
+/// ends with the position of the error in the chunk.
+pub(super) fn reply(
+    host: &Host,
+    lua: &Lua,
+    error: Value,
+    chunk: &str,
+    name: Option<&str>,
+) -> mlua::Result<Reply> {
     let line = host.error_line.get();
     let is_from_prelude =
         error.as_string().is_some_and(|text| after_prelude_position(&text.as_bytes()).is_some());
@@ -140,7 +147,9 @@ pub(super) fn reply(host: &Host, lua: &Lua, error: Value, sha: &str) -> mlua::Re
             message @ Value::String(_) => (String::new(), message),
             _ => ("ERR unknown error".to_owned(), Value::String(lua.create_string("")?)),
         },
-        (message, Some(line)) if is_from_prelude => (format!("ERR user_script:{line}: "), message),
+        (message, Some(line)) if is_from_prelude => {
+            (format!("ERR {}:{line}: ", chunk.trim_start_matches('@')), message)
+        }
         (message, _) => ("ERR ".to_owned(), message),
     };
     let message = match lua.coerce_string(message.clone())? {
@@ -151,7 +160,7 @@ pub(super) fn reply(host: &Host, lua: &Lua, error: Value, sha: &str) -> mlua::Re
     if message.len() > bytes_max {
         return Err(host.meter.stop(lua, Limit::Reply(bytes_max)));
     }
-    let place = line.map(|line| format!(" script: {sha}, on @user_script:{line}."));
+    let place = name.zip(line).map(|(name, line)| format!(" script: {name}, on {chunk}:{line}."));
     let place = place.unwrap_or_default();
     Ok(Reply::error([prefix.as_bytes(), before_nul(&message), place.as_bytes()].concat()))
 }

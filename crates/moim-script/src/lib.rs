@@ -16,9 +16,11 @@
 //! | `prelude.lua`, `api` | the globals of scripts, and the Rust functions behind them |
 //! | `environment` | the commands and the clock, which the server provides |
 //! | `host` | the state of the running script outside Lua |
+//! | `library.lua`, `library` | the libraries of `FUNCTION LOAD` |
+//! | `shebang` | the first line of a script |
 //! | `compiler` | texts become functions |
 //! | `given`, `errors` | arguments, results and errors of library functions |
-//! | `text`, `pattern`, `lists`, `random`, `bits`, `json`, `layout`, `message_pack` | the libraries |
+//! | `text`, `pattern`, `lists`, `random`, `bits`, `json`, `layout`, `message_pack` | Lua's libraries |
 //! | `replies` | conversion between replies and Lua's values |
 
 mod api;
@@ -30,6 +32,7 @@ mod given;
 mod host;
 mod json;
 mod layout;
+mod library;
 mod limits;
 mod lists;
 mod message_pack;
@@ -37,6 +40,7 @@ mod meter;
 mod pattern;
 mod random;
 mod replies;
+mod shebang;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -53,17 +57,21 @@ use sha1::{Digest, Sha1};
 use compiler::{Chunk, Compiler};
 pub use environment::Environment;
 use host::Host;
+pub use library::{Library, LibraryFunction};
+use library::{Metadata, Runtime};
 use limits::Limit;
 pub use limits::Limits;
+use shebang::{Shebang, Writes};
 
 use moim_commands::program::{Need, ScriptCall, ScriptEngine};
-use moim_commands::{Keys, Refusal, Reply};
+use moim_commands::{Keys, Refusal, Reply, Rules};
 
 /// The memory for compiled scripts and their texts. When it is full, the cache is emptied.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
 
-/// The chunk name of scripts, which error messages show.
-const SCRIPT_NAME: &[u8] = b"@user_script";
+/// The chunk names of scripts and of libraries, which error messages show.
+const SCRIPT_NAME: &str = "@user_script";
+const LIBRARY_NAME: &str = "@user_function";
 
 const PRELUDE: &str = include_str!("prelude.lua");
 
@@ -120,7 +128,23 @@ impl ScriptRunner {
 
     /// Compiles a script without running it. Returns the error reply if it does not compile.
     pub fn check(&self, text: &[u8]) -> Result<(), Reply> {
+        // This also rejects a library, which only `FCALL` may run.
+        Shebang::parse(text)?;
         self.metered(|engine| engine.compile(text)).map_err(Reply::error)?.map(drop)
+    }
+
+    /// Runs the code of a library to find its functions. Their names and descriptions may take `bytes_max` together.
+    pub fn load_library(&self, code: Bytes, bytes_max: usize) -> Result<Library, Reply> {
+        let name = Metadata::parse(&code)?.name;
+        let functions = self.metered(|engine| match engine.compile(&code)? {
+            Ok(library) => engine.register(&library, bytes_max),
+            Err(error) => Ok(Err(error)),
+        });
+        let functions = functions.map_err(Reply::error)??;
+        if functions.is_empty() {
+            return Err(Reply::error("ERR No functions registered"));
+        }
+        Ok(Library { name, code, functions })
     }
 
     /// Uses the engine with the limits on. Returns the error text if the work was stopped.
@@ -149,6 +173,7 @@ struct Engine {
     writable_globals: Table,
     /// Calls a script, and returns whether it succeeded and its result or error.
     start: Function,
+    libraries: Runtime,
     /// Compiled scripts by their texts, and the same by their SHA-1.
     compiled: HashMap<Bytes, Rc<Compiled>, FixedState>,
     by_sha: HashMap<Vec<u8>, Rc<Compiled>, FixedState>,
@@ -160,16 +185,7 @@ struct Compiled {
     function: RegistryKey,
     sha: String,
     writes: Writes,
-}
-
-/// What a script's first line says about writes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Writes {
-    /// The script has no shebang.
-    Unknown,
-    /// Its shebang lacks the flag `no-writes`.
-    Declared,
-    Forbidden,
+    is_library: bool,
 }
 
 impl Engine {
@@ -196,7 +212,8 @@ impl Engine {
         let compiler = Compiler::new(&lua)?;
         let api = api::table(&lua, &host, compiler.clone())?;
         let prelude = lua.load(PRELUDE).set_name(errors::PRELUDE_NAME);
-        let (globals, writable_globals, start) = prelude.call((api, libraries))?;
+        let (globals, writable_globals, protect, start) = prelude.call((api, libraries))?;
+        let libraries = Runtime::new(&lua, &writable_globals, &protect)?;
         host.meter.measure_idle(&lua)?;
         let compiled = HashMap::default();
         Ok(Self {
@@ -206,6 +223,7 @@ impl Engine {
             globals,
             writable_globals,
             start,
+            libraries,
             compiled,
             by_sha: HashMap::default(),
             compiled_bytes: 0,
@@ -223,6 +241,7 @@ impl Engine {
         self.lua.set_memory_limit(0)?;
         self.writable_globals.raw_set("KEYS", false)?;
         self.writable_globals.raw_set("ARGV", false)?;
+        self.libraries.clear()?;
         meter.end(&self.lua)?;
         match (meter.stopped(), result) {
             (Some(limit), _) => Ok(Err(limit)),
@@ -235,18 +254,52 @@ impl Engine {
 
     fn run(&self, script: &Compiled, call: &ScriptCall<'_>) -> mlua::Result<Reply> {
         let (host, lua) = (&*self.host, &self.lua);
+        let count = call.arguments().len().saturating_sub(script.is_library.into());
+        let function = call.arguments().nth(count).unwrap_or_default();
         host.meter.uncapped(lua, || {
+            if script.is_library {
+                self.libraries.select(&script.function, host.meter.string(lua, function)?)?;
+            }
             self.writable_globals.raw_set("KEYS", self.strings(call.keys())?)?;
-            self.writable_globals.raw_set("ARGV", self.strings(call.arguments())?)
+            self.writable_globals.raw_set("ARGV", self.strings(call.arguments().take(count))?)
         })??;
-        let (succeeded, value): (bool, Value) = self.start.call(&script.function)?;
-        host.meter.uncapped(lua, || {
-            if succeeded {
-                replies::from_lua(host, lua, &value)
-            } else {
-                errors::reply(host, lua, value, &script.sha)
+        let (succeeded, value): (bool, Value) = if script.is_library {
+            self.start.call(&self.libraries.call)?
+        } else {
+            self.start.call(&script.function)?
+        };
+        host.meter.uncapped(lua, || match (succeeded, script.is_library) {
+            (true, _) => replies::from_lua(host, lua, &value),
+            (false, false) => errors::reply(host, lua, value, SCRIPT_NAME, Some(&script.sha)),
+            (false, true) => {
+                let function = String::from_utf8_lossy(function);
+                errors::reply(host, lua, value, LIBRARY_NAME, Some(&function))
             }
         })?
+    }
+
+    /// Runs the code of a library, and returns the functions that it registers.
+    fn register(
+        &self,
+        library: &Compiled,
+        bytes_max: usize,
+    ) -> mlua::Result<Result<Vec<LibraryFunction>, Reply>> {
+        let (host, lua) = (&*self.host, &self.lua);
+        self.libraries.select(&library.function, Value::Boolean(false))?;
+        // The code can reach `redis.call` by a detour. It then finds no key, and changes nothing.
+        let mut keys = Keys::new(Rules::default());
+        keys.begin(0);
+        host.begin(&mut keys, true, 0);
+        let result = self.start.call(&self.libraries.register);
+        host.end(&mut keys);
+        match result? {
+            (true, Value::Table(registered)) => library::functions_of(&registered, bytes_max),
+            (_, error) => {
+                let error = errors::reply(host, lua, error, LIBRARY_NAME, None)?;
+                let prefix = b"ERR Error registering functions: ";
+                Ok(Err(Reply::error([prefix, error.error_text().unwrap_or_default()].concat())))
+            }
+        }
     }
 
     fn strings<'a>(&self, items: impl Iterator<Item = &'a [u8]>) -> mlua::Result<Table> {
@@ -270,9 +323,10 @@ impl Engine {
         if let Some(script) = self.compiled.get(text) {
             return Ok(Ok(Rc::clone(script)));
         }
-        let shebang = match Shebang::parse(text) {
-            Ok(shebang) => shebang,
-            Err(refusal) => return Ok(Err(refusal)),
+        let (shebang, is_library) = match (Shebang::parse(text), Metadata::parse(text)) {
+            (Ok(shebang), _) => (shebang, false),
+            (_, Ok(Metadata { length, .. })) => (Shebang { length, writes: Writes::Unknown }, true),
+            (Err(refusal), Err(_)) => return Ok(Err(refusal)),
         };
         if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.compiled.clear();
@@ -282,16 +336,20 @@ impl Engine {
             self.host.meter.measure_idle(&self.lua)?;
         }
         let heap_before = self.lua.used_memory();
-        let chunk = Chunk { text: &text[shebang.length..], name: SCRIPT_NAME };
-        let function = match self.compiler.compile(&self.host, &self.lua, chunk, &self.globals)? {
+        let (name, globals, prefix) = if is_library {
+            (LIBRARY_NAME, &self.libraries.globals, "ERR Error compiling function: ")
+        } else {
+            (SCRIPT_NAME, &self.globals, "ERR Error compiling script (new function): ")
+        };
+        let chunk = Chunk { text: &text[shebang.length..], name: name.as_bytes() };
+        let function = match self.compiler.compile(&self.host, &self.lua, chunk, globals)? {
             Ok(function) => self.lua.create_registry_value(function)?,
             Err(why) => {
-                let prefix = b"ERR Error compiling script (new function): ".as_slice();
-                return Ok(Err(Reply::error([prefix, &why.as_bytes()].concat())));
+                return Ok(Err(Reply::error([prefix.as_bytes(), &why.as_bytes()].concat())));
             }
         };
         self.compiled_bytes += text.len() + self.lua.used_memory().saturating_sub(heap_before);
-        let script = Compiled { function, sha: sha1_hex(text), writes: shebang.writes };
+        let script = Compiled { function, sha: sha1_hex(text), writes: shebang.writes, is_library };
         let script = Rc::new(script);
         self.by_sha.insert(script.sha.clone().into_bytes(), Rc::clone(&script));
         self.compiled.insert(Bytes::copy_from_slice(text), Rc::clone(&script));
@@ -304,50 +362,6 @@ fn is_out_of_memory(error: &mlua::Error) -> bool {
         mlua::Error::MemoryError(_) => true,
         mlua::Error::CallbackError { cause, .. } => is_out_of_memory(cause),
         _ => false,
-    }
-}
-
-/// The first line of a script may name the engine and flags: `#!lua flags=no-writes`.
-struct Shebang {
-    /// The length of the line without its line break. The break stays, so lines keep their numbers.
-    length: usize,
-    writes: Writes,
-}
-
-/// Flags that Redis defines and that change nothing in Moim.
-const FLAGS_WITHOUT_EFFECT: [&str; 4] =
-    ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
-
-impl Shebang {
-    fn parse(text: &[u8]) -> Result<Self, Reply> {
-        let mut shebang = Self { length: 0, writes: Writes::Unknown };
-        if !text.starts_with(b"#!") {
-            return Ok(shebang);
-        }
-        let wrong = |why: &str, what: &str| Err(Reply::error(format!("ERR {why}{what}")));
-        let Some(length) = text.iter().position(|byte| *byte == b'\n') else {
-            return wrong("Invalid script shebang", "");
-        };
-        shebang = Self { length, writes: Writes::Declared };
-        let line = String::from_utf8_lossy(&text[..length]);
-        let mut words = line.split_whitespace();
-        let engine = words.next().unwrap_or_default();
-        if engine != "#!lua" {
-            return wrong("Unexpected engine in script shebang: ", engine);
-        }
-        for word in words {
-            let Some(flags) = word.strip_prefix("flags=") else {
-                return wrong("Unknown lua shebang option: ", word);
-            };
-            for flag in flags.split(',') {
-                match flag {
-                    "no-writes" => shebang.writes = Writes::Forbidden,
-                    flag if FLAGS_WITHOUT_EFFECT.contains(&flag) => {}
-                    flag => return wrong("Unexpected flag in script shebang: ", flag),
-                }
-            }
-        }
-        Ok(shebang)
     }
 }
 

@@ -376,7 +376,7 @@ strings.__index = text
 strings.__metatable = false
 
 local record_line = host.record_line
-return everything, globals, function(script)
+return everything, globals, protect, function(script)
   local succeeded, result = xpcall(script, record_line)
   return succeeded, result
 end

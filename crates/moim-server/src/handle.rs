@@ -63,6 +63,8 @@ pub(crate) struct HandleState {
     pub(crate) record_listener: Listener<()>,
     pub(crate) stats: LoopStats,
     scripts: ScriptRunner,
+    /// Held during a change of the function libraries.
+    pub(crate) libraries_lock: tokio::sync::Mutex<()>,
     /// Set when the server begins to stop: it still serves who is there, and says that nobody else should come.
     pub(crate) leaving: Cell<bool>,
     /// Who asks whether it is ready.
@@ -114,6 +116,7 @@ impl NodeHandle {
             record_listener: Listener::default(),
             stats,
             scripts,
+            libraries_lock: tokio::sync::Mutex::default(),
             leaving,
             readiness,
             halted,

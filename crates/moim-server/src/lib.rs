@@ -14,6 +14,8 @@
 //! | [`http`] | the HTTP API, `/metrics` and the status page |
 //! | [`resp`] | the Redis protocol |
 //! | `identity` | users and their passwords, for all protocols |
+//! | `functions` | the function libraries, for all protocols |
+//! | `agreement` | changes a setting in the cluster record |
 //! | `one_slot` | switches a namespace to one slot |
 //! | `memory` | the memory that each part uses, and its budget |
 //! | `turn` | the node's loop |
@@ -36,6 +38,7 @@
 //! | `buffer_pool` | reuses the memory of overwritten values |
 //! | `clock` | the time that a node gets in each turn |
 
+mod agreement;
 mod allowance;
 mod alone;
 mod audit;
@@ -45,6 +48,7 @@ pub mod config;
 pub mod context_text;
 mod disk;
 mod failure;
+mod functions;
 mod handle;
 pub mod http;
 mod identity;

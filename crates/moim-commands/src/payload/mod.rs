@@ -11,8 +11,10 @@
 //! | `reader` | the value of each type; lengths and strings |
 //! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
 //! | `stream` | the value of a stream |
+//! | `libraries` | the payload of `FUNCTION DUMP` |
 //! | `lzf` | the compression of strings |
 
+mod libraries;
 mod lzf;
 mod packed;
 mod reader;
@@ -22,6 +24,7 @@ use bytes::{BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
 
 use crate::Content;
+pub use libraries::{decode_libraries, encode_libraries};
 use reader::Reader;
 
 /// The format of Redis 5 to 6.2. Each Redis reads the versions up to its own.

@@ -159,6 +159,7 @@ async fn handle(
         Page::Batch => batch::answer(site, caller, request, body).await,
         Page::Namespaces => namespaces::all(site, request),
         Page::Namespace => namespaces::one(site, caller, request, path, body).await,
+        Page::Functions => super::functions::answer(site, request, body).await,
         Page::Users => users::all(site, request),
         Page::User => users::one(site, caller, (request, path), body).await,
         Page::Status | Page::Nodes | Page::Tasks | Page::Repair => {

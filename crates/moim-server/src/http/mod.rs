@@ -9,6 +9,7 @@
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
 //! | `value`, `keys`, `batch`, `operation` | keys and values |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
+//! | `functions` | saves and restores the function libraries |
 //! | `neighbours` | requests to the other nodes of this server |
 //! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the status page |
 //! | `openapi` | the description of this API |
@@ -31,6 +32,7 @@ mod collection;
 mod dashboard;
 mod dispatch;
 mod failure;
+mod functions;
 mod guard;
 mod health;
 mod hot;

@@ -11,6 +11,7 @@ pub(super) enum Page {
     Batch,
     Namespaces,
     Namespace,
+    Functions,
     Users,
     User,
     Status,
@@ -70,6 +71,7 @@ pub(super) const ROUTES: &[Route] = &[
         &[Method::GET, Method::HEAD, Method::PUT, Method::DELETE],
         Page::Namespace,
     ),
+    route("/v1/functions", &[Method::GET, Method::HEAD, Method::POST], Page::Functions),
     route("/v1/users", READ, Page::Users),
     route(
         "/v1/users/{name}",

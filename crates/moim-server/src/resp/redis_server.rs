@@ -87,6 +87,7 @@ pub struct RedisServer {
     pub(crate) configuration: RefCell<Configuration>,
     /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
     pub(crate) scripts: RefCell<Scripts>,
+    pub(crate) functions: RefCell<command::CachedCatalog>,
     /// What the node's parts keep in memory, once the server has said where to look.
     pub(crate) memory: OnceCell<Ledger>,
     /// Which of the server's nodes this is, once the server has said so; without that, its only one.
@@ -137,6 +138,7 @@ impl RedisServer {
             has_logged_watch: Cell::default(),
             settings,
             scripts: RefCell::default(),
+            functions: RefCell::default(),
             memory: OnceCell::new(),
             shard: OnceCell::new(),
             started: Instant::now(),

@@ -24,9 +24,7 @@ const OTHER_COMMANDS: &[&str] = &[
     "client|capa", "client|import-source", "clusterscan", "cluster|cancelslotmigrations", "cluster|count-failure-reports",
     "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "cluster|myshardid", "cluster|slaves",
     "cluster|slot-stats", "cluster|syncslots", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len",
-    "commandlog|reset", "delifeq", "fcall", "fcall_ro", "function|delete", "function|dump", "function|kill",
-    "function|load", "function|restore", "function|stats", "hexpire", "hexpireat", "hexpiretime", "hgetdel", "hgetex",
-    "hpersist", "hpexpire", "hpexpireat", "hpexpiretime", "hpttl", "hsetex", "httl", "latency|graph",
+    "commandlog|reset", "delifeq", "latency|graph",
     "module|help", "module|list", "module|load", "module|loadex", "module|unload", "msetex",
     "pfdebug", "pfselftest", "restore-asking", "script|debug", "script|show",
 ];

@@ -1,21 +1,14 @@
 //! The setting `notify-keyspace-events`, and the notifications of commands that take several requests.
 
-use std::time::{Duration, Instant};
-
 use moim_commands::events::{Class, Classes, Notifier};
 use moim_core::NamespaceId;
+use moim_node::Node;
 use moim_node::membership::{Change, Record};
 use moim_node::pubsub::ChannelRequest;
-use moim_node::{Input, Node};
 
 use super::super::store::Store;
+use crate::agreement::agree;
 use crate::handle::NodeHandle;
-
-/// The time between two looks at the cluster record.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// How long `CONFIG SET` waits for the members. A node drops a request that is not decided within ten seconds.
-const AGREEMENT_WAIT: Duration = Duration::from_secs(9);
 
 impl Store {
     /// The keyspace notifications that are switched on in a namespace.
@@ -65,27 +58,12 @@ impl NodeHandle {
     async fn set_events(&self, namespace: NamespaceId, classes: Classes) -> Result<(), String> {
         let change = Change::Events(Record::events_entry(namespace), classes);
         let version = |node: &Node| node.record().map_or(0, |record| record.version);
-        let (asked_at, deadline) = (self.view(version), Instant::now() + AGREEMENT_WAIT);
-        self.view(|node| node.check_change(&change))?;
-        self.input(Input::ChangeRing(change.clone()));
+        let asked_at = self.view(version);
         // Another client may have replaced the value by the time that this node looks.
         let is_decided = |node: &Node| {
             node.record().is_some_and(|record| record.events_of(namespace) == classes)
                 || (version(node) > asked_at && !node.changes_asked().contains(&change))
         };
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let is_late = Instant::now() >= deadline;
-            if self.view(|node| is_decided(node) && (is_late || node.is_record_everywhere())) {
-                return Ok(());
-            }
-            if is_late {
-                return Err(format!(
-                    "a majority of the members must agree, and has not within {} s; the value may still change. Check \
-                     `moim status`, and try again",
-                    AGREEMENT_WAIT.as_secs()
-                ));
-            }
-        }
+        agree(self, &change, is_decided).await.map_err(|error| error.to_string())
     }
 }

@@ -190,8 +190,7 @@ pub(super) fn eval(call: &Call<'_>) -> Decided {
     let (connection, command) = (Rc::clone(call.connection), OwnedArguments::copy(call.arguments));
     let script = ScriptCall::parse(call.arguments).ok().filter(|script| script.keys().len() > 0);
     if let Some(text) = script.and_then(|script| known(&connection.server, &script)) {
-        let role = role_of(&text.0);
-        return Ok(Step::One(plan(&connection, command, text)?.into_job(role)));
+        return start(&connection, command, text);
     }
     Ok(Step::Task(Box::pin(async move {
         match learn(&connection.server, command.borrow()).await {
@@ -199,6 +198,20 @@ pub(super) fn eval(call: &Call<'_>) -> Decided {
             Err(error) => error,
         }
     })))
+}
+
+/// Starts a script whose text is known.
+pub(super) fn start(
+    connection: &Rc<Connection>,
+    command: OwnedArguments,
+    text: (String, Bytes),
+) -> Decided {
+    let role = role_of(&text.0);
+    let (plan, connection) = (plan(connection, command, text)?, Rc::clone(connection));
+    if plan.keys().is_empty() {
+        return Ok(Step::Task(Box::pin(async move { plan.run(&connection).await })));
+    }
+    Ok(Step::One(plan.into_job(role)))
 }
 
 /// Runs a script whose text is known, and waits for its reply.
@@ -313,14 +326,17 @@ pub(super) fn kill(_call: &Call<'_>) -> Decided {
     Err(Reply::error("NOTBUSY No scripts in execution right now."))
 }
 
-fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
+pub(super) fn check_flush(call: &Call<'_>) -> Result<(), Reply> {
     match call.len() {
         2 => Ok(()),
         3 if call.is(2, "ASYNC") || call.is(2, "SYNC") => Ok(()),
-        _ => Err(Reply::error(format!(
-            "ERR {} only support SYNC|ASYNC option",
-            call.command.name.to_ascii_uppercase().replace('|', " ")
-        ))),
+        _ if call.command.name == "script|flush" => {
+            Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))
+        }
+        3 => Err(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")),
+        _ => Err(Reply::error(
+            "ERR unknown subcommand or wrong number of arguments for 'flush'. Try FUNCTION HELP.",
+        )),
     }
 }
 
@@ -335,9 +351,4 @@ pub(super) fn flush(call: &Call<'_>) -> Decided {
         walk.server.scripts.replace(Scripts { is_flushed: true, ..Scripts::default() });
         deleted.map_or_else(|error| error, |()| Reply::OK)
     })))
-}
-
-pub(super) fn function_flush(call: &Call<'_>) -> Decided {
-    check_flush(call)?;
-    Ok(Step::Done(Reply::OK))
 }

@@ -11,8 +11,8 @@ use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, conversation, data,
-    info, introspect, memory, moim, moves, object, pubsub, refused, script, server, stream_read,
-    transaction, walk,
+    function, info, introspect, memory, moim, moves, object, pubsub, refused, script, server,
+    stream_read, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -163,15 +163,23 @@ const OWN: &[Command] = commands! {
     "evalsha" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RW access update]) + Counted(2) Scripting "2.6.0" script::eval, "Runs a stored Lua script by its SHA-1.";
     "eval_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a read-only Lua script.";
     "evalsha_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" script::eval, "Runs a stored read-only Lua script by its SHA-1.";
+    "fcall" -3 [NOSCRIPT STALE MOVABLEKEYS NO_MANDATORY_KEYS SKIP_MONITOR SINCE_STEPS] (0 0 0 [RW access update]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a function of a library atomically.";
+    "fcall_ro" -3 [NOSCRIPT STALE MOVABLEKEYS READONLY NO_MANDATORY_KEYS SKIP_MONITOR SINCE_STEPS] (0 0 0 [RO access]) + Counted(2) Scripting "7.0.0" function::fcall, "Runs a read-only function of a library.";
     "script" -2 [CONTAINER] (0 0 0) Scripting "2.6.0" refused::subcommand, "Subcommands that manage Lua scripts.";
     "script|load" 3 [NOSCRIPT STALE] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::load, "Stores a script for EVALSHA.";
     "script|exists" -3 [NOSCRIPT] (0 0 0) {ALL_SHARDS AGG_LOGICAL_AND} Scripting "2.6.0" script::exists, "Checks whether scripts are stored.";
     "script|flush" -2 [NOSCRIPT] (0 0 0) {ALL_NODES ALL_SUCCEEDED} Scripting "2.6.0" script::flush, "Deletes the stored scripts.";
     "script|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "2.6.0" script::kill, "Returns an error: scripts always end within their limits.";
     "script|help" 2 [LOADING STALE] (0 0 0) Scripting "5.0.0" introspect::help, "Lists the subcommands.";
-    "function" -2 [CONTAINER] (0 0 0) Scripting "7.0.0" refused::subcommand, "Subcommands for functions, which Moim does not support.";
-    "function|flush" -2 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" script::function_flush, "Does nothing: there are no functions.";
-    "function|list" -2 [NOSCRIPT] (0 0 0) {ANY_ORDER} Scripting "7.0.0" server::nothing, "Returns an empty list: there are no functions.";
+    "function" -2 [CONTAINER] (0 0 0) Scripting "7.0.0" refused::subcommand, "Subcommands that manage libraries of Lua functions.";
+    "function|flush" -2 [NOSCRIPT WRITE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::flush, "Deletes all libraries.";
+    "function|load" -3 [NOSCRIPT WRITE DENYOOM SINCE_STEPS] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::load, "Stores a library for the whole cluster.";
+    "function|delete" 3 [NOSCRIPT WRITE SINCE_STEPS] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::delete, "Deletes a library.";
+    "function|dump" 2 [NOSCRIPT] (0 0 0) Scripting "7.0.0" function::dump, "Returns all libraries as a payload.";
+    "function|restore" -3 [NOSCRIPT WRITE DENYOOM SINCE_STEPS] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Scripting "7.0.0" function::restore, "Stores the libraries of a payload.";
+    "function|stats" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) Scripting "7.0.0" function::stats, "Counts the libraries and functions.";
+    "function|kill" 2 [NOSCRIPT ALLOW_BUSY] (0 0 0) {ALL_SHARDS ONE_SUCCEEDED} Scripting "7.0.0" script::kill, "Returns an error: functions always end within their limits.";
+    "function|list" -2 [NOSCRIPT] (0 0 0) {ANY_ORDER} Scripting "7.0.0" function::list, "Lists the libraries and their functions.";
     "function|help" 2 [LOADING STALE] (0 0 0) Scripting "7.0.0" introspect::help, "Lists the subcommands.";
 
     // Pub/sub.

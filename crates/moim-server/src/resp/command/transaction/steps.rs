@@ -25,7 +25,7 @@ use super::super::super::order::LaneId;
 use super::super::super::session::Watched;
 use super::super::across::Writes;
 use super::super::program::{Plan, code_of, keys_max, rules_of};
-use super::super::{Command, access, moves, run_at_once, script, table};
+use super::super::{Command, access, function, moves, run_at_once, script, table};
 use super::split::Split;
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
@@ -203,13 +203,22 @@ impl Execution<'_> {
         if row.name == "copy" {
             command = moves::without_own_database(connection, command.borrow()).unwrap_or(command);
         }
-        let (arguments, mut text, mut reply) = (command.borrow(), None, None);
+        let (mut text, mut reply) = (None, None);
+        if denial.is_none() && matches!(row.name, "fcall" | "fcall_ro") {
+            match function::as_script(&connection.server, command.borrow()) {
+                Ok((call, library)) => (command, text) = (call, Some(library)),
+                Err(error) => reply = Some(error),
+            }
+        }
+        let arguments = command.borrow();
         let is_script = ScriptCall::is_script(arguments);
         if let Some(denial) = denial {
             reply = Some(access::deny_queued(connection, row, &denial));
-        } else if matches!(row.name, "select" | "moim.level") || row.parent() == Some("script") {
+        } else if matches!(row.name, "select" | "moim.level")
+            || matches!(row.parent(), Some("script" | "function"))
+        {
             reply = Some(run_at_once(connection, arguments).await);
-        } else if is_script {
+        } else if is_script && text.is_none() {
             match script::learn(&connection.server, arguments).await {
                 Ok(known) => text = Some(known),
                 Err(error) => reply = Some(error),

@@ -1,0 +1,50 @@
+//! Changes a setting in the cluster record on behalf of a client.
+
+use std::time::{Duration, Instant};
+
+use moim_node::membership::Change;
+use moim_node::{Input, Node};
+
+use crate::handle::NodeHandle;
+
+/// The time between two looks at the cluster record.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long a client waits for the members. A node drops a request that is not decided within ten seconds.
+const AGREEMENT_WAIT: Duration = Duration::from_secs(9);
+
+/// Why a change has not taken effect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotAgreed {
+    /// The change is not possible in this cluster.
+    #[error("{0}")]
+    Refused(String),
+    /// The change may still take effect.
+    #[error(
+        "a majority of the members must agree, and has not within {} s; the change may still take effect. Check `moim \
+         status`, and try again",
+        AGREEMENT_WAIT.as_secs()
+    )]
+    Timeout,
+}
+
+/// Asks for a change, and waits until it is decided and all connected members have the new record.
+pub(crate) async fn agree(
+    handle: &NodeHandle,
+    change: &Change,
+    is_decided: impl Fn(&Node) -> bool,
+) -> Result<(), NotAgreed> {
+    let deadline = Instant::now() + AGREEMENT_WAIT;
+    handle.view(|node| node.check_change(change)).map_err(NotAgreed::Refused)?;
+    handle.input(Input::ChangeRing(change.clone()));
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_late = Instant::now() >= deadline;
+        if handle.view(|node| is_decided(node) && (is_late || node.is_record_everywhere())) {
+            return Ok(());
+        }
+        if is_late {
+            return Err(NotAgreed::Timeout);
+        }
+    }
+}

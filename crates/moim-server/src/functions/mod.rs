@@ -1,0 +1,111 @@
+//! The function libraries of the cluster, for all protocols.
+//!
+//! The libraries are part of the cluster record, so every node can resolve `FCALL` without a read. A change is computed
+//! from this node's record. The members apply it only if the libraries are still the same, and otherwise it is computed
+//! again.
+
+mod catalog;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_commands::Reply;
+use moim_commands::payload::{self, DumpError};
+use moim_node::Node;
+use moim_node::membership::{Change, LIBRARIES_BYTES_MAX, Libraries};
+use moim_script::Library;
+
+pub(crate) use self::catalog::{Catalog, Existing};
+use crate::agreement::{NotAgreed, agree};
+use crate::handle::NodeHandle;
+
+/// How often a change is computed again because other nodes changed the libraries first.
+const ATTEMPTS_MAX: usize = 50;
+
+/// Why the libraries were not changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FunctionError {
+    /// The request is wrong. This is Redis's error text, without `ERR`.
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    NotAgreed(#[from] NotAgreed),
+}
+
+impl From<Reply> for FunctionError {
+    fn from(error: Reply) -> Self {
+        let text = error.error_text().unwrap_or_default();
+        Self::Invalid(String::from_utf8_lossy(text.strip_prefix(b"ERR ").unwrap_or(text)).into())
+    }
+}
+
+/// Runs the code of a library to find its functions.
+pub(crate) fn compile(handle: &NodeHandle, code: Bytes) -> Result<Library, FunctionError> {
+    if code.len() > LIBRARIES_BYTES_MAX {
+        return Err(too_large());
+    }
+    Ok(handle.scripts().load_library(code, LIBRARIES_BYTES_MAX)?)
+}
+
+/// Compiles the libraries in a payload of `FUNCTION DUMP`.
+pub(crate) async fn compile_payload(
+    handle: &NodeHandle,
+    payload: &[u8],
+) -> Result<Catalog, FunctionError> {
+    let invalid = |text: &str| FunctionError::Invalid(text.to_owned());
+    let codes =
+        payload::decode_libraries(payload, LIBRARIES_BYTES_MAX).map_err(|error| match error {
+            DumpError::Checksum => invalid("DUMP payload version or checksum are wrong"),
+            DumpError::Type => invalid("given type is not a function"),
+            DumpError::TooLong => too_large(),
+            DumpError::Content => invalid("failed loading the given functions payload"),
+        })?;
+    let mut catalog = Catalog::default();
+    for code in codes {
+        catalog.add(compile(handle, code)?, Existing::Reject)?;
+        // A library may run as long as a script, so the node gets a turn after each.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(catalog)
+}
+
+fn too_large() -> FunctionError {
+    FunctionError::Invalid(format!(
+        "the function libraries may take {LIBRARIES_BYTES_MAX} bytes together: shorten them, or use EVAL for some functions"
+    ))
+}
+
+/// Changes the libraries, and waits until all connected members have them.
+///
+/// The second argument of `edit` tells whether an earlier attempt may have taken effect.
+pub(crate) async fn change(
+    handle: &NodeHandle,
+    edit: impl Fn(&mut Catalog, bool) -> Result<(), FunctionError>,
+) -> Result<(), FunctionError> {
+    // Each pending change holds a copy of all libraries, so this node makes one at a time.
+    let _turn = handle.shared().libraries_lock.lock().await;
+    let mut may_be_done = false;
+    for _ in 0..ATTEMPTS_MAX {
+        let before = handle.view(stored);
+        let mut catalog = Catalog::decode(&before.encoded);
+        edit(&mut catalog, may_be_done)?;
+        let next = before.followed_by(catalog.encode());
+        if next.encoded == before.encoded {
+            return Ok(());
+        }
+        let has_changed = |node: &Node| stored(node).revision != before.revision;
+        agree(handle, &Change::Libraries(next.clone()), has_changed).await?;
+        let after = handle.view(stored);
+        if after == next {
+            return Ok(());
+        }
+        may_be_done |= after.revision != next.revision;
+    }
+    Err(NotAgreed::Refused("other clients keep changing the libraries: try again".to_owned())
+        .into())
+}
+
+/// The libraries in a node's record.
+pub(crate) fn stored(node: &Node) -> Libraries {
+    node.record().map(|record| record.libraries.clone()).unwrap_or_default()
+}
