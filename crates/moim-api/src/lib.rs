@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`document`] | the JSON bodies of requests and responses |
+//! | [`record`] | whole keys in the binary encoding of backups and imports |
 //! | [`duration`] | durations as text, such as `30m` |
 //! | [`percent`] | percent-encoding of paths and queries |
 //! | `client` | a blocking client with retries (feature `client`) |
@@ -15,3 +16,4 @@ pub mod client;
 pub mod document;
 pub mod duration;
 pub mod percent;
+pub mod record;

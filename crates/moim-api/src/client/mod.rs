@@ -4,6 +4,7 @@
 //! is safe. Both return every response, whatever its status. An [`Error`] means that there was no
 //! response.
 
+mod objects;
 mod retry;
 mod tls;
 
@@ -20,6 +21,7 @@ pub use ureq::http::{HeaderMap, Method};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
+pub use self::objects::{Page, PageRequest, RequestError};
 pub use self::retry::is_beyond_copies;
 use crate::percent;
 

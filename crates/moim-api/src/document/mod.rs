@@ -8,6 +8,7 @@ mod cluster;
 mod collection;
 mod health;
 mod hot;
+mod objects;
 mod problem;
 mod recovery;
 mod repair;
@@ -25,6 +26,10 @@ pub use self::cluster::{
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::health::{CopyCounts, Loss, Server, Tls};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
+pub use self::objects::{
+    Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason, Restore, SavedUser,
+    SavedUsers,
+};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};

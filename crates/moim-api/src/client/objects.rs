@@ -1,0 +1,242 @@
+//! The requests of backups, imports and exports.
+//!
+//! Each method sends one request, and every request is safe to repeat. The caller retries it while
+//! [`RequestError::is_temporary`], so that it can also show progress and react to an interruption.
+
+use std::fmt;
+use std::ops::Range;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Call, Client, Error, Method, Reply, is_beyond_copies, path};
+use crate::document::{
+    Fingerprint, LastBackup, Namespace, Namespaces, Problem, RecordsWritten, Restore, SavedUser,
+    SavedUsers,
+};
+use crate::percent;
+use crate::record::{COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, NEXT_HEADER, Record};
+
+/// Why a request failed.
+#[derive(Debug)]
+pub enum RequestError {
+    /// There was no response.
+    NoResponse(Error),
+    /// The node rejected the request.
+    Rejected(Box<Problem>),
+    /// The response is not what this version of Moim sends.
+    Malformed(String),
+}
+
+impl RequestError {
+    /// Whether the same request may succeed later.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            Self::NoResponse(_) => true,
+            Self::Rejected(problem) => {
+                matches!(problem.status, 408 | 429 | 503 | 504) && !is_beyond_copies(problem)
+            }
+            Self::Malformed(_) => false,
+        }
+    }
+
+    /// Whether the request failed because too few members answered.
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Rejected(problem) if problem.kind.ends_with(":unavailable"))
+    }
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoResponse(error) => write!(f, "the node did not answer: {error}"),
+            Self::Rejected(problem) => f.write_str(&problem.detail),
+            Self::Malformed(why) => write!(f, "the node's response cannot be read: {why}"),
+        }
+    }
+}
+
+impl std::error::Error for RequestError {}
+
+/// Selects a page of records. The default is the first page of a whole namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PageRequest<'a> {
+    /// The position of the page's first key.
+    pub from: Cursor,
+    /// The first partition that is not read, or `None` to read up to the end.
+    pub to_partition: Option<u16>,
+    /// Only keys that start with these bytes are returned.
+    pub prefix: &'a [u8],
+    /// The approximate size of the page in bytes, or `None` for 1 MiB. One large key can exceed it.
+    pub bytes: Option<u32>,
+    /// The page must contain the writes that were acknowledged at this level, such as `ONE`. With `None`, the
+    /// namespace's default write level applies.
+    pub w: Option<&'a str>,
+    /// Whether to accept a page for which too few nodes answered.
+    pub allow_incomplete: bool,
+}
+
+/// A page of records. For each key, it has the last write that was acknowledged before the request, or a later one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The keys that have a live value. A page can be empty although more pages follow.
+    pub records: Vec<Record>,
+    /// The position of the next page, or `None` after the last page of the range.
+    pub next: Option<Cursor>,
+    /// The page contains every write that at least this many nodes acknowledged. It is 1 if all nodes answered.
+    pub complete_for_w: u8,
+    /// Whether too few nodes answered for the requested level. That needs [`PageRequest::allow_incomplete`].
+    pub is_incomplete: bool,
+}
+
+impl Client {
+    /// Reads a page of a namespace, or of [`SCRIPTS`](crate::record::SCRIPTS).
+    pub fn read_page(
+        &self,
+        namespace: &str,
+        request: &PageRequest<'_>,
+    ) -> Result<Page, RequestError> {
+        let to = request.to_partition.map(|partition| partition.to_string());
+        let bytes = request.bytes.map(|bytes| bytes.to_string());
+        let mut path = path(
+            &[b"objects", namespace.as_bytes()],
+            &[
+                ("from", Some(&request.from.to_string())),
+                ("to", to.as_deref()),
+                ("bytes", bytes.as_deref()),
+                ("w", request.w),
+                ("allow_incomplete", request.allow_incomplete.then_some("true")),
+            ],
+        );
+        if !request.prefix.is_empty() {
+            path = format!("{path}&prefix={}", percent::encode(request.prefix));
+        }
+        let reply = self.send(Method::GET, path, Vec::new())?;
+        let next = reply.header(NEXT_HEADER).map(str::parse).transpose().map_err(malformed)?;
+        let complete_for = reply.header(COMPLETE_FOR_HEADER).unwrap_or_default();
+        let complete_for_w = complete_for.parse().map_err(malformed)?;
+        let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true");
+        let records = Record::decode_all(reply.body.into()).collect::<Result<_, _>>();
+        Ok(Page { records: records.map_err(malformed)?, next, complete_for_w, is_incomplete })
+    }
+
+    /// Summarises a range of partitions, or all of them. `w` is as in [`PageRequest`].
+    ///
+    /// If a range has the same fingerprint before and after it was read, its records stay current for as long as it
+    /// keeps that fingerprint.
+    pub fn fingerprint(
+        &self,
+        namespace: &str,
+        partitions: Option<Range<u16>>,
+        w: Option<&str>,
+    ) -> Result<Fingerprint, RequestError> {
+        let (from, to) = partitions.map(|it| (it.start.to_string(), it.end.to_string())).unzip();
+        let parameters = [("from", from.as_deref()), ("to", to.as_deref()), ("w", w)];
+        self.get(path(&[b"fingerprints", namespace.as_bytes()], &parameters))
+    }
+
+    /// Replaces or deletes the keys of these records, also while the namespace is being restored. If a key occurs twice,
+    /// its last record wins. After an error, any part of the batch may have been written.
+    pub fn write_records(
+        &self,
+        namespace: &str,
+        records: &[Record],
+    ) -> Result<RecordsWritten, RequestError> {
+        let path = path(&[b"objects", namespace.as_bytes()], &[]);
+        document(&self.send(Method::POST, path, Record::encode_all(records))?)
+    }
+
+    /// The id of the backup that is being restored into a namespace, if there is one.
+    pub fn restoring(&self, namespace: &str) -> Result<Option<String>, RequestError> {
+        self.get(restore_path(namespace)).map(|restore: Restore| restore.backup)
+    }
+
+    /// Marks an empty namespace as being restored, so that clients get `-LOADING`. It succeeds if the namespace already
+    /// has the mark of this backup. It fails with status 409 if the namespace has keys or the mark of another backup.
+    pub fn begin_restore(&self, namespace: &str, backup: &str) -> Result<(), RequestError> {
+        self.put(restore_path(namespace), &Restore { backup: Some(backup.to_owned()) })
+    }
+
+    /// Removes the mark of a restore, if there is one.
+    pub fn end_restore(&self, namespace: &str) -> Result<(), RequestError> {
+        self.send(Method::DELETE, restore_path(namespace), Vec::new()).map(drop)
+    }
+
+    /// The policies of all namespaces.
+    pub fn namespaces(&self) -> Result<Vec<Namespace>, RequestError> {
+        self.get(path(&[b"namespaces"], &[])).map(|all: Namespaces| all.namespaces)
+    }
+
+    /// Creates the namespace that the policy names, or changes its policy.
+    pub fn define_namespace(&self, policy: &Namespace) -> Result<(), RequestError> {
+        let n = policy.next_n.as_ref().unwrap_or(&policy.n).clone();
+        let settings = Namespace { n, next_n: None, ..policy.clone() };
+        self.put(path(&[b"namespaces", policy.name.as_bytes()], &[]), &settings)
+    }
+
+    /// All users, with the hashes of their passwords.
+    pub fn saved_users(&self) -> Result<Vec<SavedUser>, RequestError> {
+        self.get(path(&[b"backup", b"users"], &[])).map(|all: SavedUsers| all.users)
+    }
+
+    /// Creates a user, or replaces all its rules and passwords.
+    pub fn restore_user(&self, user: &SavedUser) -> Result<(), RequestError> {
+        self.put(path(&[b"backup", b"users"], &[]), &SavedUsers { users: vec![user.clone()] })
+    }
+
+    /// All function libraries, as the payload of `FUNCTION DUMP`.
+    pub fn dump_functions(&self) -> Result<Vec<u8>, RequestError> {
+        self.send(Method::GET, path(&[b"functions"], &[]), Vec::new()).map(|reply| reply.body)
+    }
+
+    /// Stores the libraries in a payload of `FUNCTION DUMP`, or the code of one library. It replaces libraries with the
+    /// same names.
+    pub fn restore_functions(&self, payload: Vec<u8>) -> Result<(), RequestError> {
+        self.send(Method::POST, path(&[b"functions"], &[]), payload).map(drop)
+    }
+
+    /// Tells the cluster that a backup which began at this time, in Unix milliseconds, has succeeded.
+    pub fn report_backup(&self, started_ms: u64) -> Result<(), RequestError> {
+        self.put(path(&[b"backup", b"last"], &[]), &LastBackup { started_ms: Some(started_ms) })
+    }
+
+    fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, RequestError> {
+        document(&self.send(Method::GET, path, Vec::new())?)
+    }
+
+    fn put(&self, path: String, body: &impl Serialize) -> Result<(), RequestError> {
+        self.send(Method::PUT, path, serde_json::to_vec(body).map_err(malformed)?).map(drop)
+    }
+
+    /// Sends a request, and returns the response if it reports success.
+    fn send(&self, method: Method, path: String, body: Vec<u8>) -> Result<Reply, RequestError> {
+        let call = Call { method, path, body, ..Call::default() };
+        let reply = self.call(call).map_err(RequestError::NoResponse)?;
+        if (200..300).contains(&reply.status) {
+            return Ok(reply);
+        }
+        let mut problem: Problem =
+            serde_json::from_slice(&reply.body).unwrap_or_else(|_| Problem {
+                status: reply.status,
+                detail: format!("the server answered with the HTTP status {}", reply.status),
+                ..Problem::default()
+            });
+        if problem.kind.ends_with(":no-such-path") {
+            "the node runs an older version of Moim: upgrade all nodes, then run `moim upgrade finish`"
+                .clone_into(&mut problem.detail);
+        }
+        Err(RequestError::Rejected(Box::new(problem)))
+    }
+}
+
+fn restore_path(namespace: &str) -> String {
+    path(&[b"restores", namespace.as_bytes()], &[])
+}
+
+fn document<T: DeserializeOwned>(reply: &Reply) -> Result<T, RequestError> {
+    serde_json::from_slice(&reply.body).map_err(malformed)
+}
+
+fn malformed(error: impl fmt::Display) -> RequestError {
+    RequestError::Malformed(error.to_string())
+}
