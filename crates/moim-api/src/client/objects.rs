@@ -146,15 +146,21 @@ impl Client {
         document(&self.send(Method::POST, path, Record::encode_all(records))?)
     }
 
-    /// The id of the backup that is being restored into a namespace, if there is one.
-    pub fn restoring(&self, namespace: &str) -> Result<Option<String>, RequestError> {
-        self.get(restore_path(namespace)).map(|restore: Restore| restore.backup)
+    /// The mark of a namespace. It names no backup unless the namespace is being restored.
+    pub fn restoring(&self, namespace: &str) -> Result<Restore, RequestError> {
+        self.get(restore_path(namespace))
     }
 
-    /// Marks an empty namespace as being restored, so that clients get `-LOADING`. It succeeds if the namespace already
-    /// has the mark of this backup. It fails with status 409 if the namespace has keys or the mark of another backup.
-    pub fn begin_restore(&self, namespace: &str, backup: &str) -> Result<(), RequestError> {
-        self.put(restore_path(namespace), &Restore { backup: Some(backup.to_owned()) })
+    /// Marks an empty namespace as being restored, so that clients get `-LOADING`. If the namespace already has the
+    /// mark of this backup, only its position is raised.
+    /// It fails with status 409 if the namespace has keys or the mark of another backup.
+    pub fn begin_restore(
+        &self,
+        namespace: &str,
+        backup: &str,
+        position: u64,
+    ) -> Result<(), RequestError> {
+        self.put(restore_path(namespace), &Restore { backup: Some(backup.to_owned()), position })
     }
 
     /// Removes the mark of a restore, if there is one.
@@ -200,7 +206,8 @@ impl Client {
         self.put(path(&[b"backup", b"last"], &[]), &LastBackup { started_ms: Some(started_ms) })
     }
 
-    fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, RequestError> {
+    /// Reads the JSON document at a path.
+    pub fn get<T: DeserializeOwned>(&self, path: String) -> Result<T, RequestError> {
         document(&self.send(Method::GET, path, Vec::new())?)
     }
 
@@ -209,7 +216,7 @@ impl Client {
     }
 
     /// Sends a request, and returns the response if it reports success.
-    fn send(&self, method: Method, path: String, body: Vec<u8>) -> Result<Reply, RequestError> {
+    pub fn send(&self, method: Method, path: String, body: Vec<u8>) -> Result<Reply, RequestError> {
         let call = Call { method, path, body, ..Call::default() };
         let reply = self.call(call).map_err(RequestError::NoResponse)?;
         if (200..300).contains(&reply.status) {

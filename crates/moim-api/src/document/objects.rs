@@ -16,6 +16,8 @@ pub struct Fingerprint {
     pub values: u64,
     /// The number of partitions of the cluster.
     pub partitions: u16,
+    /// The summary reflects every write that at least this many nodes acknowledged.
+    pub complete_for_w: u8,
 }
 
 /// The result of writing a batch of records.
@@ -85,6 +87,8 @@ impl fmt::Display for RejectionReason {
 pub struct Restore {
     /// The id of the backup, or null if the namespace is not being restored.
     pub backup: Option<String>,
+    /// How far the restore has come, in a unit that its client chooses. It never goes down.
+    pub position: u64,
 }
 
 /// The last successful backup.
