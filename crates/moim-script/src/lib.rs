@@ -64,7 +64,7 @@ pub use limits::Limits;
 use shebang::{Shebang, Writes};
 
 use moim_commands::program::{Need, ScriptCall, ScriptEngine};
-use moim_commands::{Keys, Refusal, Reply, Rules};
+use moim_commands::{Keys, Refusal, Reply};
 
 /// The memory for compiled scripts and their texts. When it is full, the cache is emptied.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
@@ -286,9 +286,8 @@ impl Engine {
     ) -> mlua::Result<Result<Vec<LibraryFunction>, Reply>> {
         let (host, lua) = (&*self.host, &self.lua);
         self.libraries.select(&library.function, Value::Boolean(false))?;
-        // The code can reach `redis.call` by a detour. It then finds no key, and changes nothing.
-        let mut keys = Keys::new(Rules::default());
-        keys.begin(0);
+        // The code cannot call commands, so it needs no keys.
+        let mut keys = Keys::default();
         host.begin(&mut keys, true, 0);
         let result = self.start.call(&self.libraries.register);
         host.end(&mut keys);

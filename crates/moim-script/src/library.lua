@@ -97,17 +97,22 @@ end
 local strict = getmetatable(globals)
 loading = protect(setmetatable(loading, strict))
 
-local own = {}
-for name, value in next, globals do own[name] = value end
-local environment = protect(setmetatable(own, strict))
-own._G = environment
+-- While a library registers its functions, `redis` is its only global. Without `math.random` or a
+-- clock, it registers the same functions each time.
+local while_loading = setmetatable({ redis = loading }, strict)
+local while_calling = setmetatable({}, strict)
+for name, value in next, globals do while_calling[name] = value end
+
+local visible = { __index = while_loading }
+local environment = protect(setmetatable({}, visible))
+while_calling._G = environment
 
 -- Runs the library's code. Returns its functions, in order and by their names in lower case.
 local function register()
   local registered = {}
-  state.registered, own.redis = registered, loading
+  state.registered, visible.__index = registered, while_loading
   state.library()
-  state.registered, own.redis = false, globals.redis
+  state.registered, visible.__index = false, while_calling
   return registered
 end
 

@@ -46,7 +46,7 @@ fn requirement(page: Page, method: &Method) -> Requirement {
         Page::RingChange | Page::Upgrade | Page::Namespaces => Command("info"),
         Page::Namespace | Page::Repair if method.is_safe() => Command("info"),
         Page::Functions if method.is_safe() => Command("function|dump"),
-        Page::Functions => Command("function|restore"),
+        Page::Functions => Admin,
         Page::Users => Command("acl|list"),
         Page::User if method.is_safe() => Command("acl|getuser"),
         Page::User if method == Method::DELETE => Command("acl|deluser"),
