@@ -1,1 +1,13 @@
 //! Moves data into and out of a Moim cluster: backup, restore, import and export.
+//!
+//! The commands use a cluster only through its HTTP API (INV-10). Each one runs as a [`Job`], which
+//! shows progress, limits the bandwidth and reacts to Ctrl-C. [`Cluster`] retries their requests.
+
+mod cluster;
+mod error;
+mod job;
+pub mod text;
+
+pub use self::cluster::Cluster;
+pub use self::error::{Error, ErrorKind, Result};
+pub use self::job::{Interrupt, Job, Progress};

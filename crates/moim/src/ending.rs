@@ -58,6 +58,15 @@ impl Trouble {
         self
     }
 
+    /// Makes the failure print its message in a JSON object if `--json` was given.
+    pub(crate) fn for_output(self, json: bool) -> Self {
+        if !json || self.json.is_some() {
+            return self;
+        }
+        let document = serde_json::json!({ "detail": self.words }).to_string();
+        self.in_json(document)
+    }
+
     /// The message.
     #[cfg(test)]
     pub(crate) fn words(&self) -> &str {

@@ -20,6 +20,7 @@ mod reference;
 mod server;
 mod systemd;
 mod tls;
+mod transfer;
 mod version;
 
 use std::process::ExitCode;

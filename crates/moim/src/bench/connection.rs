@@ -159,7 +159,7 @@ impl Thread {
             for connection in running {
                 connection.await.map_err(|_panic| Trouble::failed("a connection's task ended"))?;
             }
-            Ok(Instant::now())
+            Ok::<_, Trouble>(Instant::now())
         };
         let ended = local.block_on(&runtime, async {
             tokio::select! {

@@ -21,7 +21,7 @@ const COUNTS: [(&str, f64); 4] = [("", 1.0), ("K", 1e3), ("M", 1e6), ("G", 1e9)]
 const AMOUNT_MAX: f64 = 1e18;
 
 /// Bytes.
-pub(super) fn bytes(text: &str) -> Result<f64, String> {
+pub(crate) fn bytes(text: &str) -> Result<f64, String> {
     amount(text, &SIZES)
         .ok_or_else(|| format!("'{text}' is not a size: write it as 2KB, 500GB or 1.5TiB"))
 }

@@ -73,6 +73,11 @@ impl Node {
         Self { json: self.json, ..self.beside(address, REQUEST_PATIENCE) }
     }
 
+    /// The HTTP client, with the address, credentials and TLS settings.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// The password with which it is asked.
     pub(crate) fn password(&self) -> Option<&str> {
         self.client.password()
@@ -118,11 +123,7 @@ impl Node {
 
     /// A trouble of ours, in JSON if that was asked for.
     pub(crate) fn as_asked(&self, trouble: Trouble) -> Trouble {
-        if !self.json {
-            return trouble;
-        }
-        let json = serde_json::json!({ "detail": trouble.to_string() }).to_string();
-        trouble.in_json(json)
+        trouble.for_output(self.json)
     }
 
     /// Asks for a document.

@@ -1,0 +1,147 @@
+//! Sends the requests of a long command to a cluster, with retries.
+//!
+//! A request that fails for a temporary reason is retried after a random wait that doubles. If a
+//! node does not answer, the request goes to another member. If the cluster is overloaded, the
+//! command waits, and then pauses between its requests for a while so that clients are served
+//! first.
+
+mod retry;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use moim_api::client::{Call, Client, RequestError};
+use moim_api::document::{Nodes, Status};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+use self::retry::{Limits, Pause, Verdict};
+use crate::{Error, Job, Result};
+
+/// The timeout of a request to a member. It is longer than the timeouts of the node itself.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// The timeout of the request that checks a member before it is used.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A connection to a cluster. Several threads may send requests at the same time.
+#[derive(Debug)]
+pub struct Cluster {
+    job: Job,
+    status: Status,
+    /// The HTTP addresses of the members. The first is the one that the operator named.
+    addresses: Vec<String>,
+    current: Mutex<Arc<Client>>,
+    pause: Mutex<Pause>,
+    limits: Limits,
+}
+
+impl Cluster {
+    /// Connects to the node that `first` names, and learns the addresses of the other members.
+    /// Requests to all members use the credentials and the TLS settings of `first`.
+    pub fn connect(first: &Client, job: &Job) -> Result<Self> {
+        let client = client_like(first, first.address(), REQUEST_TIMEOUT);
+        let status = get(&client, "/v1/status")?;
+        let members = get::<Nodes>(&client, "/v1/nodes").unwrap_or_default().nodes;
+        let mut addresses = vec![first.address().to_owned()];
+        for address in members.into_iter().map(|member| member.addresses.http) {
+            if !address.is_empty() && !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        let (current, pause) = (Mutex::new(Arc::new(client)), Mutex::default());
+        Ok(Self { job: job.clone(), status, addresses, current, pause, limits: Limits::default() })
+    }
+
+    /// The status of the first node at the time of connecting.
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// The user that the requests log in as.
+    pub fn user(&self) -> String {
+        self.current.lock().user().unwrap_or("default").to_owned()
+    }
+
+    /// Runs `attempt` until it succeeds or fails for good. The attempt must be safe to repeat.
+    ///
+    /// The result is [`crate::ErrorKind::Unavailable`] after 30 seconds of temporary failures, or
+    /// after 10 minutes of overload.
+    pub fn retry<T>(
+        &self,
+        mut attempt: impl FnMut(&Client) -> Result<T, RequestError>,
+    ) -> Result<T> {
+        let pause = self.pause.lock().next();
+        self.job.interrupt.sleep(pause)?;
+        let mut failing_since = None;
+        let mut retries = 0;
+        loop {
+            let client = Arc::clone(&self.current.lock());
+            let failure = match attempt(&client) {
+                Ok(value) if retries == 0 => return Ok(value),
+                Ok(value) => {
+                    self.job.progress.set_status(None);
+                    return Ok(value);
+                }
+                Err(failure) => failure,
+            };
+            let (verdict, error) =
+                (Verdict::of(&failure), retry::describe(&failure, client.address()));
+            let failing = failing_since.get_or_insert_with(Instant::now).elapsed();
+            let Some(wait) = self.limits.wait(verdict, retries, failing) else { return Err(error) };
+            self.job.progress.set_status(Some(format!("retrying: {error}")));
+            match verdict {
+                Verdict::Overloaded(_) => self.pause.lock().lengthen(),
+                Verdict::NodeFailed => self.fail_over(&client),
+                Verdict::Temporary | Verdict::Permanent => {}
+            }
+            self.job.interrupt.sleep(wait)?;
+            retries += 1;
+        }
+    }
+
+    /// Changes to the next member that is ready, unless another thread has already done so.
+    fn fail_over(&self, failed: &Arc<Client>) {
+        let mut current = self.current.lock();
+        if !Arc::ptr_eq(&current, failed) {
+            return;
+        }
+        let at = self.addresses.iter().position(|it| it == failed.address()).unwrap_or(0);
+        let others = self.addresses[at + 1..].iter().chain(&self.addresses[..at]);
+        for address in others.take_while(|_| !self.job.interrupt.is_raised()) {
+            // Seen from this machine, a member's address can lead to another cluster. That happens
+            // with loopback addresses behind a tunnel.
+            let status = get::<Status>(&client_like(failed, address, PROBE_TIMEOUT), "/v1/status");
+            if status.is_ok_and(|it| it.ready && it.cluster == self.status.cluster) {
+                let note =
+                    format!("{} is not serving; continuing with {address}", failed.address());
+                self.job.progress.note(&note);
+                *current = Arc::new(client_like(failed, address, REQUEST_TIMEOUT));
+                return;
+            }
+        }
+    }
+}
+
+/// Fetches a document once.
+fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T> {
+    let address = client.address();
+    let reply = client.call(Call { path: path.to_owned(), ..Call::default() });
+    let reply =
+        reply.map_err(|error| retry::describe(&RequestError::NoResponse(error), address))?;
+    let document = serde_json::from_slice(&reply.body).ok().filter(|_| reply.status == 200);
+    document.ok_or_else(|| {
+        Error::failed(format!(
+            "{address} gave an unusable answer to {path} (status {})",
+            reply.status
+        ))
+    })
+}
+
+fn client_like(model: &Client, address: &str, timeout: Duration) -> Client {
+    Client::new(address.to_owned(), model.password().map(str::to_owned), timeout)
+        .with_user(model.user().map(str::to_owned))
+        .with_tls(model.tls().cloned())
+}

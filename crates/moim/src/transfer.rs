@@ -1,0 +1,78 @@
+//! Connects the long commands of `moim-transfer` to the command line.
+
+use std::num::NonZeroU64;
+
+use clap::Args;
+use moim_api::document::Status;
+use moim_transfer::{Cluster, Error, ErrorKind, Interrupt, Job, Progress};
+
+use crate::Ended;
+use crate::client::node::Node;
+use crate::ending::{Ending, Trouble};
+use crate::options::{Connection, Output};
+
+/// The bandwidth limit of a long command.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Bandwidth {
+    /// Transfer at most this many bytes per second, such as 20MB or 512KiB.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub(crate) bytes_per_second: Option<NonZeroU64>,
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a parsed size is between 0 and 1e18"
+)]
+fn rate(text: &str) -> Result<NonZeroU64, String> {
+    NonZeroU64::new(crate::capacity::amount::bytes(text)? as u64)
+        .ok_or_else(|| "the limit must be at least 1 byte; omit the flag for no limit".to_owned())
+}
+
+/// Runs a long command. The job shows its progress, and Ctrl-C interrupts it. The command must call
+/// `job.progress.finish()` before it prints its result.
+pub(crate) fn run(
+    bandwidth: Bandwidth,
+    output: Output,
+    command: impl FnOnce(&Job) -> Ended,
+) -> Ended {
+    let interrupt = Interrupt::from_signals()?;
+    let job = Job::new(interrupt, Progress::on_stderr(), bandwidth.bytes_per_second);
+    let ended = command(&job);
+    job.progress.finish();
+    ended.map_err(|trouble| trouble.for_output(output.json))
+}
+
+/// Connects to the cluster that the command line names.
+pub(crate) fn connect(connection: &Connection, job: &Job) -> Result<Cluster, Trouble> {
+    let node = Node::choose(connection)?;
+    // `Node` explains a wrong address, password or certificate in terms of the command's flags.
+    node.get::<Status>("/v1/status")?;
+    Ok(Cluster::connect(node.client(), job)?)
+}
+
+impl From<Error> for Trouble {
+    fn from(error: Error) -> Self {
+        let ending = match error.kind() {
+            ErrorKind::Failed | ErrorKind::Interrupted => Ending::Failed,
+            ErrorKind::Usage => Ending::Usage,
+            ErrorKind::Unavailable => Ending::Unavailable,
+        };
+        Self::new(ending, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_has_a_unit_and_is_not_zero() {
+        assert_eq!(rate("1000").map(NonZeroU64::get), Ok(1_000));
+        assert_eq!(rate("1.5MB").map(NonZeroU64::get), Ok(1_500_000));
+        assert_eq!(rate("2 KiB").map(NonZeroU64::get), Ok(2_048));
+        for wrong in ["0", "0.5", "-1", "fast", ""] {
+            assert!(rate(wrong).is_err(), "{wrong}");
+        }
+    }
+}
