@@ -3,6 +3,7 @@
 //! The commands use a cluster only through its HTTP API (INV-10). Each one runs as a [`Job`], which
 //! shows progress, limits the bandwidth and reacts to Ctrl-C. [`Cluster`] retries their requests.
 
+pub mod backup;
 mod cluster;
 mod error;
 mod job;

@@ -5,6 +5,7 @@
 //! everything else to standard error. `ending.rs` lists the exit codes.
 
 mod autoscale;
+mod backup;
 mod bench;
 mod capacity;
 mod certificate;
@@ -100,6 +101,8 @@ enum Command {
     /// The repair waits for nodes that are down, and continues if this command is interrupted. If
     /// the same repair is already running, the command follows that one.
     Repair(client::repair::Repair),
+    /// Create, list, verify, restore and prune backups.
+    Backup(Box<backup::Backup>),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),
     /// Create TLS certificates for nodes and clients, from a private authority.
@@ -141,6 +144,7 @@ fn main() -> ExitCode {
         Command::Namespace(arguments) => arguments.run(),
         Command::User(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
+        Command::Backup(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
         Command::Certificate(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),

@@ -12,13 +12,13 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use moim_api::client::{Call, Client, RequestError};
+use moim_api::client::{Client, RequestError};
 use moim_api::document::{Nodes, Status};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use self::retry::{Limits, Pause, Verdict};
-use crate::{Error, Job, Result};
+use crate::{Job, Result};
 
 /// The timeout of a request to a member. It is longer than the timeouts of the node itself.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
@@ -127,17 +127,7 @@ impl Cluster {
 
 /// Fetches a document once.
 fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T> {
-    let address = client.address();
-    let reply = client.call(Call { path: path.to_owned(), ..Call::default() });
-    let reply =
-        reply.map_err(|error| retry::describe(&RequestError::NoResponse(error), address))?;
-    let document = serde_json::from_slice(&reply.body).ok().filter(|_| reply.status == 200);
-    document.ok_or_else(|| {
-        Error::failed(format!(
-            "{address} gave an unusable answer to {path} (status {})",
-            reply.status
-        ))
-    })
+    client.get(path.to_owned()).map_err(|error| retry::describe(&error, client.address()))
 }
 
 fn client_like(model: &Client, address: &str, timeout: Duration) -> Client {

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use serde_json::json;
 
 use super::*;
-use crate::ErrorKind;
+use crate::{Error, ErrorKind};
 
 /// A status and a problem type. The status 0 closes the connection without a response.
 type Answer = (u16, &'static str);

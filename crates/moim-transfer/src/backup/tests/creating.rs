@@ -1,0 +1,116 @@
+use super::*;
+
+#[test]
+fn a_backup_restores_keys_policies_scripts_functions_and_users() {
+    let world = World::new();
+    let backup = world.create().unwrap().backup;
+    assert_eq!((backup.keys, backup.complete), (29, true));
+    assert_eq!(backup.namespaces, ["0", "carts"]);
+    assert_eq!(world.source.reported_ms.get(), Some(backup.started_ms));
+    assert!(world.store.names(Folder::Runs).is_empty());
+    assert_eq!(world.verify(), Ok(backup));
+    world.assert_backup_equals_source();
+}
+
+#[test]
+fn a_killed_backup_continues_under_its_first_id() {
+    at_every_operation(|world, operations| {
+        world.gate.kill_after(operations);
+        let first = world.create();
+        let was_killed = world.gate.reset();
+        if first.is_err() {
+            let unfinished = world.list().unfinished;
+            let second = world.create().unwrap();
+            assert_eq!(second.resumed, unfinished == [second.backup.id]);
+            assert_eq!(second.resumed, !unfinished.is_empty());
+            assert!(world.source.records_read.get() <= RECORDS + 2, "only one page is read again");
+        }
+        assert_eq!(world.list().backups.len(), 1);
+        world.assert_backup_equals_source();
+        was_killed
+    });
+}
+
+#[test]
+fn an_old_run_is_not_continued() {
+    let world = World::new();
+    world.gate.kill_after(30);
+    world.create().unwrap_err();
+    world.gate.reset();
+    world.store.age_by_hours(13);
+    world.source.set("0", 0, "new");
+    assert!(!world.create().unwrap().resumed);
+    world.assert_backup_equals_source();
+}
+
+#[test]
+fn only_changed_segments_are_read_again() {
+    let world = World::new();
+    let first = world.create().unwrap().backup;
+    world.source.set("0", 0, "new");
+    world.source.records_read.set(0);
+    let second = world.create().unwrap();
+    assert_eq!(world.source.records_read.get(), 12 + 1, "half of namespace 0, and the script");
+    assert_eq!(second.reused_files, first.files - 1);
+    assert_eq!(world.store.names(Folder::Data).len(), first.files + 1);
+    world.assert_backup_equals_source();
+}
+
+#[test]
+fn a_change_during_a_backup_never_leaves_a_stale_segment_in_the_next() {
+    for later_value in ["during", "0"] {
+        at_every_operation(|world, operations| {
+            let source = Rc::clone(&world.source);
+            world.gate.after(operations, move || source.set("0", 1, "during"));
+            world.create().unwrap();
+            let has_acted = world.gate.reset();
+            // The value "0" gives the range its first fingerprint again.
+            world.source.set("0", 1, later_value);
+            world.create().unwrap();
+            world.assert_backup_equals_source();
+            has_acted
+        });
+    }
+}
+
+#[test]
+fn a_new_backup_does_not_inherit_damage() {
+    let world = World::new();
+    world.create().unwrap();
+    for folder in [Folder::Data, Folder::Backups] {
+        for name in world.store.names(folder) {
+            world.store.flip_bit(folder, &name);
+        }
+        world.create().unwrap();
+        world.assert_backup_equals_source();
+    }
+    assert_eq!(world.list().damaged.len(), 2);
+}
+
+#[test]
+fn a_backup_without_a_quorum_needs_the_flag_and_is_not_reported() {
+    let world = World::new();
+    world.source.lacks_quorum.set(true);
+    assert_eq!(world.create().unwrap_err().kind(), ErrorKind::Unavailable);
+    let options = CreateOptions { allow_incomplete: true, ..small_files() };
+    assert!(!world.create_with(&options).unwrap().backup.complete);
+    assert_eq!(world.source.reported_ms.get(), None);
+
+    world.gate.kill_after(30);
+    world.create_with(&options).unwrap_err();
+    world.gate.reset();
+    world.source.lacks_quorum.set(false);
+    let strict = world.create().unwrap();
+    assert!(strict.resumed && strict.backup.complete);
+}
+
+#[test]
+fn missing_and_half_restored_namespaces_are_rejected() {
+    let world = World::new();
+    let only = |name: &str| CreateOptions { namespace: Some(name.to_owned()), ..small_files() };
+    assert!(world.create_with(&only("nope")).unwrap_err().to_string().contains("no namespace"));
+    world.source.set_restore_mark("1", "other", 0).unwrap();
+    assert!(world.create().unwrap_err().to_string().contains("'1' is being restored"));
+    assert!(world.store.files.borrow().is_empty());
+    assert_eq!(world.create_with(&only("carts")).unwrap().backup.keys, 5);
+}
