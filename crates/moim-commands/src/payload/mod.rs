@@ -33,6 +33,9 @@ const VERSION: u16 = 9;
 /// The format of Redis 7.0, which is the first to have the counters of a stream.
 const STREAM_VERSION: u16 = 10;
 
+/// The format of Redis 7.2, which is the first to have the time at which a consumer was last active.
+const ACTIVITY_VERSION: u16 = 11;
+
 /// The format of Redis 7.4, which is the first to have the deadlines of fields.
 const FIELD_EXPIRY_VERSION: u16 = 12;
 
@@ -79,6 +82,17 @@ pub enum DumpError {
     Content,
 }
 
+/// Like [`encode`], but a stream also keeps the time at which each consumer was last active. Only Redis 7.2 and later
+/// read such a stream.
+pub fn encode_exactly(content: &Content) -> Bytes {
+    let Content::Stream(stream) = content else { return encode(content) };
+    let mut out = vec![kind::STREAM_WITH_ACTIVITY];
+    stream::put(&mut out, stream, kind::STREAM_WITH_ACTIVITY);
+    out.put_u16_le(ACTIVITY_VERSION);
+    out.put_u64_le(CHECKSUM.checksum(&out));
+    out.into()
+}
+
 /// The payload of a value.
 pub fn encode(content: &Content) -> Bytes {
     // Most lengths take one or two bytes. The type, the count, the version and the checksum take at most 20.
@@ -94,7 +108,7 @@ pub fn encode(content: &Content) -> Bytes {
     });
     match content {
         Content::String(string) => put_string(&mut out, string),
-        Content::Stream(stream) => stream::put(&mut out, stream),
+        Content::Stream(stream) => stream::put(&mut out, stream, kind::STREAM_WITH_COUNTERS),
         Content::List(items) | Content::Set(items) => {
             put_length(&mut out, items.len());
             for item in items {

@@ -24,8 +24,8 @@ const BLOCK_ENTRIES: usize = 100;
 
 const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
-/// Writes a stream as Redis 7.0 does. That format leaves out when each consumer was last active.
-pub(super) fn put(out: &mut Vec<u8>, stream: &Stream) {
+/// Writes a stream as Redis 7.0 or 7.2 does. Only the second `kind` has the time at which each consumer was last active.
+pub(super) fn put(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
     put_length(out, stream.len().div_ceil(BLOCK_ENTRIES));
     for first in (0..stream.len()).step_by(BLOCK_ENTRIES) {
         put_block(out, &stream.entries(first..first + BLOCK_ENTRIES).collect::<Vec<_>>());
@@ -51,6 +51,9 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &Stream) {
         for (name, consumer) in stream.consumers(&group) {
             put_string(out, &name);
             out.put_u64_le(consumer.seen_ms);
+            if kind == kind::STREAM_WITH_ACTIVITY {
+                out.put_u64_le(consumer.active_ms.unwrap_or(u64::MAX));
+            }
             let owned = stream.pending_of(&group, &name, ALL);
             put_length(out, owned.len());
             owned.for_each(|pending| out.put_slice(&pending.id.to_bytes()));
