@@ -17,6 +17,7 @@ use moim_storage::{Batch, Family};
 use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
+use crate::objects::{Objects, Query};
 use crate::program::Program;
 use crate::update::{Reply, Update, UpdateError};
 
@@ -113,6 +114,14 @@ pub enum Action {
         /// The first partition to count.
         from: Partition,
     },
+    /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
+    /// writes the result must contain. Returns [`Outcome::Objects`]. Requires [`crate::membership::FeatureLevel::STEPS`].
+    Objects {
+        /// What to read.
+        query: Query,
+        /// Whether to return a result even if too few nodes answer.
+        allow_incomplete: bool,
+    },
     /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
     /// [`Outcome::Heat`].
     Heat,
@@ -122,7 +131,14 @@ impl Action {
     /// Whether the action is routed by the request's key. An action on several keys is routed by
     /// the first.
     pub(crate) fn is_of_key(&self) -> bool {
-        !matches!(self, Self::Inspect | Self::Keys { .. } | Self::Count { .. } | Self::Heat)
+        !matches!(
+            self,
+            Self::Inspect
+                | Self::Keys { .. }
+                | Self::Count { .. }
+                | Self::Objects { .. }
+                | Self::Heat
+        )
     }
 
     /// Whether the action changes nothing.
@@ -177,6 +193,8 @@ pub enum Outcome {
     Keys(KeysPage),
     /// The number of values in each partition.
     Counts(CountsPage),
+    /// A page or a survey for a backup.
+    Objects(Box<Objects>),
     /// Each member's load report, or the reason why it is missing.
     Heat(Vec<(NodeId, HeatAnswer)>),
     /// The request failed, or its outcome is unknown.
@@ -473,6 +491,8 @@ pub enum NotReady {
     Joining,
     /// The namespace is being switched to one slot, and briefly rejects writes.
     Switching,
+    /// A backup is being restored into the namespace.
+    Restoring,
 }
 
 /// How much room the disk has. The server reports every change. Reads continue in all states.
@@ -511,6 +531,8 @@ pub enum Input {
     /// Like [`Self::Request`], but causes no keyspace notifications. It is a part of a command that takes several
     /// requests, and the server announces that command as a whole.
     SilentRequest(RequestId, Box<Request>),
+    /// Like [`Self::SilentRequest`], but also accepted while the namespace is being restored.
+    TransferRequest(RequestId, Box<Request>),
     /// A client publishes a message, or asks about subscriptions.
     Channels(Box<crate::pubsub::ChannelRequest>),
     /// A peer sent a message.

@@ -54,6 +54,7 @@ pub mod membership;
 pub mod message;
 pub mod namespace;
 mod node;
+pub mod objects;
 pub mod options;
 mod overload;
 mod owners;

@@ -16,6 +16,7 @@ use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
 use crate::membership::{Record, Settings};
+use crate::objects;
 use crate::recovery::RecoveryMessage;
 use crate::status::MoveProgress;
 
@@ -268,6 +269,20 @@ pub enum Message {
         /// The page.
         result: Result<ValueSums, ReplicaError>,
     },
+    /// Asks a node for objects, hints or the roots of its trees, for a backup.
+    Objects {
+        /// The id to reply with.
+        op: OpId,
+        /// The question.
+        question: Box<objects::Question>,
+    },
+    /// The reply to a [`Message::Objects`].
+    ObjectsReply {
+        /// The question's id.
+        op: OpId,
+        /// The answer.
+        result: Box<Result<objects::Answer, ReplicaError>>,
+    },
     /// Asks a node for its load and its hottest keys.
     Heat {
         /// The id to reply with.
@@ -404,6 +419,7 @@ impl Message {
             | Self::Forward { budget_ms, .. }
             | Self::Keys { budget_ms, .. }
             | Self::Count { budget_ms, .. } => Some(budget_ms),
+            Self::Objects { question, .. } => Some(&mut question.budget_ms),
             Self::WriteGroup(group) => Some(&mut group.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             _ => None,

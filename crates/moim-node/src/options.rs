@@ -312,6 +312,20 @@ pub enum Mutation {
     /// One node acknowledges data that its disk has not synced (breaks INV-2). The simulator
     /// enables this only on the node with the lowest id.
     FsyncSkippedOnOneNode,
+    /// A page of a backup ignores hints.
+    PagesSkipHints,
+    /// A page of a backup asks for hints after it has asked the owners.
+    PagesReadHintsLast,
+    /// A page of a backup does not hold back the low watermark.
+    PagesHoldNoWatermark,
+    /// A page of a backup does not fetch the copies whose digests differ.
+    PagesTrustOneOwner,
+    /// A page of a backup joins only the live copies of a key.
+    PagesIgnoreDeletions,
+    /// A page of a backup succeeds although W machines have not answered.
+    PagesTolerateSilence,
+    /// A page of a backup uses a hint that the owners would reject as forgotten.
+    PagesKeepForgottenHints,
     /// A node goes on delivering messages to its subscribers after it has missed some.
     GapsIgnored,
     /// Every owner announces that a key has expired.
@@ -407,7 +421,7 @@ pub enum Mutation {
 }
 
 /// Every mutation, for the simulator's sweep.
-pub const MUTATIONS: [Mutation; 53] = [
+pub const MUTATIONS: [Mutation; 60] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -419,6 +433,13 @@ pub const MUTATIONS: [Mutation; 53] = [
     Mutation::OneReporter,
     Mutation::ExpiryStaysInTrees,
     Mutation::FsyncSkippedOnOneNode,
+    Mutation::PagesSkipHints,
+    Mutation::PagesReadHintsLast,
+    Mutation::PagesHoldNoWatermark,
+    Mutation::PagesTrustOneOwner,
+    Mutation::PagesIgnoreDeletions,
+    Mutation::PagesTolerateSilence,
+    Mutation::PagesKeepForgottenHints,
     Mutation::GapsIgnored,
     Mutation::ExpiryByEveryOwner,
     Mutation::ExpiryUnread,

@@ -496,6 +496,7 @@ impl World {
                 let disputed = page.partitions.iter().filter(|partition| !partition.agreed).count();
                 format!("{values} in {} partitions, {disputed} disputed", page.partitions.len())
             }
+            Outcome::Objects(objects) => format!("{objects:?}"),
             Outcome::Heat(members) => heat(members),
             Outcome::Failed(Failure::Unavailable { level, needed, got, missing, .. }) => {
                 let missing: Vec<_> =

@@ -157,6 +157,9 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::Switching => {
             "the namespace is being switched to one slot and briefly rejects writes".to_owned()
         }
+        NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
+                                restore` was interrupted, run it again"
+            .to_owned(),
         NotReady::Stopping => "this node is stopping".to_owned(),
     }
 }

@@ -58,6 +58,8 @@ pub(crate) struct HandleState {
     pub(crate) clock: Clock,
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
+    /// The number of requests that were submitted, except those of backups and imports.
+    client_requests: Cell<u64>,
     pub(crate) channel_listener: ChannelListener,
     /// Told when the node has adopted a cluster record, before any client runs another command.
     pub(crate) record_listener: Listener<()>,
@@ -112,6 +114,7 @@ impl NodeHandle {
             clock,
             inbox,
             waiting,
+            client_requests: Cell::new(0),
             channel_listener: ChannelListener::default(),
             record_listener: Listener::default(),
             stats,
@@ -143,6 +146,7 @@ impl NodeHandle {
     /// Hands a request to the next turn. `reply` runs on the same thread after the turn in which the request ended,
     /// outside of any borrow: it may submit again.
     pub fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
+        self.shared.client_requests.update(|count| count + 1);
         let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
         self.shared.inbox.push(Input::Request(id, request));
     }
@@ -162,6 +166,21 @@ impl NodeHandle {
         // The receiver is gone when the asker has given up: nobody is left to tell.
         self.submit(request, Box::new(move |outcome| drop(sender.send(outcome))));
         receiver.await.unwrap_or(Outcome::Failed(Failure::NotReady(NotReady::Stopping)))
+    }
+
+    /// Submits a request of a backup or an import, and returns the future of its outcome. The request causes no keyspace
+    /// notifications, and is served even while its namespace is being restored.
+    pub(crate) fn transfer(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let reply = Box::new(move |outcome| drop(sender.send(outcome)));
+        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        self.shared.inbox.push(Input::TransferRequest(id, Box::new(request)));
+        async { receiver.await.unwrap_or(Outcome::Failed(Failure::NotReady(NotReady::Stopping))) }
+    }
+
+    /// The number of requests that clients have submitted. Backups and imports slow down while it grows.
+    pub(crate) fn client_requests(&self) -> u64 {
+        self.shared.client_requests.get()
     }
 
     /// Whether clients should be sent here, and if not, why. A server that stops says no before it serves no more, so

@@ -35,6 +35,9 @@ impl Coordinator {
             Action::Keys { partition, .. } | Action::Count { from: partition } => {
                 Some(Target::new(namespace, key, partition))
             }
+            Action::Objects { query, .. } => {
+                Some(Target::new(namespace, key, query.partitions().0))
+            }
             _ => turn.target(namespace, key),
         };
         let policy = turn.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
@@ -261,6 +264,7 @@ fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Res
         | Action::Inspect
         | Action::Keys { .. }
         | Action::Count { .. }
+        | Action::Objects { .. }
         | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
@@ -292,6 +296,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         | Action::Inspect
         | Action::Keys { .. }
         | Action::Count { .. }
+        | Action::Objects { .. }
         | Action::Heat => 0,
     };
     check_pair(limit_bytes, &request.key, value_bytes)

@@ -66,7 +66,13 @@ impl Coordinator {
         result: Result<Collection, ReplicaError>,
         turn: &mut Turn,
     ) {
-        let Some(Operation::Read(read)) = self.operations.get_mut(id) else { return };
+        let read = match self.operations.get_mut(id) {
+            Some(Operation::Read(read)) => read,
+            Some(Operation::Objects(_)) => {
+                return self.on_objects_fetched((id, holder), result, turn);
+            }
+            _ => return,
+        };
         read.is_fetching = false;
         match result {
             Ok(whole) => {

@@ -71,6 +71,7 @@ impl Coordinator {
                 read.are_late(turn.now.mono_ms.saturating_sub(waited_ms));
                 self.drive_read(id, turn);
             }
+            Some(Operation::Objects(_)) => return self.on_objects_late(id, turn),
             _ => return,
         }
         let waiting = match self.operations.get(id) {

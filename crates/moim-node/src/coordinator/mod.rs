@@ -32,6 +32,7 @@
 //! | `idle` | the time since a key was last read |
 //! | `listing` | listing keys, and inspecting every copy of a key |
 //! | `counting` | counting the values in each partition |
+//! | `objects` | reading a namespace for a backup |
 
 mod admission;
 mod counting;
@@ -44,6 +45,7 @@ mod holders;
 mod idle;
 mod listing;
 mod notifying;
+mod objects;
 mod operations;
 mod read;
 mod relay;
@@ -311,6 +313,9 @@ impl Coordinator {
                 self.begin_listing(job, from_hash, limit, turn);
             }
             Action::Count { from } => self.begin_counting(job, from, turn),
+            Action::Objects { query, allow_incomplete } => {
+                self.begin_objects(job, query, allow_incomplete, turn);
+            }
             Action::Heat => self.begin_heat(job.origin, None, turn),
         }
     }
@@ -399,6 +404,7 @@ impl Coordinator {
             Some(Operation::Listing(listing)) => self.listing_deadline(*listing, turn),
             Some(Operation::Inspect(inspect)) => self.inspect_deadline(*inspect, turn),
             Some(Operation::Counting(counting)) => self.counting_deadline(*counting, turn),
+            Some(Operation::Objects(objects)) => self.objects_deadline(*objects, turn),
             Some(Operation::Heat(heat)) => self.heat_deadline(*heat, turn),
             Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
@@ -424,6 +430,7 @@ impl Coordinator {
                 Some(Operation::Listing(listing)) => listing.waits_for(node),
                 Some(Operation::Inspect(inspect)) => inspect.waits_for(node),
                 Some(Operation::Counting(counting)) => counting.waits_for(node),
+                Some(Operation::Objects(objects)) => objects.waits_for(node),
                 Some(Operation::Heat(heat)) => heat.waits_for(node),
                 Some(Operation::Idle(idle)) => idle.waits_for(node),
                 Some(Operation::Staleness(check)) => check.waits_for(node),
@@ -451,6 +458,7 @@ impl Coordinator {
             Some(Operation::Listing(_)) => self.on_keys_reply(node, id, Err(why), turn),
             Some(Operation::Inspect(_)) => self.inspect_refused(id, node, why, turn),
             Some(Operation::Counting(_)) => self.on_count_reply(node, id, Err(why), turn),
+            Some(Operation::Objects(_)) => self.on_objects_reply(node, id, Err(why), turn),
             Some(Operation::Heat(_)) => self.on_heat_reply(node, id, Err(why), turn),
             Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),

@@ -4,7 +4,7 @@
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
-use super::{counting, heat, holders, idle, listing, staleness, update, write};
+use super::{counting, heat, holders, idle, listing, objects, staleness, update, write};
 use crate::message::OpId;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -19,6 +19,7 @@ pub(crate) enum Operation {
     Listing(Box<listing::ListingOp>),
     Inspect(Box<listing::InspectOp>),
     Counting(Box<counting::CountingOp>),
+    Objects(Box<objects::ObjectsOp>),
     Idle(Box<idle::IdleOp>),
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
@@ -50,11 +51,12 @@ impl Operation {
         matches!(self, Self::Write(write) if write.admitted.group.is_some())
     }
 
-    /// When the operation began, if it may send objects.
+    /// When the operation began, if it may send objects or compares copies that it reads at different times.
     fn begun(&self) -> Option<Hlc> {
         match self {
             Self::Write(write) => Some(write.begun()),
             Self::Read(read) => Some(read.begun()),
+            Self::Objects(objects) => objects.begun(),
             Self::Forward(_)
             | Self::Listing(_)
             | Self::Inspect(_)

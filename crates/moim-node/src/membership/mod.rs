@@ -3,6 +3,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `backups` | the last backup, and the restores in progress |
 //! | `founding` | how the founders agree on the first record |
 //! | `level` | the feature level |
 //! | `lineage` | how a forced recovery shows in the record |
@@ -14,6 +15,7 @@
 //! `gossip` and `peers` track which members are alive and reachable, and `ring_change` changes the
 //! record.
 
+mod backups;
 mod founding;
 mod level;
 mod libraries;
@@ -22,6 +24,7 @@ mod loss;
 mod settings;
 mod users;
 
+pub use backups::{BACKUP_ID_BYTES_MAX, BackupChange, Backups, RestoreMark};
 pub use founding::{Founding, FoundingStep};
 pub use level::FeatureLevel;
 pub use libraries::{LIBRARIES_BYTES_MAX, Libraries};
@@ -154,6 +157,8 @@ pub struct Record {
     pub switching: BTreeSet<NamespaceId>,
     /// Partitions whose only copies are on removed nodes, oldest first.
     pub losses: Vec<Loss>,
+    /// The last backup, and the restores in progress.
+    pub backups: Backups,
     /// The users, except for `default` as long as it is unrestricted.
     pub users: Users,
     /// The values of `notify-keyspace-events` that are not empty, by [`Record::events_entry`].
@@ -179,6 +184,7 @@ impl Record {
             one_slot: BTreeSet::new(),
             switching: BTreeSet::new(),
             losses: Vec::new(),
+            backups: Backups::default(),
             users: Users::default(),
             events: BTreeMap::new(),
             libraries: Libraries::default(),
@@ -237,6 +243,8 @@ pub enum Change {
     Delete(NamespaceId),
     /// Gives a namespace one slot, if it is empty.
     OneSlot(NamespaceId),
+    /// Reports a backup, or begins or ends a restore.
+    Backup(BackupChange),
     /// Creates, changes or deletes a user.
     User(Box<UserChange>),
     /// Sets an entry of [`Record::events`].

@@ -24,11 +24,17 @@ impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
         let turn = &mut self.turn;
         match input {
+            Input::Request(id, request) if turn.awaits_restore(&request) => {
+                turn.reject_as_restoring(id)
+            }
+            Input::SilentRequest(id, request) if turn.awaits_restore(&request) => {
+                turn.reject_as_restoring(id);
+            }
             Input::Request(id, request) if prefers_waiting(&request, &turn.options) => {
                 self.coordinator.coordinate_for_client(id, request, turn);
             }
             Input::Request(id, request) => self.coordinator.on_request(id, request, turn),
-            Input::SilentRequest(id, request) => {
+            Input::SilentRequest(id, request) | Input::TransferRequest(id, request) => {
                 self.coordinator.on_silent_request(id, *request, turn);
             }
             Input::Channels(request) => self.channels.on_request(*request, turn),
@@ -179,6 +185,8 @@ impl Node {
             | Message::KeysReply { .. }
             | Message::Count { .. }
             | Message::CountReply { .. }
+            | Message::Objects { .. }
+            | Message::ObjectsReply { .. }
             | Message::Heat { .. }
             | Message::HeatReply { .. } => self.on_overview(from, message),
             Message::Exchange { op, terms, ask } => {
@@ -263,6 +271,13 @@ impl Node {
             }
             Message::CountReply { op, result } => {
                 self.coordinator.on_count_reply(from, op, result, turn);
+            }
+            Message::Objects { op, question } => {
+                let asker = turn.asker(from, op, question.budget_ms);
+                self.replica.on_objects(asker, *question, turn);
+            }
+            Message::ObjectsReply { op, result } => {
+                self.coordinator.on_objects_reply(from, op, *result, turn);
             }
             Message::Heat { op } => {
                 self.coordinator.on_heat(from, op, self.ring_change.fitness(turn), turn);
@@ -392,6 +407,9 @@ impl Node {
         }
         if self.replica.awaits_hints(id) {
             return self.replica.on_hints_listed(page, turn);
+        }
+        if self.replica.awaits_objects(id) {
+            return self.replica.on_objects_listed(id, page, turn);
         }
         if self.replica.awaits_rows(id) {
             return self.replica.on_rows(id, page, turn);

@@ -182,6 +182,9 @@ impl Node {
             Message::Count { op, .. } => {
                 Message::CountReply { op, result: Err(ReplicaError::NotReady) }
             }
+            Message::Objects { op, .. } => {
+                Message::ObjectsReply { op, result: Box::new(Err(ReplicaError::NotReady)) }
+            }
             _ => return None,
         };
         self.turn.send_plain(from, refusal);
@@ -206,6 +209,10 @@ impl Node {
                 group.writes.first().is_none_or(|write| is_key_right(group.namespace, &write.key))
             }
             Message::Keys { partition, .. } => is_right(*partition),
+            Message::Objects { question, .. } => {
+                let asked = question.first..=question.last;
+                ring.partitions().all().filter(|at| asked.contains(at)).all(is_right)
+            }
             Message::Count { from, .. } => {
                 ring.partitions().all().skip_while(|at| at < from).all(is_right)
             }
@@ -274,6 +281,7 @@ fn depends_on_owners(message: &Message) -> bool {
             | Message::Handover { .. }
             | Message::Keys { .. }
             | Message::Count { .. }
+            | Message::Objects { .. }
             | Message::Exchange { .. }
     )
 }

@@ -15,6 +15,7 @@
 //! | `loads` | work that is waiting for a disk read |
 //! | `catch_up` | work that is waiting for the elements of a large collection |
 //! | `listing` | listing keys and counting values |
+//! | `objects` | listing objects and hints for a backup |
 //! | `leftovers` | removing the data of partitions that have moved away |
 //! | `removal` | handing over the data of a node that was removed while it was away |
 //! | `handoff` | hints and write retries for owners that missed writes |
@@ -27,6 +28,7 @@ mod join;
 mod leftovers;
 mod listing;
 mod loads;
+mod objects;
 mod recent;
 mod refusal;
 mod removal;
@@ -57,6 +59,7 @@ use handoff::{Delivery, HintTransfer, Ledger, WriteRetries};
 use leftovers::Leftovers;
 use loads::{Loads, WaitingWork};
 use moim_storage::Family;
+use objects::ObjectListing;
 use recent::RecentVersions;
 use removal::Removal;
 
@@ -76,6 +79,8 @@ pub(crate) struct Replica {
     sent: BTreeMap<OpId, Delivery>,
     /// The key listings that are being read, each with its requester.
     listings: BTreeMap<ReadId, Asker>,
+    /// The listings for backups that are being read.
+    object_listings: BTreeMap<ReadId, ObjectListing>,
 }
 
 /// The result of a disk read.
@@ -184,6 +189,7 @@ impl Replica {
             removal: None,
             sent: BTreeMap::new(),
             listings: BTreeMap::new(),
+            object_listings: BTreeMap::new(),
         }
     }
 

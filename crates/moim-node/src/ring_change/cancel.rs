@@ -63,6 +63,7 @@ fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
         Change::Disk(..)
         | Change::Delete(_)
         | Change::OneSlot(_)
+        | Change::Backup(_)
         | Change::User(_)
         | Change::Events(..)
         | Change::Libraries(_)

@@ -171,7 +171,11 @@ impl RingChange {
         }
         self.is_urgent |= matches!(
             change,
-            Change::OneSlot(_) | Change::User(_) | Change::Events(..) | Change::Libraries(_)
+            Change::OneSlot(_)
+                | Change::Backup(_)
+                | Change::User(_)
+                | Change::Events(..)
+                | Change::Libraries(_)
         );
         self.asked.push(change);
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_core::ring::{Copies, MEMBERS_MAX, Member, Ring, RingError};
 use moim_core::{NamespaceId, NodeId};
 
-use crate::membership::{Change, FeatureLevel, Record};
+use crate::membership::{BackupChange, Change, FeatureLevel, Record};
 use crate::namespace::{Factors, Namespace, NamespaceEntry, Namespaces, Slots, forget_deleted};
 use crate::status::MovePlan;
 
@@ -43,6 +43,12 @@ pub(super) fn is_wanted(record: &Record, configured: &Namespaces, change: &Chang
                 && !record.one_slot.contains(id)
                 && !record.switching.contains(id)
         }
+        Change::Backup(BackupChange::BeginRestore(id, _))
+            if namespace(record, configured, *id).is_none() =>
+        {
+            false
+        }
+        Change::Backup(change) => record.backups.awaits(change),
         Change::User(user) => record.users.awaits(user),
         Change::Libraries(next) => record.libraries.awaits(next),
         Change::Events(id, classes) => {
@@ -143,6 +149,7 @@ pub(super) fn check(
         Change::Libraries(next) => {
             check_level(record, "loading functions").and_then(|()| next.check())
         }
+        Change::Backup(_) => check_level(record, "a backup or a restore"),
         Change::Events(..) => check_level(record, "changing notify-keyspace-events"),
         Change::Delete(id) if id.0 < NamespaceId::NUMBERED => {
             Err(format!("namespace {} cannot be deleted: use FLUSHDB to delete its keys", id.0))
@@ -241,6 +248,7 @@ pub(super) fn begun(
                 keep_current_copies(&mut next.namespaces);
             }
             Change::OneSlot(id) => next.switching.extend([*id]),
+            Change::Backup(change) => next.backups.apply(change),
             Change::User(user) => next.users.apply(user),
             Change::Libraries(libraries) => {
                 if next.libraries.awaits(libraries) {
@@ -263,6 +271,7 @@ pub(super) fn begun(
         |id: &NamespaceId| !matches!(next.namespaces.get(id), Some(NamespaceEntry::Deleted(_)));
     next.one_slot.retain(is_kept);
     next.switching.retain(is_kept);
+    next.backups.restores.retain(|id, _| is_kept(id));
     next.events.retain(|id, classes| is_kept(id) && classes.bits() != 0);
     forget_deleted(&mut next.namespaces, configured);
     members.sort_by_key(|member| member.node);

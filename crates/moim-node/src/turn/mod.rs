@@ -43,7 +43,10 @@ use peer_clocks::PeerClocks;
 pub(crate) use task::{CreatedSibling, NewSibling, Task};
 pub(crate) use timer::Timer;
 
-use crate::api::{BatchId, DiskRoom, Effect, Failure, NotReady, Now, ReadId, ReplicaError};
+use crate::api::{
+    Action, BatchId, DiskRoom, Effect, Failure, NotReady, Now, Outcome, ReadId, ReplicaError,
+    Request, RequestId,
+};
 use crate::boot::{Boot, BootError};
 use crate::copies::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
@@ -261,6 +264,20 @@ impl Turn {
         };
         let (met, expected) = (count(Founding::met), count(Founding::expected));
         Err(Failure::NotReady(NotReady::Founding { met, expected }))
+    }
+
+    /// Whether a client's request would use keys of a namespace that is being restored.
+    #[inline]
+    pub(crate) fn awaits_restore(&self, request: &Request) -> bool {
+        let restores = self.placement.record().map(|record| &record.backups.restores);
+        restores.is_some_and(|restores| restores.contains_key(&request.namespace))
+            && !matches!(request.action, Action::Count { .. } | Action::Inspect | Action::Heat)
+    }
+
+    /// Rejects a request for which [`Self::awaits_restore`] holds.
+    pub(crate) fn reject_as_restoring(&mut self, id: RequestId) {
+        let failure = Failure::NotReady(NotReady::Restoring);
+        self.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
     }
 
     /// Checks that this node serves all its partitions. The error says what it is waiting for.

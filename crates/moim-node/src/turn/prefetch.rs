@@ -121,7 +121,11 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
                 | Action::Update(_)
                 | Action::Run(_)
                 | Action::Pipeline(_) => true,
-                Action::Inspect | Action::Keys { .. } | Action::Count { .. } | Action::Heat => {
+                Action::Inspect
+                | Action::Keys { .. }
+                | Action::Count { .. }
+                | Action::Objects { .. }
+                | Action::Heat => {
                     return None;
                 }
             };

@@ -139,6 +139,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &Record) {
         namespace::put_ids(out, &record.switching);
         recovery::put_losses(out, &record.losses);
         put_users(out, &record.users);
+        namespace::put_backups(out, &record.backups);
         namespace::put_events(out, &record.events);
         out.put_varint(record.libraries.revision);
         out.put_length_prefixed(&record.libraries.encoded);
@@ -231,6 +232,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<Record, DecodeError> {
         (record.one_slot, record.switching) = (namespace::ids(reader)?, namespace::ids(reader)?);
         record.losses = recovery::losses(reader)?;
         record.users = users(reader)?;
+        record.backups = namespace::backups(reader)?;
         record.events = namespace::events(reader)?;
         record.libraries.revision = reader.varint("revision of the libraries")?;
         record.libraries.encoded = reader.slice("libraries")?;

@@ -8,8 +8,8 @@ use moim_core::ring::PartitionCount;
 use moim_core::{NamespaceId, NodeId};
 
 use super::{
-    NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, group, heat, kind, outcome,
-    recovery, relay, request, vote,
+    NO_OPERATION, PAGE_KEYS_MAX, cluster, count, exchange, gossip, group, heat, kind, objects,
+    outcome, recovery, relay, request, vote,
 };
 use crate::api::ReplicaError;
 use crate::exchange::Answer;
@@ -51,6 +51,8 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::Forward { .. } | Message::ForwardReply { .. } => put_forward(out, message),
         Message::Keys { .. }
         | Message::KeysReply { .. }
+        | Message::Objects { .. }
+        | Message::ObjectsReply { .. }
         | Message::Count { .. }
         | Message::CountReply { .. } => put_of_keyspace(out, message),
         Message::Heat { op } => put_head(out, kind::HEAT, *op),
@@ -154,6 +156,14 @@ fn put_of_keyspace(out: &mut Vec<u8>, message: &Message) {
         Message::CountReply { op, result } => {
             put_head(out, kind::COUNT_REPLY, *op);
             count::put_result(out, result);
+        }
+        Message::Objects { op, question } => {
+            put_head(out, kind::OBJECTS, *op);
+            objects::put_question(out, question);
+        }
+        Message::ObjectsReply { op, result } => {
+            put_head(out, kind::OBJECTS_REPLY, *op);
+            objects::put_result(out, result);
         }
         _ => unreachable!("messages about one key are encoded elsewhere"),
     }
@@ -269,9 +279,40 @@ fn is_reply(kind: u8) -> bool {
         kind::FORWARD_REPLY,
         kind::KEYS_REPLY,
         kind::COUNT_REPLY,
+        kind::OBJECTS_REPLY,
         kind::EXCHANGE_REPLY,
     ];
     replies.contains(&kind)
+}
+
+/// Decodes a request about many keys, or its reply.
+fn of_keyspace(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError> {
+    match kind {
+        kind::KEYS => {
+            let namespace = NamespaceId(reader.u32("namespace")?);
+            // Every partition number of any cluster is below the largest count; the node checks it against its ring.
+            let widest = PartitionCount::new(u64::from(moim_core::ring::SLOTS));
+            let number = reader.u16("partition")?;
+            let partition = widest.ok().and_then(|count| count.partition(number));
+            let partition = partition.ok_or(DecodeError::Invalid("partition"))?;
+            let (from_hash, limit) = (reader.u32("hash")?, reader.u16("limit")?);
+            let budget_ms = reader.u32("budget")?;
+            Ok(Message::Keys { op, namespace, partition, from_hash, limit, budget_ms })
+        }
+        kind::KEYS_REPLY => Ok(Message::KeysReply { op, result: keys_result(&mut reader)? }),
+        kind::COUNT => {
+            let (namespace, from, budget_ms) = count::question(&mut reader)?;
+            Ok(Message::Count { op, namespace, from, budget_ms })
+        }
+        kind::COUNT_REPLY => Ok(Message::CountReply { op, result: count::result(&mut reader)? }),
+        kind::OBJECTS => {
+            Ok(Message::Objects { op, question: Box::new(objects::question(&mut reader)?) })
+        }
+        kind::OBJECTS_REPLY => {
+            Ok(Message::ObjectsReply { op, result: Box::new(objects::result(&mut reader)?) })
+        }
+        _ => unreachable!("messages about one key are decoded elsewhere"),
+    }
 }
 
 fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError> {
@@ -311,23 +352,12 @@ fn fields(kind: u8, op: OpId, mut reader: Reader) -> Result<Message, DecodeError
         kind::FORWARD_REPLY => {
             Ok(Message::ForwardReply { op, outcome: outcome::take(&mut reader)? })
         }
-        kind::KEYS => {
-            let namespace = NamespaceId(reader.u32("namespace")?);
-            // Every partition number of any cluster is below the largest count; the node checks it against its ring.
-            let widest = PartitionCount::new(u64::from(moim_core::ring::SLOTS));
-            let number = reader.u16("partition")?;
-            let partition = widest.ok().and_then(|count| count.partition(number));
-            let partition = partition.ok_or(DecodeError::Invalid("partition"))?;
-            let (from_hash, limit) = (reader.u32("hash")?, reader.u16("limit")?);
-            let budget_ms = reader.u32("budget")?;
-            Ok(Message::Keys { op, namespace, partition, from_hash, limit, budget_ms })
-        }
-        kind::KEYS_REPLY => Ok(Message::KeysReply { op, result: keys_result(&mut reader)? }),
-        kind::COUNT => {
-            let (namespace, from, budget_ms) = count::question(&mut reader)?;
-            Ok(Message::Count { op, namespace, from, budget_ms })
-        }
-        kind::COUNT_REPLY => Ok(Message::CountReply { op, result: count::result(&mut reader)? }),
+        kind::KEYS
+        | kind::KEYS_REPLY
+        | kind::COUNT
+        | kind::COUNT_REPLY
+        | kind::OBJECTS
+        | kind::OBJECTS_REPLY => of_keyspace(kind, op, reader),
         kind::HEAT => Ok(Message::Heat { op }),
         kind::HEAT_REPLY => {
             Ok(Message::HeatReply { op, report: Box::new(heat::take(&mut reader)?) })

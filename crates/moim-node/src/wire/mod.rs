@@ -24,6 +24,7 @@ mod group;
 mod heat;
 mod message;
 mod namespace;
+mod objects;
 mod outcome;
 mod recovery;
 mod relay;
@@ -102,6 +103,8 @@ mod kind {
     pub(super) const EXCHANGE_REPLY: u8 = 0x11;
     pub(super) const HEAT: u8 = 0x12;
     pub(super) const HEAT_REPLY: u8 = 0x13;
+    pub(super) const OBJECTS: u8 = 0x18;
+    pub(super) const OBJECTS_REPLY: u8 = 0x19;
     pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
     pub(super) const TLS_REQUIRED: u8 = 0xe7;

@@ -10,7 +10,7 @@ use moim_core::quorum::{COPIES_MAX, Level};
 use moim_core::ring::{Copies, PartitionCount};
 
 use super::request::{level, level_code};
-use crate::membership::Settings;
+use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
     Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces,
 };
@@ -51,6 +51,26 @@ pub(super) fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<NamespaceId>) {
 pub(super) fn ids(reader: &mut Reader) -> Result<BTreeSet<NamespaceId>, DecodeError> {
     let count = reader.count("namespaces", AGREED_MAX)?;
     (0..count).map(|_| reader.u32("namespace id").map(NamespaceId)).collect()
+}
+
+pub(super) fn put_backups(out: &mut Vec<u8>, backups: &Backups) {
+    out.put_u64(backups.last_ms);
+    out.put_varint(backups.restores.len() as u64);
+    for (id, mark) in &backups.restores {
+        out.put_u32(id.0);
+        out.put_length_prefixed(mark.backup.as_bytes());
+        out.put_varint(mark.position);
+    }
+}
+
+pub(super) fn backups(reader: &mut Reader) -> Result<Backups, DecodeError> {
+    let last_ms = reader.u64("time of the last backup")?;
+    let count = reader.count("namespaces", AGREED_MAX)?;
+    let restore = |_| {
+        let (id, backup) = (NamespaceId(reader.u32("namespace id")?), reader.text("backup id")?);
+        Ok((id, RestoreMark { backup, position: reader.varint("position")? }))
+    };
+    Ok(Backups { last_ms, restores: (0..count).map(restore).collect::<Result<_, DecodeError>>()? })
 }
 
 pub(super) fn put_events(out: &mut Vec<u8>, events: &BTreeMap<NamespaceId, Classes>) {

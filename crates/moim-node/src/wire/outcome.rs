@@ -47,6 +47,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Inspected(_)
         | Outcome::Keys(_)
         | Outcome::Counts(_)
+        | Outcome::Objects(_)
         | Outcome::Heat(_) => {
             unreachable!("forwarded requests do not have this outcome")
         }
@@ -159,6 +160,7 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::NotReady(NotReady::Stopping) => out.put_u8(7),
         Failure::NotReady(NotReady::Joining) => out.put_u8(22),
         Failure::NotReady(NotReady::Switching) => out.put_u8(30),
+        Failure::NotReady(NotReady::Restoring) => out.put_u8(35),
         Failure::NotReady(NotReady::Rejoining { awaited }) => {
             out.put_u8(21);
             out.put_u32(*awaited);
@@ -235,6 +237,7 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
         7 => Failure::NotReady(NotReady::Stopping),
         22 => Failure::NotReady(NotReady::Joining),
         30 => Failure::NotReady(NotReady::Switching),
+        35 => Failure::NotReady(NotReady::Restoring),
         8 => Failure::Stopped(reader.text("reason")?),
         9 => Failure::NoSuchNamespace,
         10 => Failure::BadContext,

@@ -57,6 +57,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::Inspect
         | Action::Keys { .. }
         | Action::Count { .. }
+        | Action::Objects { .. }
         | Action::Heat => {
             unreachable!("reads are coordinated where they arrive")
         }

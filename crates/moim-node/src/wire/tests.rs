@@ -237,12 +237,40 @@ fn records() -> [Message; 4] {
         switching,
         losses,
         users,
+        backups: crate::membership::Backups {
+            last_ms: 5,
+            restores: [(
+                NamespaceId(4),
+                crate::membership::RestoreMark { backup: "id".to_owned(), position: 300 },
+            )]
+            .into(),
+        },
         events,
         libraries: crate::membership::Libraries::default().followed_by("code".into()),
         ..later.clone()
     };
     let first = Record { level: FeatureLevel::BASE, ..(*record).clone() };
     [later, first, raised, *record].map(|record| Message::Record(Box::new(record)))
+}
+
+fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
+    use crate::objects::{Answer, Listed, Listing, Part, Question, Span};
+    let span = Span { from_hash: 3, limit: 9, only: vec![3, 8] };
+    let listings = [Part::Hints, Part::Objects, Part::Digests].map(|part| part(span.clone()));
+    let questions = listings.into_iter().chain([Part::HintedPartitions, Part::Roots]).map(|part| {
+        let question =
+            Question { namespace: NamespaceId(3), first: last, last, part, budget_ms: 7 };
+        Message::Objects { op, question: Box::new(question) }
+    });
+    let listing = Listing {
+        entries: vec![("a".into(), Listed::Digest(7)), ("b".into(), Listed::Object("o".into()))],
+        complete_below: Some(4),
+        complete_until: Hlc::from_millis(5),
+    };
+    let roots = Answer::Partitions(vec![(last, Cell { sum: u64::MAX, count: 300 })]);
+    let results = [Ok(Answer::Listing(listing)), Ok(roots), Err(ReplicaError::NotReady)];
+    let replies = results.map(|result| Message::ObjectsReply { op, result: Box::new(result) });
+    questions.chain(replies).collect()
 }
 
 fn recovery(op: OpId) -> [Message; 4] {
@@ -318,6 +346,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Unsupported { op },
     ];
     all.extend(of_connections());
+    all.extend(of_backups(op, partition));
     all.extend(recovery(op));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,

@@ -41,7 +41,11 @@ fn requirement(page: Page, method: &Method) -> Requirement {
     match page {
         Page::Value | Page::Batch | Page::Health | Page::Ready | Page::OpenApi => Login,
         Page::Dashboard | Page::DashboardStyle | Page::DashboardScript => Login,
-        Page::Keys => Command("scan"),
+        Page::Keys | Page::Fingerprint => Command("scan"),
+        Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
+        Page::Restore | Page::LastBackup if method.is_safe() => Command("info"),
+        Page::Restore | Page::LastBackup => Admin,
+        Page::SavedUsers => Command(if method.is_safe() { "acl|list" } else { "acl|setuser" }),
         Page::Status | Page::Metrics | Page::Nodes | Page::Tasks | Page::Ring => Command("info"),
         Page::RingChange | Page::Upgrade | Page::Namespaces => Command("info"),
         Page::Namespace | Page::Repair if method.is_safe() => Command("info"),
@@ -163,7 +167,7 @@ impl Caller {
     }
 }
 
-fn check_command(permissions: &Permissions, name: &str) -> Result<(), Denial> {
+pub(super) fn check_command(permissions: &Permissions, name: &str) -> Result<(), Denial> {
     let command = command_named(name.as_bytes()).expect("routes count as commands of the table");
     permissions.check_command(command, &[])
 }

@@ -157,6 +157,9 @@ async fn handle(
         Page::Value => value::answer(site, caller, request, path, body).await,
         Page::Keys => keys::answer(site, caller, request, path).await,
         Page::Batch => batch::answer(site, caller, request, body).await,
+        Page::Objects | Page::Fingerprint | Page::Restore | Page::SavedUsers | Page::LastBackup => {
+            super::objects::answer(site, caller, (route.page, request, path), body).await
+        }
         Page::Namespaces => namespaces::all(site, request),
         Page::Namespace => namespaces::one(site, caller, request, path, body).await,
         Page::Functions => super::functions::answer(site, request, body).await,

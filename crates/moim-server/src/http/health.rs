@@ -30,6 +30,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
         let labels = several.then(|| [("shard", number.to_string()), ("node", node)]);
         metrics::merge(&mut all, metrics, labels.as_ref().map_or(&[], |labels| labels.as_slice()));
     }
+    all.push(last_backup(site));
     all.extend(traffic(site));
     all.extend(metrics::of_process());
     Ok(reply::body(StatusCode::OK, metrics::CONTENT_TYPE, metrics::print(all)))
@@ -73,6 +74,15 @@ fn ready_gauge(site: &Site) -> Metric {
         "moim_ready",
         "1 if this node can serve; otherwise /readyz gives the reason.",
         f64::from(u8::from(ready)),
+    )
+}
+
+fn last_backup(site: &Site) -> Metric {
+    let last_ms = site.context.handle.view(|node| node.record().map_or(0, |it| it.backups.last_ms));
+    Metric::gauge(
+        "moim_backup_last_success_timestamp_seconds",
+        "When the cluster's last successful backup began, in Unix seconds; 0 if there was none.",
+        count(last_ms) / 1_000.0,
     )
 }
 

@@ -8,6 +8,7 @@
 //! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
 //! | `value`, `keys`, `batch`, `operation` | keys and values |
+//! | `objects` | whole keys, for backups, imports and exports |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
 //! | `functions` | saves and restores the function libraries |
 //! | `neighbours` | requests to the other nodes of this server |
@@ -40,6 +41,7 @@ mod keys;
 mod listen;
 mod namespaces;
 mod neighbours;
+mod objects;
 mod openapi;
 mod operation;
 mod patience;

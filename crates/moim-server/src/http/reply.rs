@@ -48,6 +48,15 @@ pub(super) fn json_in(
     body(status, "application/json", Bytes::from_owner(held))
 }
 
+/// A successful reply with a large body of this type, which keeps its room until it is sent.
+pub(super) fn body_in(
+    room: GatheringPermit,
+    content_type: &'static str,
+    bytes: Vec<u8>,
+) -> HttpReply {
+    body(StatusCode::OK, content_type, Bytes::from_owner(Held { text: bytes, _room: room }))
+}
+
 /// Bytes that are dropped together with their room.
 struct Held {
     text: Vec<u8>,

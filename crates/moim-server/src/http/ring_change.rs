@@ -180,6 +180,7 @@ pub(super) fn has_begun(node: &Node, change: &Change) -> bool {
         }
         Change::Delete(id) => node.namespaces().get(*id).is_none(),
         Change::OneSlot(id) => record.one_slot.contains(id) || record.switching.contains(id),
+        Change::Backup(change) => !record.backups.awaits(change),
         Change::User(user) => record.users.get(&user.name) == user.after.as_ref(),
         Change::Libraries(libraries) => record.libraries == *libraries,
         Change::Events(id, classes) => record.events_of(*id) == *classes,
@@ -322,6 +323,7 @@ pub(super) fn words(change: &Change) -> Option<String> {
         Change::Disk(..)
         | Change::Delete(_)
         | Change::OneSlot(_)
+        | Change::Backup(_)
         | Change::User(_)
         | Change::Events(..)
         | Change::Libraries(_) => None,

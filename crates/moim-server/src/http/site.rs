@@ -11,6 +11,7 @@ use moim_storage::Engine;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::failure;
+use super::objects::Transfers;
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
 use crate::handle::NodeHandle;
@@ -66,6 +67,7 @@ pub(crate) struct Site {
     pub(super) context: Rc<Context>,
     pub(super) identity: Identity,
     pub(super) traffic: Traffic,
+    pub(super) transfers: Transfers,
     pub(super) rates: RefCell<RecentTotals>,
     gatherings: Arc<Semaphore>,
     /// Apart from the former: whoever does not read what was gathered must not keep stats from others.
@@ -96,6 +98,7 @@ impl Site {
             identity: Identity::new(password.clone(), *has_peer_secret),
             context,
             traffic: Traffic { connections, ..Traffic::default() },
+            transfers: Transfers::default(),
             rates: RefCell::default(),
             gatherings,
             reports,

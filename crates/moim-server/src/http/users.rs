@@ -73,7 +73,7 @@ async fn create(site: &Site, caller: &Caller, name: &[u8], mut rules: Vec<Vec<u8
     Ok(reply::json_with(StatusCode::CREATED, &document::User { password, ..describe(&user) }))
 }
 
-async fn edit(
+pub(super) async fn edit(
     site: &Site,
     caller: &Caller,
     name: &[u8],

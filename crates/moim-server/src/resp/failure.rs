@@ -30,6 +30,7 @@ fn code(failure: &Failure) -> &'static str {
         Failure::TooLarge { .. } => "TOOLARGE",
         Failure::Conflict { .. } => "CONFLICT",
         Failure::NotReady(NotReady::Switching) => "TRYAGAIN",
+        Failure::NotReady(NotReady::Restoring) => "LOADING",
         Failure::NotReady(_) | Failure::Stopped(_) => "NOTREADY",
         Failure::DiskFull { .. } => "OOM",
         Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) => "ERR",

@@ -493,6 +493,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         | Outcome::Idle { .. }
         | Outcome::Keys(_)
         | Outcome::Counts(_)
+        | Outcome::Objects(_)
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),
     }
 }

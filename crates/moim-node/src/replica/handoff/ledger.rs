@@ -306,6 +306,11 @@ impl Ledger {
         self.by_key.range(from..to).map(|(key, _)| key.clone())
     }
 
+    /// The first hinted key from `from` up to but not including `to`.
+    pub(crate) fn first_between(&self, from: &Bytes, to: &Bytes) -> Option<Bytes> {
+        self.by_key.range::<Bytes, _>(from..to).next().map(|(key, _)| key.clone())
+    }
+
     /// Whether there are hints for one namespace in a partition.
     pub(crate) fn has_any_in(&self, place: Place) -> bool {
         self.keys_in(place).next().is_some()

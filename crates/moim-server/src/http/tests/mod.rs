@@ -4,6 +4,7 @@ mod abuse;
 mod cluster;
 mod collections;
 mod harness;
+mod objects;
 mod users;
 mod values;
 

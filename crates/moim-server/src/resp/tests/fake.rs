@@ -297,6 +297,7 @@ impl Work<'_> {
             Action::Inspect => Ok(self.inspect(record)),
             Action::Keys { .. } => Ok(Outcome::Keys(self.keys(record))),
             Action::Count { from } => Ok(Outcome::Counts(self.counts(record, *from))),
+            Action::Objects { .. } => unreachable!("no Redis command reads pages of objects"),
             Action::Heat => Ok(Outcome::Heat(Vec::new())),
         };
         answered.unwrap_or_else(Outcome::Failed)

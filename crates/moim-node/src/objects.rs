@@ -1,0 +1,172 @@
+//! The types with which a backup reads a namespace: its queries, their results, and the questions that the coordinator
+//! asks other nodes. `coordinator/objects` explains the rules.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Cell;
+use moim_core::ring::Partition;
+
+use crate::api::Found;
+
+/// What an [`Action::Objects`](crate::api::Action::Objects) reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// A page of one partition. It contains only keys that start with the request's key.
+    Page {
+        /// The partition.
+        partition: Partition,
+        /// The first hash to read (see [`crate::keyspace::key_hash`]), or 0 for the first page.
+        from_hash: u32,
+        /// The approximate number of keys to read.
+        limit: u16,
+    },
+    /// A summary of each partition in a range. No key is read.
+    Survey {
+        /// The first partition.
+        first: Partition,
+        /// The last partition.
+        last: Partition,
+    },
+}
+
+impl Query {
+    /// The first and the last partition that the query reads.
+    pub(crate) fn partitions(self) -> (Partition, Partition) {
+        match self {
+            Self::Page { partition, .. } => (partition, partition),
+            Self::Survey { first, last } => (first, last),
+        }
+    }
+}
+
+/// The result of a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Objects {
+    /// The result of a [`Query::Page`].
+    Page(Page),
+    /// The result of a [`Query::Survey`], in the order of the partitions.
+    Survey(Vec<Summary>),
+}
+
+/// The live keys in a range of hashes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The keys in hash order, with their live values. A collection has all its elements.
+    pub entries: Vec<(Bytes, Found)>,
+    /// The first hash of the next page, or `None` after the partition's last page.
+    pub next_hash: Option<u32>,
+    /// Which writes the page is certain to contain.
+    pub coverage: Coverage,
+}
+
+/// The state of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// The partition.
+    pub partition: Partition,
+    /// The highest number of values that an owner has.
+    pub values: u64,
+    /// A hash of the values' versions, if all owners that answered agree and no node has a hint.
+    pub fingerprint: Option<u64>,
+    /// Which writes the summary is certain to reflect.
+    pub coverage: Coverage,
+}
+
+impl Summary {
+    /// Whether a page of the partition would have no key.
+    pub fn is_empty(&self) -> bool {
+        self.values == 0 && self.fingerprint.is_some()
+    }
+}
+
+/// Which writes a result is certain to contain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The number of machines that may hold a write and did not answer. The result contains every write that more
+    /// nodes than this have acknowledged.
+    pub silent: u8,
+    /// Whether those are too many for the request's write level.
+    pub is_incomplete: bool,
+}
+
+impl Coverage {
+    /// The coverage of two results together.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            silent: self.silent.max(other.silent),
+            is_incomplete: self.is_incomplete || other.is_incomplete,
+        }
+    }
+}
+
+/// A coordinator's question to another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The first partition.
+    pub first: Partition,
+    /// The last partition. A listing reads only the first.
+    pub last: Partition,
+    /// What the node is to return.
+    pub part: Part,
+    /// The time left until the sender's deadline, in milliseconds.
+    pub budget_ms: u32,
+}
+
+/// What a [`Question`] asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The objects for which the node has hints. The answer is [`Answer::Listing`].
+    Hints(Span),
+    /// An owner's objects. The answer is [`Answer::Listing`].
+    Objects(Span),
+    /// The digests of an owner's objects. The answer is [`Answer::Listing`].
+    Digests(Span),
+    /// The partitions in which the node has hints. The answer is [`Answer::Partitions`] with empty cells.
+    HintedPartitions,
+    /// The roots of the Merkle trees of the partitions that the node serves. The answer is [`Answer::Partitions`].
+    Roots,
+}
+
+/// The keys that a listing reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The first hash.
+    pub from_hash: u32,
+    /// The approximate number of keys.
+    pub limit: u16,
+    /// If this list is not empty, only keys with these hashes are returned. It is sorted.
+    pub only: Vec<u32>,
+}
+
+/// A node's answer to a [`Question`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Keys with their objects or digests.
+    Listing(Listing),
+    /// Partitions in ascending order, each with the root of its tree.
+    Partitions(Vec<(Partition, Cell)>),
+}
+
+/// A page of one node's keys, including the deleted ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// The keys, in hash order.
+    pub entries: Vec<(Bytes, Listed)>,
+    /// All requested keys with a hash below this are listed. `None` means that no key remains.
+    pub complete_below: Option<u32>,
+    /// An owner has received every version that was stamped up to this time (see `stability`).
+    pub complete_until: Hlc,
+}
+
+/// A node's copy of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Listed {
+    /// The encoded object. For a large collection this is its stub.
+    Object(Bytes),
+    /// The object's digest.
+    Digest(u128),
+}

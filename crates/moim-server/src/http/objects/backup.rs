@@ -1,0 +1,177 @@
+//! The parts of a backup and a restore that lie in the cluster record: the mark of a restore, the users, and the time of
+//! the last backup.
+
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use moim_api::record::Cursor;
+use moim_node::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
+use moim_node::namespace::SCRIPTS;
+use serde::de::DeserializeOwned;
+
+use super::Scope;
+use super::pages::{Pages, Selection};
+use crate::http::access::Caller;
+use crate::http::document::{LastBackup, Restore, SavedUser, SavedUsers};
+use crate::http::percent::{self, Plus};
+use crate::http::problem::{Kind, Refusal};
+use crate::http::query::Query;
+use crate::http::reply::{self, HttpResult};
+use crate::http::ring_change::agree_on;
+use crate::http::site::Site;
+use crate::http::{body, users};
+use crate::identity::{DEFAULT_USER, Edit};
+
+/// The largest JSON body. All users' rules fit, even if every byte is percent-encoded.
+const BODY_BYTES_MAX: u64 = 2 << 20;
+
+/// The mark of a namespace that is being restored.
+pub(super) fn mark(site: &Site, scope: &Scope) -> Option<RestoreMark> {
+    site.context.handle.view(|node| node.record()?.backups.restores.get(&scope.id).cloned())
+}
+
+/// Answers a request to show, set or remove the mark of a restore.
+pub(super) async fn restore(
+    site: &Site,
+    scope: &Scope,
+    request: &Parts,
+    body: &mut Incoming,
+) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    if request.method == Method::PUT {
+        let restore: Restore = document(site, body, r#"{"backup": "ID"}"#).await?;
+        let (backup, position) = (restore.backup.unwrap_or_default(), restore.position);
+        begin_restore(site, scope, RestoreMark { backup, position }).await?;
+    } else if request.method == Method::DELETE {
+        if let Some(RestoreMark { backup, .. }) = mark(site, scope) {
+            change(site, BackupChange::EndRestore(scope.id, backup)).await?;
+        }
+        return Ok(reply::empty(StatusCode::NO_CONTENT));
+    }
+    let shown = |mark: RestoreMark| Restore { backup: Some(mark.backup), position: mark.position };
+    Ok(reply::json(&mark(site, scope).map(shown).unwrap_or_default()))
+}
+
+async fn begin_restore(site: &Site, scope: &Scope, wanted: RestoreMark) -> Result<(), Refusal> {
+    let backup = wanted.backup.clone();
+    let is_valid = (1..=BACKUP_ID_BYTES_MAX).contains(&backup.len())
+        && backup.bytes().all(|byte| byte.is_ascii_graphic());
+    if !is_valid || scope.id == SCRIPTS {
+        return Err(Kind::BadRequest.because(format!(
+            "name a namespace, and a backup whose id has 1 to {BACKUP_ID_BYTES_MAX} ASCII characters without spaces"
+        )));
+    }
+    let is_new = mark(site, scope).is_none();
+    if is_new {
+        check_empty(site, scope).await?;
+        change(site, BackupChange::BeginRestore(scope.id, wanted)).await?;
+    } else {
+        change(site, BackupChange::ContinueRestore(scope.id, wanted)).await?;
+    }
+    if let Some(other) = mark(site, scope).map(|mark| mark.backup).filter(|other| *other != backup)
+    {
+        return Err(Kind::NamespaceRefused.because(format!(
+            "backup {other} is being restored into namespace '{}'. Finish that restore, or give it up with DELETE \
+             /v1/restores/{0}",
+            scope.name
+        )));
+    }
+    // A client may have written a key before the mark reached its node.
+    if is_new && let Err(refusal) = check_empty(site, scope).await {
+        change(site, BackupChange::EndRestore(scope.id, backup)).await?;
+        return Err(refusal);
+    }
+    Ok(())
+}
+
+async fn check_empty(site: &Site, scope: &Scope) -> Result<(), Refusal> {
+    let range = (Cursor::default(), scope.partitions.get());
+    let mut pages = Pages::new(site, scope, Selection::default(), range);
+    while pages.next().is_some() {
+        if !pages.step(1 << 20).await?.is_empty() {
+            return Err(Kind::NamespaceRefused.because(format!(
+                "namespace '{}' is not empty, and a restore would mix its keys with those of the backup. Restore into \
+                 another namespace with --into, or delete the keys with FLUSHDB",
+                scope.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Answers a request to show or report the last backup.
+pub(super) async fn last(site: &Site, request: &Parts, body: &mut Incoming) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    let handle = &site.context.handle;
+    if request.method == Method::PUT {
+        let reported: LastBackup = document(site, body, r#"{"started_ms": 1700000000000}"#).await?;
+        // A time in the future would silence the alert about old backups until then.
+        let now_ms = handle.now().wall_ms;
+        let started_ms = reported.started_ms.map_or(now_ms, |ms| ms.min(now_ms));
+        change(site, BackupChange::Succeeded(started_ms)).await?;
+    }
+    let last_ms = handle.view(|node| node.record().map(|record| record.backups.last_ms));
+    Ok(reply::json(&LastBackup { started_ms: last_ms.filter(|ms| *ms > 0) }))
+}
+
+/// Answers a request to save or restore users.
+pub(super) async fn users(
+    site: &Site,
+    caller: &Caller,
+    request: &Parts,
+    body: &mut Incoming,
+) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    if request.method != Method::PUT {
+        let handle = &site.context.handle;
+        // Without a record, the list would be empty although the cluster has users.
+        let admission = handle.view(moim_node::Node::admission);
+        admission.map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
+        let users = handle.view(|node| node.record().map(|record| record.users.clone()));
+        let users = users.unwrap_or_default();
+        let saved = users.all().map(|(name, entry)| SavedUser {
+            name: name.to_owned(),
+            rules: entry.rules.split(|byte| *byte == b' ').map(percent::encode).collect(),
+        });
+        return Ok(reply::json(&SavedUsers { users: saved.collect() }));
+    }
+    let saved: SavedUsers = document(site, body, "the response of GET /v1/backup/users").await?;
+    for user in saved.users {
+        // The password of `default` is part of each node's configuration, so its rules are reset without it.
+        let is_default = user.name == DEFAULT_USER;
+        let resets: &[&str] = if is_default {
+            &["resetkeys", "resetchannels", "alldbs", "-@all"]
+        } else {
+            &["reset"]
+        };
+        let all = resets.iter().copied().chain(user.rules.iter().map(String::as_str));
+        let rules: Result<Vec<_>, _> =
+            all.map(|rule| percent::decode(rule, Plus::Literal)).collect();
+        let rules = rules.map_err(|why| Kind::BadRequest.because(format!("in a rule, {why}")))?;
+        users::edit(site, caller, user.name.as_bytes(), Edit::Set(&rules)).await?;
+    }
+    Ok(reply::empty(StatusCode::NO_CONTENT))
+}
+
+async fn change(site: &Site, change: BackupChange) -> Result<(), Refusal> {
+    agree_on(site, Change::Backup(change), Kind::NamespaceRefused).await
+}
+
+/// Reads a JSON body. The parser's own message is not shown, because it can quote the hash of a password.
+async fn document<T: DeserializeOwned>(
+    site: &Site,
+    body: &mut Incoming,
+    example: &str,
+) -> Result<T, Refusal> {
+    let body = body::read(body, BODY_BYTES_MAX, site.context.settings.body_patience).await;
+    let too_large =
+        |_| Kind::TooLarge.because(format!("the body must take less than {BODY_BYTES_MAX} bytes"));
+    let body = body.map_err(|refused| refused.or_too_large(too_large))?;
+    serde_json::from_slice(&body).map_err(|error| {
+        Kind::BadRequest.because(format!(
+            "send a JSON object such as {example}; the body differs from that at line {}, column {}",
+            error.line(),
+            error.column()
+        ))
+    })
+}

@@ -1,0 +1,122 @@
+//! The routes that transfer whole keys as records (`moim_api::record`), for backups, imports and exports.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `read` | `GET /v1/objects/{namespace}` and `GET /v1/fingerprints/{namespace}` |
+//! | `pages` | reading the pages of a range of partitions, at a pace that yields to clients |
+//! | `write` | `POST /v1/objects/{namespace}` |
+//! | `replace` | replacing one key with a record |
+//! | `parts` | splitting a large collection into transactions |
+//! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
+
+mod backup;
+mod pages;
+mod parts;
+mod read;
+mod replace;
+mod write;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use hyper::Method;
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use moim_api::record;
+use moim_commands::acl::Permissions;
+use moim_core::NamespaceId;
+use moim_core::ring::PartitionCount;
+use moim_node::api::Intent;
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::{Conflict, SCRIPTS};
+
+use super::access::Caller;
+use super::operation::{no_such_namespace, unexpected};
+use super::percent::{self, Plus};
+use super::problem::{Kind, Refusal};
+use super::reply::HttpResult;
+use super::routes::Page;
+use super::site::Site;
+use super::value::bad_path;
+
+/// The timeout of each request to the node. A large collection takes seconds to load.
+const TIMEOUT_MS: u32 = 20_000;
+
+/// The state that all batches on one node share.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    /// The records that are being written.
+    writing: Cell<usize>,
+    /// Whether a batch above the usual size limit is in memory.
+    has_large_batch: Cell<bool>,
+}
+
+/// The namespace that a request names.
+#[derive(Clone, Debug)]
+struct Scope {
+    name: String,
+    id: NamespaceId,
+    conflict: Conflict,
+    cluster: u64,
+    partitions: PartitionCount,
+}
+
+/// Answers a request for one of this module's routes.
+pub(super) async fn answer(
+    site: &Rc<Site>,
+    caller: &Caller,
+    (page, request, path): (Page, &Parts, &[&str]),
+    body: &mut Incoming,
+) -> HttpResult {
+    match page {
+        Page::SavedUsers => return backup::users(site, caller, request, body).await,
+        Page::LastBackup => return backup::last(site, request, body).await,
+        _ => {}
+    }
+    let scope = Scope::find(site, caller, path)?;
+    match page {
+        Page::Restore => backup::restore(site, &scope, request, body).await,
+        Page::Fingerprint => read::fingerprint(site, &scope, request).await,
+        _ if request.method == Method::POST => {
+            write::batch(site, caller, (scope, request), body).await
+        }
+        _ => read::page(site, caller, &scope, request).await,
+    }
+}
+
+impl Scope {
+    /// Finds the namespace, and checks that the user may use it and that the cluster supports these routes.
+    fn find(site: &Site, caller: &Caller, path: &[&str]) -> Result<Self, Refusal> {
+        let &[name] = path else { return Err(unexpected()) };
+        let name = percent::decode_text(name, Plus::Literal)
+            .map_err(|error| bad_path("namespace", &error))?;
+        let is_scripts = name == record::SCRIPTS;
+        if is_scripts {
+            caller.check(site, "a transfer of scripts", Permissions::check_admin)?;
+        } else {
+            caller.check(site, "a transfer of keys", |it| it.check_namespace(name.as_bytes()))?;
+        }
+        site.context.handle.view(|node| {
+            node.admission().map_err(|failure| site.refuse(&failure, Intent::Read))?;
+            let record = node.record().ok_or_else(unexpected)?;
+            if record.level < FeatureLevel::STEPS {
+                return Err(Kind::NotServed.because(format!(
+                    "backups, imports and exports need feature level {}, and this cluster is at level {}: upgrade every \
+                     node, then run `moim upgrade finish`",
+                    FeatureLevel::STEPS,
+                    record.level
+                )));
+            }
+            let all = node.namespaces();
+            let policy = if is_scripts { all.get(SCRIPTS) } else { all.by_name(&name) };
+            let policy = policy.ok_or_else(|| no_such_namespace(&name))?;
+            Ok(Self {
+                name: name.clone(),
+                id: if is_scripts { SCRIPTS } else { policy.id() },
+                conflict: policy.conflict,
+                cluster: record.cluster,
+                partitions: record.ring.partitions(),
+            })
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! Reads the keys of a range of partitions from the node, in small steps.
+//!
+//! A survey first finds the partitions that are empty. While no client uses this node, a step reads up to 1 MiB from
+//! several partitions at once. Otherwise it reads an eighth of that, and a pause of twice its duration follows.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use moim_api::record::Cursor;
+use moim_core::quorum::Level;
+use moim_node::api::{Action, Failure, Found, Intent};
+use moim_node::objects::{Coverage, Objects, Query, Summary};
+use moim_node::{Outcome, Request};
+
+use super::{Scope, TIMEOUT_MS};
+use crate::http::operation::unexpected;
+use crate::http::problem::Refusal;
+use crate::http::site::Site;
+
+/// The partitions that one survey covers.
+pub(super) const SURVEY_PARTITIONS: u16 = 512;
+
+/// The bytes that a step aims for, without and with clients.
+const IDLE_STEP_BYTES: u64 = 1 << 20;
+const BUSY_STEP_BYTES: u64 = 128 << 10;
+
+/// The size that is assumed for a key and its value until some have been read.
+const GUESSED_KEY_BYTES: u64 = 4 << 10;
+
+/// The most keys that one step reads from a partition.
+const STEP_KEYS_MAX: u16 = 2_048;
+
+/// The most partitions that one step reads.
+const STEP_PARTITIONS_MAX: usize = 8;
+
+/// The longest pause after a step.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Which keys to read, and which writes the result must contain.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Selection {
+    pub(super) prefix: Bytes,
+    pub(super) w: Option<Level>,
+    pub(super) allow_incomplete: bool,
+}
+
+/// A position in a range of partitions.
+pub(super) struct Pages<'a> {
+    site: &'a Site,
+    scope: &'a Scope,
+    selection: Selection,
+    cursor: Cursor,
+    /// The first partition after the range, and the first that has not been surveyed.
+    end: u16,
+    surveyed: u16,
+    /// The surveyed partitions from the cursor on that are not empty.
+    ahead: VecDeque<Summary>,
+    /// The keys that were read so far, and their bytes.
+    read: (u64, u64),
+    has_clients: bool,
+    /// The coverage of everything that was read or skipped so far.
+    pub(super) coverage: Coverage,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(
+        site: &'a Site,
+        scope: &'a Scope,
+        selection: Selection,
+        (cursor, end): (Cursor, u16),
+    ) -> Self {
+        Self {
+            site,
+            scope,
+            selection,
+            cursor,
+            end,
+            surveyed: cursor.partition,
+            ahead: VecDeque::new(),
+            read: (0, 0),
+            has_clients: false,
+            coverage: Coverage::default(),
+        }
+    }
+
+    /// The position of the next key, or `None` at the end of the range.
+    pub(super) fn next(&self) -> Option<Cursor> {
+        (self.cursor.partition < self.end).then_some(self.cursor)
+    }
+
+    /// Reads about `wanted_bytes` at most, and moves the cursor on. The result can be empty.
+    pub(super) async fn step(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
+        let (began, requests_before) = (Instant::now(), self.client_requests());
+        let entries = if self.ahead.is_empty() {
+            self.survey_next().await.map(|()| Vec::new())?
+        } else {
+            self.read_next(wanted_bytes).await?
+        };
+        let next = self.ahead.front().map_or(self.surveyed, |summary| summary.partition.get());
+        self.cursor = self.cursor.max(Cursor::start_of(next));
+        if self.client_requests() != requests_before {
+            self.has_clients = true;
+            tokio::time::sleep((2 * began.elapsed()).min(PAUSE_MAX)).await;
+        }
+        Ok(entries)
+    }
+
+    /// A number that grows with each request that this node receives from a client or serves as a replica.
+    fn client_requests(&self) -> u64 {
+        let handle = &self.site.context.handle;
+        handle.client_requests() + handle.view(|node| node.stats().replica_requests)
+    }
+
+    async fn survey_next(&mut self) -> Result<(), Refusal> {
+        let end = self.end.min(self.surveyed + SURVEY_PARTITIONS);
+        for summary in survey(self.site, self.scope, &self.selection, self.surveyed..end).await? {
+            if summary.is_empty() {
+                self.coverage = self.coverage.and(summary.coverage);
+            } else {
+                self.ahead.push_back(summary);
+            }
+        }
+        self.surveyed = end;
+        Ok(())
+    }
+
+    async fn read_next(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
+        let step_bytes = if self.has_clients { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
+        let key_bytes = self.read.1.checked_div(self.read.0).unwrap_or(GUESSED_KEY_BYTES);
+        let keys = wanted_bytes.min(step_bytes) / key_bytes.max(1);
+        let limit = u16::try_from(keys).unwrap_or(u16::MAX).min(STEP_KEYS_MAX);
+        let (mut replies, mut planned) = (Vec::new(), 0);
+        for summary in self.ahead.iter().take(STEP_PARTITIONS_MAX) {
+            planned += summary.values;
+            if !replies.is_empty() && (planned > u64::from(limit) || self.read.0 == 0) {
+                break;
+            }
+            let from_hash = if replies.is_empty() { self.cursor.hash } else { 0 };
+            let query = Query::Page { partition: summary.partition, from_hash, limit };
+            replies.push(ask(self.site, self.scope, &self.selection, query));
+        }
+        let mut entries = Vec::new();
+        for reply in replies {
+            let Objects::Page(page) = reply.await? else { return Err(unexpected()) };
+            self.coverage = self.coverage.and(page.coverage);
+            self.read.0 += page.entries.len() as u64;
+            self.read.1 += page.entries.iter().map(bytes_of).sum::<u64>();
+            entries.extend(page.entries);
+            if let Some((summary, hash)) = self.ahead.front().zip(page.next_hash) {
+                self.cursor = Cursor { partition: summary.partition.get(), hash };
+                break;
+            }
+            self.ahead.pop_front();
+        }
+        Ok(entries)
+    }
+}
+
+/// The bytes of a key and its values.
+pub(super) fn bytes_of((key, found): &(Bytes, Found)) -> u64 {
+    let values = found.versions.iter().filter_map(|version| version.value());
+    let elements = found.collection.as_ref().map_or(0, |collection| collection.size().bytes);
+    (key.len() + values.map(Bytes::len).sum::<usize>()) as u64 + elements
+}
+
+/// Summarises a range of partitions that is not empty.
+pub(super) async fn survey(
+    site: &Site,
+    scope: &Scope,
+    selection: &Selection,
+    range: std::ops::Range<u16>,
+) -> Result<Vec<Summary>, Refusal> {
+    let partition = |number| scope.partitions.partition(number).ok_or_else(unexpected);
+    let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
+    match ask(site, scope, selection, query).await? {
+        Objects::Survey(summaries) => Ok(summaries),
+        Objects::Page(_) => Err(unexpected()),
+    }
+}
+
+/// Sends a query to the node at once, and returns the future of its result.
+fn ask<'a>(
+    site: &'a Site,
+    scope: &Scope,
+    selection: &Selection,
+    query: Query,
+) -> impl Future<Output = Result<Objects, Refusal>> + use<'a> {
+    let Selection { prefix, w, allow_incomplete } = selection.clone();
+    let action = Action::Objects { query, allow_incomplete };
+    let timeout_ms = Some(TIMEOUT_MS);
+    let request = Request { namespace: scope.id, key: prefix, action, r: None, w, timeout_ms };
+    let outcome = site.context.handle.transfer(request);
+    async move {
+        match outcome.await {
+            Outcome::Objects(objects) => Ok(*objects),
+            Outcome::Failed(failure) => Err(refusal(site, &failure)),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+/// The problem of a failed query. The usual text about read levels does not apply to it.
+fn refusal(site: &Site, failure: &Failure) -> Refusal {
+    let mut problem = site.refuse(failure, Intent::Read);
+    if let Failure::Unavailable { level, .. } = failure {
+        let nodes = problem.missing.iter().map(|missing| {
+            format!("{}: {}", missing.address.as_ref().unwrap_or(&missing.node), missing.why)
+        });
+        problem.detail = format!(
+            "a write that was acknowledged at {level} may be only on nodes that cannot be read now ({}). Retry when \
+             they are back, or accept the loss with --allow-incomplete (allow_incomplete=true)",
+            nodes.collect::<Vec<_>>().join("; ")
+        );
+    }
+    problem
+}

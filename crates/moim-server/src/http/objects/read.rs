@@ -1,0 +1,158 @@
+//! Returns a page of records, or the fingerprint of a range of partitions.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::header::HeaderName;
+use hyper::http::request::Parts;
+use moim_api::record::{self, Cursor, Record, ValueType, Version};
+use moim_commands::acl::{Permissions, Rights};
+use moim_commands::{Content, payload};
+use moim_node::api::Found;
+use moim_node::namespace::SCRIPTS;
+use sha2::{Digest as _, Sha256};
+
+use super::Scope;
+use super::pages::{Pages, SURVEY_PARTITIONS, Selection, bytes_of, survey};
+use crate::http::access::{Caller, check_command};
+use crate::http::document::Fingerprint;
+use crate::http::operation::unexpected;
+use crate::http::problem::{Kind, Refusal};
+use crate::http::query::Query;
+use crate::http::reply::{self, HttpResult};
+use crate::http::site::Site;
+
+/// The default and the largest size that a client may ask for.
+const PAGE_BYTES: u32 = 1 << 20;
+const PAGE_BYTES_MAX: u32 = 8 << 20;
+
+/// A page ends after this time even if it is not full, so that its client can show progress.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+
+/// A larger collection is encoded on another thread.
+const INLINE_BYTES_MAX: u64 = 128 << 10;
+
+/// Answers `GET /v1/objects/{namespace}`.
+pub(super) async fn page(
+    site: &Site,
+    caller: &Caller,
+    scope: &Scope,
+    request: &Parts,
+) -> HttpResult {
+    caller.check(site, "a page of records", |it| check_command(it, "scan"))?;
+    let known = ["from", "to", "prefix", "bytes", "w", "allow_incomplete"];
+    let query = Query::parse(request.uri.query(), &known)?;
+    let page_bytes = query.whole("bytes")?.unwrap_or(PAGE_BYTES).min(PAGE_BYTES_MAX) as usize;
+    let selection = Selection {
+        prefix: Bytes::copy_from_slice(query.bytes("prefix").unwrap_or_default()),
+        w: query.level("w")?,
+        allow_incomplete: query.flag("allow_incomplete")?,
+    };
+    let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
+    let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
+    while pages.next().is_some() && out.len() < page_bytes && began.elapsed() < PAGE_TIME {
+        for entry in pages.step((page_bytes - out.len()) as u64).await? {
+            // Leaving the key out would make a backup incomplete without anybody noticing.
+            if scope.id != SCRIPTS {
+                let check = |it: &Permissions| it.check_key(&entry.0, Rights::READ);
+                caller.check(site, "a page of records", check).map_err(with_prefix_remedy)?;
+            }
+            let wall_ms = site.context.handle.now().wall_ms;
+            let record = if entry.1.collection.is_some() && bytes_of(&entry) > INLINE_BYTES_MAX {
+                let encoding = tokio::task::spawn_blocking(move || record_of(entry, wall_ms));
+                encoding.await.or(Err(unexpected()))?
+            } else {
+                record_of(entry, wall_ms)
+            };
+            if let Some(record) = record {
+                record.encode(&mut out);
+            }
+        }
+    }
+    let mut reply = reply::body_in(room, record::MEDIA_TYPE, out);
+    let complete_for = pages.coverage.silent.saturating_add(1).to_string();
+    for (name, value) in [
+        (record::NEXT_HEADER, pages.next().map(|next| next.to_string())),
+        (record::COMPLETE_FOR_HEADER, Some(complete_for)),
+        (record::INCOMPLETE_HEADER, pages.coverage.is_incomplete.then(|| "true".to_owned())),
+    ] {
+        if let Some(value) = value {
+            reply::set(&mut reply, HeaderName::from_static(name), value);
+        }
+    }
+    Ok(reply)
+}
+
+fn with_prefix_remedy(mut refusal: Refusal) -> Refusal {
+    refusal.detail.push_str(
+        ", which is among the requested keys. Give the user the rule %R~*, or read only its own keys with a prefix",
+    );
+    refusal
+}
+
+/// Answers `GET /v1/fingerprints/{namespace}`.
+pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> HttpResult {
+    let query = Query::parse(request.uri.query(), &["from", "to", "w"])?;
+    let selection =
+        Selection { w: query.level("w")?, allow_incomplete: true, ..Selection::default() };
+    let (from, end) = range(&query, scope)?;
+    let _room = site.gather()?;
+    let mut hash = Sha256::new();
+    hash.update(format!("{} {} {} {end}", scope.cluster, scope.id.0, from.partition));
+    let (mut values, mut is_known, mut silent) = (0, true, 0_u8);
+    for first in (from.partition..end).step_by(SURVEY_PARTITIONS.into()) {
+        let range = first..end.min(first + SURVEY_PARTITIONS);
+        for summary in survey(site, scope, &selection, range).await? {
+            values += summary.values;
+            silent = summary.coverage.silent.max(silent);
+            is_known &= summary.fingerprint.is_some() && !summary.coverage.is_incomplete;
+            hash.update(summary.fingerprint.unwrap_or(0).to_be_bytes());
+            hash.update(summary.values.to_be_bytes());
+        }
+    }
+    let first_half = hash.finalize().into_iter().take(16);
+    let number = first_half.fold(0, |number: u128, byte| number << 8 | u128::from(byte));
+    let fingerprint = is_known.then(|| format!("{number:032x}"));
+    let (partitions, complete_for_w) = (scope.partitions.get(), silent.saturating_add(1));
+    Ok(reply::json(&Fingerprint { fingerprint, values, partitions, complete_for_w }))
+}
+
+/// The cursor and the end partition in a query.
+fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
+    let count = scope.partitions.get();
+    let from = query.text("from")?.map_or(Ok(Cursor::default()), str::parse).ok();
+    let to = query.text("to")?.map_or(Ok(count), str::parse).ok();
+    from.zip(to).filter(|(from, to)| from.partition <= *to && *to <= count).ok_or_else(|| {
+        Kind::BadRequest.because(format!(
+            "'from' must be a partition or the cursor of a page, and 'to' must be a partition that is not before it; \
+             this cluster has {count} partitions"
+        ))
+    })
+}
+
+/// The record of a key, unless all its fields have expired.
+fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
+    let version = |version: &moim_core::object::Version| Version {
+        value: version.value().cloned().unwrap_or_default(),
+        written_ms: version.written.millis(),
+        expires_ms: version.expires_ms,
+        flags: 0,
+    };
+    let mut versions: Vec<_> = found.versions.iter().map(version).collect();
+    let Some(collection) = found.collection else {
+        return Some(Record { key, value_type: ValueType::String, versions });
+    };
+    let mut contents = collection.contents();
+    contents.remove_expired_fields(wall_ms, usize::MAX);
+    let content = (!contents.is_empty()).then(|| Content::of(&contents))?;
+    let value_type = match content {
+        Content::List(_) => ValueType::List,
+        Content::Set(_) => ValueType::Set,
+        Content::SortedSet(_) => ValueType::SortedSet,
+        Content::Hash(_) | Content::ExpiringHash(_) => ValueType::Hash,
+        Content::Stream(_) => ValueType::Stream,
+        Content::String(_) => unreachable!("a page returns a counter as a string"),
+    };
+    versions.first_mut()?.value = payload::encode_exactly(&content);
+    Some(Record { key, value_type, versions })
+}

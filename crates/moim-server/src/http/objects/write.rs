@@ -1,0 +1,260 @@
+//! Writes a batch of records.
+//!
+//! The records are written concurrently, as ordinary writes with new timestamps. All batches on a node share one window
+//! of records in flight. It shrinks while clients use the node, so that their requests wait behind few records.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::body::{Body as _, Incoming};
+use hyper::http::request::Parts;
+use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Record};
+use moim_commands::acl::{Permissions, Rights};
+use moim_node::namespace::SCRIPTS;
+use tokio::task::JoinSet;
+
+use super::Scope;
+use super::replace::{NotWritten, replace};
+use crate::http::access::{Caller, check_command};
+use crate::http::body;
+use crate::http::document::{RecordsWritten, RejectedRecord, RejectionReason};
+use crate::http::operation::unexpected;
+use crate::http::problem::{Kind, Refusal};
+use crate::http::query::Query;
+use crate::http::reply::{self, HttpResult};
+use crate::http::site::Site;
+
+/// Only one larger batch is accepted at a time, and it must declare its length.
+const USUAL_BYTES_MAX: u64 = 20 << 20;
+
+/// The records in flight, without and with clients.
+const IDLE_WINDOW: usize = 1_024;
+const BUSY_WINDOW: usize = 32;
+
+/// A record takes one more place in the window for each this many bytes.
+const BYTES_PER_PLACE: usize = 4 << 10;
+
+/// The window stays small for this long after a client's request.
+const BUSY_FOR: Duration = Duration::from_millis(100);
+
+/// Answers `POST /v1/objects/{namespace}`.
+pub(super) async fn batch(
+    site: &Rc<Site>,
+    caller: &Caller,
+    (scope, request): (Scope, &Parts),
+    body: &mut Incoming,
+) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    if super::backup::mark(site, &scope).is_some() {
+        caller.check(site, "a write during a restore", Permissions::check_admin)?;
+    }
+    let _room = site.gather()?;
+    let large = LargeBatch::admit(site, body)?;
+    let records = decode(read(site, body, large.is_some()).await?)?;
+    let last: HashMap<_, _> = records.iter().map(|record| record.key.clone()).zip(0..).collect();
+    let mut writer = Writer::new(site, scope);
+    for (index, mut record) in records.into_iter().enumerate() {
+        let (was_deletion, wall_ms) =
+            (record.versions.is_empty(), site.context.handle.now().wall_ms);
+        record.versions.retain(|version| !(1..=wall_ms).contains(&version.expires_ms));
+        let effect = match (record.versions.is_empty(), was_deletion) {
+            (false, _) => Effect::Written,
+            (true, true) => Effect::Deleted,
+            (true, false) => Effect::Expired,
+        };
+        if let Err(refusal) = check_rights(site, caller, &writer.scope, &record) {
+            let rejection = NotWritten::Rejected(RejectionReason::Forbidden, refusal.detail);
+            writer.count((index, effect, Err(rejection)));
+        } else if last[&record.key] != index {
+            writer.count((index, effect, Ok(())));
+        } else if !writer.start(index, effect, record).await {
+            break;
+        }
+    }
+    Ok(reply::json(&writer.finish().await?))
+}
+
+fn check_rights(
+    site: &Site,
+    caller: &Caller,
+    scope: &Scope,
+    record: &Record,
+) -> Result<(), Refusal> {
+    caller.check(site, "a record", |permissions| {
+        if record.versions.is_empty() {
+            check_command(permissions, "del")?;
+        }
+        if scope.id == SCRIPTS { Ok(()) } else { permissions.check_key(&record.key, Rights::WRITE) }
+    })
+}
+
+async fn read(site: &Site, body: &mut Incoming, is_large: bool) -> Result<Bytes, Refusal> {
+    let limit_bytes = if is_large { BATCH_BYTES_MAX as u64 } else { USUAL_BYTES_MAX };
+    let too_large = |_| {
+        let mut problem = Kind::TooLarge.because(format!(
+            "a batch is limited to {BATCH_BYTES_MAX} bytes, or to {USUAL_BYTES_MAX} without Content-Length; split it"
+        ));
+        problem.limit_bytes = Some(limit_bytes);
+        problem
+    };
+    let body = body::read(body, limit_bytes, site.context.settings.body_patience).await;
+    body.map_err(|refused| refused.or_too_large(too_large))
+}
+
+fn decode(body: Bytes) -> Result<Vec<Record>, Refusal> {
+    let mut records = Vec::new();
+    for record in Record::decode_all(body) {
+        let index = records.len();
+        if index == BATCH_RECORDS_MAX {
+            let why = format!("a batch is limited to {BATCH_RECORDS_MAX} records; split it");
+            return Err(Kind::TooLarge.because(why));
+        }
+        records.push(record.map_err(|error| {
+            Kind::BadRequest
+                .because(format!("record {index} is malformed: {error}; nothing was written"))
+        })?);
+    }
+    Ok(records)
+}
+
+/// The permission to hold a batch above [`USUAL_BYTES_MAX`] in memory.
+struct LargeBatch<'a>(&'a Site);
+
+impl<'a> LargeBatch<'a> {
+    fn admit(site: &'a Site, body: &Incoming) -> Result<Option<Self>, Refusal> {
+        if body.size_hint().lower() <= USUAL_BYTES_MAX {
+            return Ok(None);
+        }
+        if site.transfers.has_large_batch.replace(true) {
+            let why = format!(
+                "another batch of over {USUAL_BYTES_MAX} bytes is in progress; retry later"
+            );
+            let mut problem = Kind::Overloaded.because(why);
+            problem.retry_after_s = Some(1);
+            return Err(problem);
+        }
+        Ok(Some(Self(site)))
+    }
+}
+
+impl Drop for LargeBatch<'_> {
+    fn drop(&mut self) {
+        self.0.transfers.has_large_batch.set(false);
+    }
+}
+
+/// The places that one record takes in the node's window.
+struct Places(Rc<Site>, usize);
+
+impl Places {
+    fn take(site: &Rc<Site>, count: usize) -> Self {
+        site.transfers.writing.update(|writing| writing + count);
+        Self(Rc::clone(site), count)
+    }
+}
+
+impl Drop for Places {
+    fn drop(&mut self) {
+        self.0.transfers.writing.update(|writing| writing - self.1);
+    }
+}
+
+/// What a record does to its key.
+#[derive(Clone, Copy)]
+enum Effect {
+    Written,
+    Deleted,
+    Expired,
+}
+
+/// A record's position in its batch, its effect, and whether it has succeeded.
+type RecordResult = (usize, Effect, Result<(), NotWritten>);
+
+/// Writes the records of one batch.
+struct Writer<'a> {
+    site: &'a Rc<Site>,
+    scope: Rc<Scope>,
+    running: JoinSet<RecordResult>,
+    result: RecordsWritten,
+    /// The first failure that a retry of the batch may overcome.
+    failure: Option<Refusal>,
+    client_requests: u64,
+    last_client: Option<Instant>,
+}
+
+impl<'a> Writer<'a> {
+    fn new(site: &'a Rc<Site>, scope: Scope) -> Self {
+        Self {
+            site,
+            scope: Rc::new(scope),
+            running: JoinSet::new(),
+            result: RecordsWritten::default(),
+            failure: None,
+            client_requests: site.context.handle.client_requests(),
+            last_client: None,
+        }
+    }
+
+    /// Waits for room in the window, and starts to write a record. Returns false if the batch has failed.
+    async fn start(&mut self, index: usize, effect: Effect, record: Record) -> bool {
+        let places = 1 + record.bytes() / BYTES_PER_PLACE;
+        while self.site.transfers.writing.get() + places > self.window() && self.await_one().await {
+        }
+        if self.failure.is_some() {
+            return false;
+        }
+        let (places, scope) = (Places::take(self.site, places), Rc::clone(&self.scope));
+        self.running.spawn_local(async move {
+            // The whole guard moves into the task, so that it holds the places until the write ends.
+            let places = places;
+            (index, effect, replace(&places.0, &scope, &record).await)
+        });
+        true
+    }
+
+    fn window(&mut self) -> usize {
+        let requests = self.site.context.handle.client_requests();
+        if std::mem::replace(&mut self.client_requests, requests) != requests {
+            self.last_client = Some(Instant::now());
+        }
+        self.last_client = self.last_client.filter(|at| at.elapsed() < BUSY_FOR);
+        if self.last_client.is_some() { BUSY_WINDOW } else { IDLE_WINDOW }
+    }
+
+    /// Waits until one record has ended. Returns false if none is in flight.
+    async fn await_one(&mut self) -> bool {
+        match self.running.join_next().await {
+            Some(Ok(result)) => self.count(result),
+            Some(Err(_)) => self.failure = Some(unexpected()),
+            None => return false,
+        }
+        true
+    }
+
+    fn count(&mut self, (index, effect, result): RecordResult) {
+        match (result, effect) {
+            (Ok(()), Effect::Written) => self.result.written += 1,
+            (Ok(()), Effect::Deleted) => self.result.deleted += 1,
+            (Ok(()), Effect::Expired) => self.result.expired += 1,
+            (Err(NotWritten::Rejected(reason, detail)), _) => {
+                self.result.rejected.push(RejectedRecord { index, reason, detail });
+            }
+            (Err(NotWritten::Failed(refusal)), _) => {
+                self.failure.get_or_insert(refusal);
+            }
+        }
+    }
+
+    /// Waits for all records, also after a failure, so that no write of this batch can overtake its retry.
+    async fn finish(mut self) -> Result<RecordsWritten, Refusal> {
+        while self.await_one().await {}
+        if let Some(mut failure) = self.failure {
+            failure.maybe_applied = Some(true);
+            return Err(failure);
+        }
+        self.result.rejected.sort_unstable_by_key(|rejected| rejected.index);
+        Ok(self.result)
+    }
+}
