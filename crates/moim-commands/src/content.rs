@@ -50,7 +50,7 @@ impl Content {
     }
 
     /// A hash with these names, values and deadlines.
-    pub(crate) fn of_fields(fields: Vec<(Bytes, Bytes, u64)>) -> Self {
+    pub fn of_fields(fields: Vec<(Bytes, Bytes, u64)>) -> Self {
         if fields.iter().any(|(_, _, deadline_ms)| *deadline_ms != 0) {
             return Self::ExpiringHash(fields);
         }

@@ -4,7 +4,7 @@
 //! A payload consists of a type byte, the value, the version of the format and a checksum of all that. Moim writes only
 //! the plain, uncompressed types, which every Redis since version 5 reads. It reads every type that Redis 6.2 to 8 and
 //! Valkey write for strings, lists, sets, sorted sets and hashes. A stream is written as Redis 7.0 writes it, and read
-//! in the formats of Redis 5 to 8.2. A hash whose fields expire is written as Redis 7.4 writes it.
+//! in the formats of Redis 5 to 8.8. A hash whose fields expire is written as Redis 7.4 writes it.
 //!
 //! | file | contents |
 //! |---|---|
@@ -12,8 +12,10 @@
 //! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
 //! | `stream` | the value of a stream |
 //! | `libraries` | the payload of `FUNCTION DUMP` |
+//! | [`extent`] | where a value ends, for the reader of snapshot files |
 //! | `lzf` | the compression of strings |
 
+pub mod extent;
 mod libraries;
 mod lzf;
 mod packed;
@@ -21,7 +23,7 @@ mod reader;
 mod stream;
 
 use bytes::{BufMut, Bytes};
-use crc::{CRC_64_REDIS, Crc};
+use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 use crate::Content;
 pub use libraries::{decode_libraries, encode_libraries};
@@ -42,6 +44,9 @@ const FIELD_EXPIRY_VERSION: u16 = 12;
 /// The newest version that is read. It leaves room for later releases of Redis and of Valkey, which continues at 80.
 const VERSION_MAX: u16 = 255;
 
+/// Valkey numbers its formats from here on. It and Redis give the type bytes from 22 on different meanings.
+pub const FIRST_VALKEY_VERSION: u16 = 80;
+
 /// The type bytes.
 mod kind {
     pub(super) const STRING: u8 = 0;
@@ -50,6 +55,8 @@ mod kind {
     pub(super) const SORTED_SET_WITH_TEXT_SCORES: u8 = 3;
     pub(super) const HASH: u8 = 4;
     pub(super) const SORTED_SET: u8 = 5;
+    pub(super) const MODULE: u8 = 7;
+    pub(super) const HASH_ZIPMAP: u8 = 9;
     pub(super) const LIST_ZIPLIST: u8 = 10;
     pub(super) const SET_INTSET: u8 = 11;
     pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
@@ -65,9 +72,34 @@ mod kind {
     pub(super) const VALKEY_HASH_WITH_EXPIRY: u8 = 22;
     pub(super) const HASH_WITH_EXPIRY: u8 = 24;
     pub(super) const HASH_LISTPACK_WITH_EXPIRY: u8 = 25;
+    pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
+    pub(super) const STREAM_WITH_RELEASED: u8 = 27;
+    pub(super) const ARRAY: u8 = 28;
 }
 
-static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// The checksum that ends a snapshot file.
+#[derive(Clone)]
+pub struct Checksum(Digest<'static, u64, Table<16>>);
+
+impl Default for Checksum {
+    fn default() -> Self {
+        Self(CHECKSUM.digest())
+    }
+}
+
+impl Checksum {
+    /// Adds the next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// The checksum of the bytes so far. A file stores it with the lowest byte first.
+    pub fn value(&self) -> u64 {
+        self.0.clone().finalize()
+    }
+}
 
 /// Why a payload cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,13 +163,19 @@ pub fn encode(content: &Content) -> Bytes {
             }
         }
     }
-    out.put_u16_le(match content {
+    let version = match content {
         Content::Stream(_) => STREAM_VERSION,
         Content::ExpiringHash(_) => FIELD_EXPIRY_VERSION,
         _ => VERSION,
-    });
-    out.put_u64_le(CHECKSUM.checksum(&out));
-    out.into()
+    };
+    seal(out, version)
+}
+
+/// Makes a payload of a type byte and a value in the format with this version.
+pub fn seal(mut body: Vec<u8>, version: u16) -> Bytes {
+    body.put_u16_le(version);
+    body.put_u64_le(CHECKSUM.checksum(&body));
+    body.into()
 }
 
 /// Each deadline is written as its distance from the earliest one, plus 1. A field without a deadline has 0.
@@ -193,6 +231,11 @@ pub fn decode(payload: &[u8], bytes_max: usize) -> Decoded {
     let mut reader = Reader::new(bytes_max);
     let content = verify(payload).and_then(|(body, version)| reader.content(body, version));
     Decoded { content, work_ns: 3 * payload.len() as u64 + reader.work_ns() }
+}
+
+/// Decodes a type byte and a value from a snapshot file with this version. The limit is that of [`decode`].
+pub fn decode_value(body: &[u8], version: u16, bytes_max: usize) -> Result<Content, DumpError> {
+    Reader::new(bytes_max).content(body, version)
 }
 
 /// Checks the end of a payload. Returns what comes before it, and the version.

@@ -5,8 +5,9 @@
 
 use bytes::Bytes;
 
+use super::extent::number;
 use super::packed::{self, Unpack};
-use super::{DumpError, kind, lzf, take, take_array, take_integer, text_of};
+use super::{DumpError, FIRST_VALKEY_VERSION, kind, lzf, take, take_array, take_integer, text_of};
 use crate::Content;
 
 /// A value may have one entry for this many bytes of its limit. A field and its value are two entries.
@@ -14,9 +15,6 @@ const BYTES_PER_ENTRY: usize = 16;
 
 /// The work of unpacking one entry and checking it for duplicates, in nanoseconds.
 const ENTRY_NS: u64 = 200;
-
-/// Valkey numbers its formats from here on. It and Redis give the type bytes from 22 on different meanings.
-const FIRST_VALKEY_VERSION: u16 = 80;
 
 /// The kinds of node in a list of listpacks: one large item as it is, or a listpack.
 const PLAIN_NODE: usize = 1;
@@ -113,6 +111,9 @@ impl Reader {
             kind::STREAM | kind::STREAM_WITH_COUNTERS | kind::STREAM_WITH_ACTIVITY => {
                 Content::Stream(self.stream(input, kind)?)
             }
+            kind::STREAM_WITH_PRODUCERS | kind::STREAM_WITH_RELEASED if !is_valkey => {
+                Content::Stream(self.stream(input, kind)?)
+            }
             _ => return Err(DumpError::Type),
         })
     }
@@ -206,20 +207,6 @@ impl Reader {
 
 pub(super) fn length(input: &mut &[u8]) -> Result<usize, DumpError> {
     usize::try_from(number(input)?).or(Err(DumpError::TooLong))
-}
-
-pub(super) fn number(input: &mut &[u8]) -> Result<u64, DumpError> {
-    let [first] = take_array(input)?;
-    Ok(match first {
-        ..0x40 => u64::from(first),
-        0x40..0x80 => {
-            let [second] = take_array(input)?;
-            u16::from_be_bytes([first & 0x3f, second]).into()
-        }
-        0x80 => u32::from_be_bytes(take_array(input)?).into(),
-        0x81 => u64::from_be_bytes(take_array(input)?),
-        _ => return Err(DumpError::Content),
-    })
 }
 
 /// Reads a score as a length byte and text. The three highest lengths stand for the values that have no digits.

@@ -11,8 +11,9 @@ use std::ops::RangeInclusive;
 use bytes::{BufMut, Bytes};
 use moim_core::object::stream::{Consumer, Counters, Cursor, Entry, Pending, Stream, StreamId};
 
+use super::extent::{number, skip_producers};
 use super::packed::{self, Listpack, require};
-use super::reader::{Reader, length, number};
+use super::reader::{Reader, length};
 use super::{DumpError, kind, put_length, put_number, put_string, take_array};
 use crate::streams::Progress;
 
@@ -141,6 +142,9 @@ impl Reader {
         for _ in 0..length(input)? {
             self.group(input, &mut stream, kind)?;
         }
+        if kind >= kind::STREAM_WITH_PRODUCERS {
+            skip_producers(input)?;
+        }
         Ok(stream)
     }
 
@@ -193,20 +197,40 @@ impl Reader {
         for _ in 0..length(input)? {
             let (name, seen_ms) = (self.string(input)?, time_ms(input)?);
             let active_ms =
-                if kind == kind::STREAM_WITH_ACTIVITY { time_ms(input)? } else { seen_ms };
+                if kind >= kind::STREAM_WITH_ACTIVITY { time_ms(input)? } else { seen_ms };
             let active_ms = Some(active_ms).filter(|&time_ms| time_ms != u64::MAX);
             self.count_record(group.len())?;
             require(stream.consumer(&group, &name).is_none())?;
             stream.put_consumer(&group, &name, Consumer { seen_ms, active_ms });
-            for _ in 0..length(input)? {
-                let id = StreamId::from_bytes(take_array(input)?);
-                let (delivered_ms, deliveries) = unowned.remove(&id).ok_or(DumpError::Content)?;
-                self.count_record(group.len() + name.len())?;
-                let consumer = name.clone();
-                stream.put_pending(&group, &Pending { id, consumer, delivered_ms, deliveries });
+            self.owned(input, stream, (&group, &name), &mut unowned)?;
+        }
+        if kind >= kind::STREAM_WITH_RELEASED {
+            // An entry that `XNACK` has released has no owner, and `XPENDING` shows an empty name for it.
+            let nobody = Bytes::new();
+            if !unowned.is_empty() && stream.consumer(&group, &nobody).is_none() {
+                stream.put_consumer(&group, &nobody, Consumer { seen_ms: 0, active_ms: None });
             }
+            self.owned(input, stream, (&group, &nobody), &mut unowned)?;
         }
         require(unowned.is_empty())
+    }
+
+    /// Reads the ids of a consumer's pending entries. `unowned` has their delivery times and counts.
+    fn owned(
+        &mut self,
+        input: &mut &[u8],
+        stream: &mut Stream,
+        (group, name): (&Bytes, &Bytes),
+        unowned: &mut BTreeMap<StreamId, (u64, u64)>,
+    ) -> Result<(), DumpError> {
+        for _ in 0..length(input)? {
+            let id = StreamId::from_bytes(take_array(input)?);
+            let (delivered_ms, deliveries) = unowned.remove(&id).ok_or(DumpError::Content)?;
+            self.count_record(group.len() + name.len())?;
+            let consumer = name.clone();
+            stream.put_pending(group, &Pending { id, consumer, delivered_ms, deliveries });
+        }
+        Ok(())
     }
 
     /// Counts a record that holds a copy of names with this many bytes.
