@@ -7,7 +7,9 @@ pub mod backup;
 mod cluster;
 mod error;
 mod job;
+pub mod rows;
 pub mod text;
+pub mod value;
 
 pub use self::cluster::Cluster;
 pub use self::error::{Error, ErrorKind, Result};
