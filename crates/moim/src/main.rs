@@ -13,6 +13,7 @@ mod client;
 mod dev;
 mod doctor;
 mod ending;
+mod import;
 mod kubernetes;
 mod options;
 mod print;
@@ -103,6 +104,11 @@ enum Command {
     Repair(client::repair::Repair),
     /// Create, list, verify, restore and prune backups.
     Backup(Box<backup::Backup>),
+    /// Copy keys from a running Redis or Valkey, or from an RDB, JSON Lines or CSV file.
+    ///
+    /// Existing keys with the same names are replaced. A file is checked before anything is written.
+    /// If the command is interrupted, run it again to resume. It exits with 1 if keys were left out.
+    Import(Box<import::Import>),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),
     /// Create TLS certificates for nodes and clients, from a private authority.
@@ -145,6 +151,7 @@ fn main() -> ExitCode {
         Command::User(arguments) => arguments.run(),
         Command::Repair(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),
+        Command::Import(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
         Command::Certificate(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),

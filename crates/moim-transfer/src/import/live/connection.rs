@@ -1,0 +1,348 @@
+//! A blocking connection to a Redis server (RESP2).
+//!
+//! Failures that may pass, such as a closed connection or a server that is loading, have the kind `Unavailable`.
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use moim_api::record::Bytes;
+use moim_tls::rustls::{ClientConnection, StreamOwned};
+
+use super::Access;
+use crate::text::visible;
+use crate::value::VALUE_BYTES_MAX;
+use crate::{Error, Interrupt, Result};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server that sends nothing for this long counts as failed. A master pings its replicas every ten seconds.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
+
+/// How often a waiting read checks whether it should stop.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const BUFFER_BYTES: usize = 64 << 10;
+const LINE_BYTES_MAX: u64 = 64 << 10;
+const DEPTH_MAX: u8 = 16;
+
+/// The codes of errors after which the same command may succeed.
+const TEMPORARY: [&str; 6] =
+    ["LOADING", "BUSY", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "NOMASTERLINK"];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Text(Bytes),
+    /// A string above [`VALUE_BYTES_MAX`], which was skipped.
+    TooLong,
+    Error(String),
+    Integer(i64),
+    Null,
+    Array(Vec<Self>),
+}
+
+impl Reply {
+    pub(super) fn bytes(&self) -> &[u8] {
+        if let Self::Text(bytes) = self { bytes } else { &[] }
+    }
+
+    pub(super) fn items(&self) -> &[Self] {
+        if let Self::Array(items) = self { items } else { &[] }
+    }
+
+    pub(super) fn integer(&self) -> Option<i64> {
+        match self {
+            Self::Integer(integer) => Some(*integer),
+            other => str::from_utf8(other.bytes()).ok()?.parse().ok(),
+        }
+    }
+}
+
+trait Stream: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Stream for T {}
+
+/// A stream whose reads wait until the server is silent for too long, or until `stop` is raised.
+struct Waiting {
+    stream: Box<dyn Stream>,
+    stop: Interrupt,
+    /// Whether a read returns `WouldBlock` after one [`POLL_INTERVAL`].
+    is_polling: bool,
+    last_heard: Instant,
+    bytes_read: u64,
+}
+
+impl Read for Waiting {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.is_polling {
+            self.last_heard = Instant::now();
+        }
+        loop {
+            if self.stop.is_raised() {
+                return Err(io::Error::other("interrupted"));
+            }
+            match self.stream.read(buffer) {
+                Ok(0) => return Err(io::Error::other("the server closed the connection")),
+                Ok(read) => {
+                    self.last_heard = Instant::now();
+                    self.bytes_read += read as u64;
+                    return Ok(read);
+                }
+                Err(error)
+                    if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+                {
+                    return Err(error);
+                }
+                Err(_) if self.last_heard.elapsed() > SILENCE_MAX => {
+                    return Err(io::Error::other("the server does not answer"));
+                }
+                Err(_) if self.is_polling => return Err(ErrorKind::WouldBlock.into()),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+pub(super) struct Connection {
+    pub(super) address: String,
+    reader: BufReader<Waiting>,
+    /// Commands that have not been sent yet.
+    queued: Vec<u8>,
+    database: u32,
+}
+
+impl Connection {
+    /// Connects and logs in. Raising `stop` makes a waiting read fail.
+    pub(super) fn open(access: &Access, address: &str, stop: &Interrupt) -> Result<Self> {
+        let stream = dial(access, address)?;
+        let (stop, last_heard) = (stop.clone(), Instant::now());
+        let waiting = Waiting { stream, stop, is_polling: false, last_heard, bytes_read: 0 };
+        let reader = BufReader::with_capacity(BUFFER_BYTES, waiting);
+        let mut connection =
+            Self { address: address.to_owned(), reader, queued: Vec::new(), database: 0 };
+        let (user, password) = (access.url.user.as_deref(), access.password.as_deref());
+        if user.is_some() || password.is_some() {
+            let words = ["AUTH"].into_iter().chain(user).chain([password.unwrap_or_default()]);
+            let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
+            // An error such as "unknown command" would repeat the password.
+            if let Reply::Error(error) = connection.call(&words)? {
+                let code = error.split(' ').next().unwrap_or_default();
+                return Err(Error::failed(format!(
+                    "the source {address} rejected the user or the password ({code}); check the user in \
+                     --from, and --source-password-file or MOIM_SOURCE_PASSWORD"
+                )));
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Adds a command to those that [`Self::flush`] sends.
+    pub(super) fn queue(&mut self, words: &[&[u8]]) {
+        write!(self.queued, "*{}\r\n", words.len()).ok();
+        for word in words {
+            write!(self.queued, "${}\r\n", word.len()).ok();
+            self.queued.extend_from_slice(word);
+            self.queued.extend_from_slice(b"\r\n");
+        }
+    }
+
+    pub(super) fn flush(&mut self) -> Result<()> {
+        let stream = &mut self.reader.get_mut().stream;
+        let sent = stream.write_all(&self.queued).and_then(|()| stream.flush());
+        self.queued.clear();
+        sent.map_err(|error| self.broken(&error))
+    }
+
+    /// Sends a command, and returns its reply. That can be an error which a retry would not fix.
+    pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Reply> {
+        self.queue(words);
+        self.flush()?;
+        self.receive()
+    }
+
+    /// Like [`Self::call`], but fails on every error.
+    pub(super) fn expect(&mut self, words: &[&[u8]]) -> Result<Reply> {
+        match self.call(words)? {
+            Reply::Error(error) => Err(self.rejected(words[0], &error)),
+            reply => Ok(reply),
+        }
+    }
+
+    pub(super) fn select(&mut self, database: u32) -> Result<()> {
+        if self.database != database {
+            self.expect(&[b"SELECT", database.to_string().as_bytes()])?;
+            self.database = database;
+        }
+        Ok(())
+    }
+
+    /// Reads the next reply.
+    pub(super) fn receive(&mut self) -> Result<Reply> {
+        match read_reply(&mut self.reader, 0).map_err(|error| self.broken(&error))? {
+            Reply::Error(error)
+                if TEMPORARY.contains(&error.split(' ').next().unwrap_or_default()) =>
+            {
+                Err(Error::unavailable(format!("the source {} answered {error}", self.address)))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Waits for a moment, and returns whether there is something to read.
+    pub(super) fn poll(&mut self) -> Result<bool> {
+        self.reader.get_mut().is_polling = true;
+        let filled = self.reader.fill_buf().map(drop);
+        self.reader.get_mut().is_polling = false;
+        match filled {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            other => other.map(|()| true).map_err(|error| self.broken(&error)),
+        }
+    }
+
+    /// Reads bytes that are not a reply.
+    pub(super) fn read_with<T>(
+        &mut self,
+        read: impl FnOnce(&mut dyn BufRead) -> io::Result<T>,
+    ) -> Result<T> {
+        read(&mut self.reader).map_err(|error| self.broken(&error))
+    }
+
+    /// The number of bytes that have been consumed.
+    pub(super) fn consumed(&self) -> u64 {
+        self.reader.get_ref().bytes_read - self.reader.buffer().len() as u64
+    }
+
+    /// Describes an error that the server returned for a command.
+    pub(super) fn rejected(&self, command: &[u8], error: &str) -> Error {
+        let failure = format!("the source {} rejected {}: {error}", self.address, visible(command));
+        match error.split(' ').next() {
+            Some("NOAUTH") => Error::failed(failure).with_remedy(
+                "give its password with --source-password-file or MOIM_SOURCE_PASSWORD",
+            ),
+            _ => Error::failed(failure),
+        }
+    }
+
+    pub(super) fn unexpected(&self, command: &str) -> Error {
+        Error::failed(format!("the source {} sent an unexpected reply to {command}", self.address))
+    }
+
+    fn broken(&self, error: &io::Error) -> Error {
+        self.reader.get_ref().stop.check().err().unwrap_or_else(|| failure(&self.address, error))
+    }
+}
+
+fn failure(address: &str, error: &io::Error) -> Error {
+    if let Some(error) = moim_tls::tls_error(error) {
+        let why = visible(moim_tls::explain(error).as_bytes());
+        return Error::failed(format!("TLS with the source {address} failed: {why}"))
+            .with_remedy("see --source-tls-ca, --source-tls-cert and --source-tls-key");
+    }
+    let message = format!("the connection to the source {address} failed: {error}");
+    if error.kind() == ErrorKind::InvalidData {
+        Error::failed(message)
+    } else {
+        Error::unavailable(message)
+    }
+}
+
+fn dial(access: &Access, address: &str) -> Result<Box<dyn Stream>> {
+    let failed = |error: io::Error| failure(address, &error);
+    let mut attempt = Err(io::Error::other("the host has no address"));
+    for candidate in address.to_socket_addrs().map_err(failed)? {
+        attempt = attempt.or_else(|_| TcpStream::connect_timeout(&candidate, CONNECT_TIMEOUT));
+    }
+    let mut socket = attempt.map_err(failed)?;
+    socket.set_nodelay(true).map_err(failed)?;
+    socket.set_write_timeout(Some(SILENCE_MAX)).map_err(failed)?;
+    let Some(config) = &access.tls else {
+        socket.set_read_timeout(Some(POLL_INTERVAL)).map_err(failed)?;
+        return Ok(Box::new(socket));
+    };
+    let name = moim_tls::server_name(address).map_err(Error::failed)?;
+    let mut tls = ClientConnection::new(Arc::clone(config), name)
+        .map_err(|error| failed(io::Error::other(error)))?;
+    socket.set_read_timeout(Some(CONNECT_TIMEOUT)).map_err(failed)?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut socket).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => {
+                failed(io::Error::other("the server does not answer TLS; try redis://"))
+            }
+            _ => failed(error),
+        })?;
+    }
+    socket.set_read_timeout(Some(POLL_INTERVAL)).map_err(failed)?;
+    Ok(Box::new(StreamOwned::new(tls, socket)))
+}
+
+pub(super) fn not_redis() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "the server does not speak the Redis protocol")
+}
+
+/// Reads the next line that is not empty. A master sends empty lines while it prepares a snapshot.
+pub(super) fn read_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    while line.is_empty() || line == b"\n" {
+        line.clear();
+        if input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+            return Err(not_redis());
+        }
+    }
+    let length = line.strip_suffix(b"\r\n").ok_or_else(not_redis)?.len();
+    line.truncate(length);
+    Ok(line)
+}
+
+/// Memory grows with the bytes that arrive, not with the lengths that the server declares.
+fn read_reply(input: &mut dyn BufRead, depth: u8) -> io::Result<Reply> {
+    let line = read_line(input)?;
+    let (kind, rest) = line.split_first().ok_or_else(not_redis)?;
+    let number = str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
+    Ok(match (kind, number.map(usize::try_from)) {
+        (b'+', _) => Reply::Text(Bytes::copy_from_slice(rest)),
+        (b'-', _) => Reply::Error(visible(rest)),
+        (b':', _) => Reply::Integer(number.ok_or_else(not_redis)?),
+        (b'$' | b'*', Some(Err(_negative))) => Reply::Null,
+        (b'$', Some(Ok(length))) if length > VALUE_BYTES_MAX => {
+            io::copy(&mut input.take(length as u64 + 2), &mut io::sink())?;
+            Reply::TooLong
+        }
+        (b'$', Some(Ok(length))) => {
+            let mut bytes = Vec::with_capacity(length.min(BUFFER_BYTES) + 2);
+            input.take(length as u64 + 2).read_to_end(&mut bytes)?;
+            if bytes.get(length..) != Some(b"\r\n") {
+                return Err(not_redis());
+            }
+            bytes.truncate(length);
+            Reply::Text(bytes.into())
+        }
+        (b'*', Some(Ok(count))) if depth < DEPTH_MAX => Reply::Array(
+            (0..count).map(|_| read_reply(input, depth + 1)).collect::<io::Result<_>>()?,
+        ),
+        _ => return Err(not_redis()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_parsed() {
+        let reply = read_reply(&mut &b"\n\n*4\r\n:-7\r\n$-1\r\n$3\r\na\r\n\r\n-ERR no\r\n"[..], 0);
+        let (text, error) = (Reply::Text("a\r\n".into()), Reply::Error("ERR no".to_owned()));
+        assert_eq!(
+            reply.unwrap(),
+            Reply::Array(vec![Reply::Integer(-7), Reply::Null, text, error])
+        );
+    }
+
+    #[test]
+    fn other_protocols_are_rejected() {
+        let nested = "*1\r\n".repeat(100_000);
+        for bytes in ["HTTP/1.1 400\r\n", "$2\r\nabc\r\n", "*99999999999\r\n", "+half", &nested] {
+            assert!(read_reply(&mut bytes.as_bytes(), 0).is_err());
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Reads keys from one Redis server, or from the masters of a cluster.
+
+use std::collections::btree_map::Entry as MapEntry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_api::record::{BATCH_BYTES, BATCH_BYTES_MAX, Bytes, Record};
+use moim_commands::payload::{self, DumpError};
+use moim_core::ring::Slot;
+
+use super::Access;
+use super::connection::{Connection, Reply};
+use crate::import::entry::Item;
+use crate::import::file::rdb::describe_type;
+use crate::import::now_ms;
+use crate::text::visible;
+use crate::{Error, Interrupt, Result};
+
+/// The most keys of one pipeline. Pipelines of large values are shorter, because the source buffers their replies.
+pub(super) const PIPELINE_KEYS_MAX: usize = 1_000;
+
+/// The most times that a key is followed to another master.
+const REDIRECTS_MAX: u32 = 8;
+
+/// Receives the keys that were read. A missing key is a record that deletes it.
+pub(super) type Emit<'a> = &'a mut dyn FnMut(Item) -> Result<()>;
+
+/// The address of a master, and whether the commands for it need `ASKING`.
+type Route = (String, bool);
+
+pub(super) struct Source {
+    pub(super) access: Access,
+    stop: Interrupt,
+    connections: BTreeMap<String, Connection>,
+    /// The first slot of each range, with its master. It is empty unless the source is a cluster.
+    slots: BTreeMap<i64, String>,
+    /// Whether the source has `PEXPIRETIME`. Before Redis 7, deadlines are computed from `PTTL`, and vary a little.
+    pub(super) has_exact_deadlines: bool,
+    pipeline_keys: usize,
+}
+
+impl Source {
+    pub(super) fn connect(access: &Access, stop: &Interrupt) -> Result<Self> {
+        let mut source = Self {
+            access: access.clone(),
+            stop: stop.clone(),
+            connections: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            has_exact_deadlines: true,
+            pipeline_keys: 1,
+        };
+        source.discover(&access.url.address)?;
+        Ok(source)
+    }
+
+    /// Closes all connections, and finds the masters again. Any server that is known may tell where they are.
+    pub(super) fn reconnect(&mut self) -> Result<()> {
+        self.connections.clear();
+        let mut result = self.discover(&self.access.url.address.clone());
+        for address in self.slots.values().cloned().collect::<BTreeSet<_>>() {
+            result = result.or_else(|error| self.discover(&address).or(Err(error)));
+        }
+        result
+    }
+
+    fn discover(&mut self, address: &str) -> Result<()> {
+        if self.info(address, "cluster")?.get("cluster_enabled").is_some_and(|it| it == "1") {
+            self.read_slots(address)?;
+        }
+        for master in self.masters() {
+            let reply = self.connection(&master)?.call(&[b"PEXPIRETIME", b""])?;
+            // An error about the key, such as a redirection, shows that the command exists.
+            if matches!(reply, Reply::Error(error) if error.contains("command")) {
+                self.has_exact_deadlines = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks a cluster for its masters again. Returns whether they have changed.
+    pub(super) fn refresh(&mut self) -> Result<bool> {
+        let before = self.masters();
+        if !self.slots.is_empty() {
+            self.read_slots(&before[0])?;
+        }
+        Ok(self.masters() != before)
+    }
+
+    fn read_slots(&mut self, address: &str) -> Result<()> {
+        let connection = self.connection(address)?;
+        let (mut slots, mut covered) = (BTreeMap::new(), 0_i64);
+        for range in connection.expect(&[b"CLUSTER", b"SLOTS"])?.items() {
+            let parsed = || {
+                let [first, last, master, ..] = range.items() else { return None };
+                let [host, port, ..] = master.items() else { return None };
+                let master = announced(&visible(host.bytes()), port.integer()?, address);
+                Some((first.integer()?, last.integer()?, master))
+            };
+            let (first, last, master) =
+                parsed().ok_or_else(|| connection.unexpected("CLUSTER SLOTS"))?;
+            covered = covered.saturating_add(last.saturating_sub(first)).saturating_add(1);
+            slots.insert(first, master);
+        }
+        if covered < 16_384 {
+            return Err(Error::unavailable("some slots of the source cluster have no master"));
+        }
+        self.slots = slots;
+        Ok(())
+    }
+
+    pub(super) fn masters(&self) -> Vec<String> {
+        if self.slots.is_empty() {
+            return vec![self.access.url.address.clone()];
+        }
+        Vec::from_iter(self.slots.values().cloned().collect::<BTreeSet<_>>())
+    }
+
+    fn connection(&mut self, address: &str) -> Result<&mut Connection> {
+        Ok(match self.connections.entry(address.to_owned()) {
+            MapEntry::Occupied(entry) => entry.into_mut(),
+            MapEntry::Vacant(entry) => {
+                entry.insert(Connection::open(&self.access, address, &self.stop)?)
+            }
+        })
+    }
+
+    fn info(&mut self, address: &str, section: &str) -> Result<BTreeMap<String, String>> {
+        let reply = self.connection(address)?.expect(&[b"INFO", section.as_bytes()])?;
+        let text = String::from_utf8_lossy(reply.bytes());
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// The databases that have keys, each with the number of its keys.
+    pub(super) fn databases(&mut self) -> Result<BTreeMap<u32, u64>> {
+        let mut databases = BTreeMap::<u32, u64>::new();
+        for master in self.masters() {
+            for (name, counts) in self.info(&master, "keyspace")? {
+                let keys = counts.split(',').find_map(|it| it.strip_prefix("keys=")?.parse().ok());
+                if let Some(number) = name.strip_prefix("db").and_then(|it| it.parse().ok()) {
+                    let total = databases.entry(number).or_default();
+                    *total = total.saturating_add(keys.unwrap_or(0));
+                }
+            }
+        }
+        Ok(databases)
+    }
+
+    /// The end of a master's replication stream.
+    pub(super) fn offset(&mut self, master: &str) -> Result<Option<u64>> {
+        Ok(self
+            .info(master, "replication")?
+            .get("master_repl_offset")
+            .and_then(|it| it.parse().ok()))
+    }
+
+    /// The code of each function library, or the error with which the source refuses to list them.
+    pub(super) fn libraries(&mut self) -> Result<Result<BTreeSet<Bytes>, String>> {
+        let mut codes = BTreeSet::new();
+        for master in self.masters() {
+            match self.connection(&master)?.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
+                Reply::Error(error) if error.starts_with("ERR unknown command") => {}
+                Reply::Error(error) => return Ok(Err(error)),
+                reply => {
+                    let fields = reply.items().iter().flat_map(|it| it.items().as_chunks().0);
+                    let found = fields.filter(|[name, _]| name.bytes() == b"library_code");
+                    codes.extend(found.map(|[_, code]| Bytes::copy_from_slice(code.bytes())));
+                }
+            }
+        }
+        Ok(Ok(codes))
+    }
+
+    /// Reads every key of a database. A key that is created or deleted meanwhile may be missed, and a key may be read
+    /// twice.
+    pub(super) fn scan(&mut self, database: u32, emit: Emit<'_>) -> Result<()> {
+        let count = PIPELINE_KEYS_MAX.to_string();
+        for master in self.masters() {
+            let mut cursor = b"0".to_vec();
+            loop {
+                let connection = self.connection(&master)?;
+                connection.select(database)?;
+                let reply = connection.expect(&[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
+                let [next, keys] = reply.items() else { return Err(connection.unexpected("SCAN")) };
+                let keys = keys.items().iter().map(|key| Bytes::copy_from_slice(key.bytes()));
+                self.fetch(database, &keys.collect::<Vec<_>>(), emit)?;
+                cursor = next.bytes().to_vec();
+                if cursor == b"0" {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the current values of keys.
+    pub(super) fn fetch(
+        &mut self,
+        database: u32,
+        mut keys: &[Bytes],
+        emit: Emit<'_>,
+    ) -> Result<()> {
+        while !keys.is_empty() {
+            let (now, later) = keys.split_at(self.pipeline_keys.min(keys.len()));
+            let mut bytes = 1;
+            self.fetch_pipeline(database, now, &mut |item| {
+                bytes += item.bytes();
+                emit(item)
+            })?;
+            let fitting = 2 * BATCH_BYTES * now.len() / bytes;
+            self.pipeline_keys = fitting.min(2 * self.pipeline_keys).clamp(1, PIPELINE_KEYS_MAX);
+            keys = later;
+        }
+        Ok(())
+    }
+
+    fn fetch_pipeline(&mut self, database: u32, keys: &[Bytes], emit: Emit<'_>) -> Result<()> {
+        let mut waiting = BTreeMap::<Route, Vec<Bytes>>::new();
+        for key in keys {
+            let slot = i64::from(Slot::of_key(key).get());
+            let master = self.slots.range(..=slot).next_back().map(|(_, master)| master);
+            let master = master.unwrap_or(&self.access.url.address).clone();
+            waiting.entry((master, false)).or_default().push(key.clone());
+        }
+        for _ in 0..REDIRECTS_MAX {
+            for (route, keys) in std::mem::take(&mut waiting) {
+                for (route, key) in self.fetch_from(&route, database, keys, emit)? {
+                    waiting.entry(route).or_default().push(key);
+                }
+            }
+            if waiting.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(Error::unavailable("the masters of the source disagree about who owns a slot"))
+    }
+
+    /// Reads keys from one master. Returns the keys that it has redirected.
+    fn fetch_from(
+        &mut self,
+        (master, is_asking): &Route,
+        database: u32,
+        keys: Vec<Bytes>,
+        emit: Emit<'_>,
+    ) -> Result<Vec<(Route, Bytes)>> {
+        let is_exact = self.has_exact_deadlines;
+        let commands: [&[u8]; 2] = [b"DUMP", if is_exact { b"PEXPIRETIME" } else { b"PTTL" }];
+        let connection = self.connection(master)?;
+        connection.select(database)?;
+        for key in &keys {
+            for command in commands {
+                if *is_asking {
+                    connection.queue(&[b"ASKING"]);
+                }
+                connection.queue(&[command, key]);
+            }
+        }
+        connection.flush()?;
+        let (sent_ms, mut redirected) = (now_ms(), Vec::new());
+        for key in keys {
+            let mut receive = || {
+                if *is_asking {
+                    connection.receive()?;
+                }
+                connection.receive()
+            };
+            match (receive()?, receive()?) {
+                (Reply::Error(error), _) | (_, Reply::Error(error)) => {
+                    match redirection(&error, master) {
+                        Some(route) => redirected.push((route, key)),
+                        None if error.starts_with("NOPERM") && !error.contains("to run the") => {
+                            let reason = "not readable for the source's user";
+                            emit(Item::Unsupported { key, reason, detail: error })?;
+                        }
+                        None => return Err(connection.rejected(b"DUMP or its deadline", &error)),
+                    }
+                }
+                (Reply::Null, _) | (_, Reply::Integer(-2)) => {
+                    emit(Item::Record(Record::deletion(key)))?
+                }
+                (Reply::TooLong, _) => emit(Item::too_large(key))?,
+                (Reply::Text(dump), Reply::Integer(time)) => {
+                    let start_ms = if is_exact { 0 } else { sent_ms };
+                    let expires_ms = u64::try_from(time).map_or(0, |ms| (start_ms + ms).max(1));
+                    emit(decode(key, dump, expires_ms))?;
+                }
+                _ => return Err(connection.unexpected("DUMP")),
+            }
+        }
+        Ok(redirected)
+    }
+}
+
+fn decode(key: Bytes, dump: Bytes, expires_ms: u64) -> Item {
+    match payload::decode(&dump, BATCH_BYTES_MAX).content {
+        Ok(content) => Item::of(key, content, Some(dump), expires_ms, now_ms()),
+        Err(DumpError::TooLong) => Item::too_large(key),
+        Err(DumpError::Type) => Item::of_unsupported_type(key, describe_type(&dump)),
+        Err(DumpError::Checksum | DumpError::Content) => {
+            let detail = "the reply to DUMP is not in a format of Redis or Valkey".to_owned();
+            Item::Unsupported { key, reason: "malformed value", detail }
+        }
+    }
+}
+
+/// The route that a `MOVED` or `ASK` error names.
+fn redirection(error: &str, asked: &str) -> Option<Route> {
+    let [code @ ("MOVED" | "ASK"), _slot, address] = error.split(' ').collect::<Vec<_>>()[..]
+    else {
+        return None;
+    };
+    let (host, port) = address.rsplit_once(':')?;
+    Some((announced(host, port.parse().ok()?, asked), code == "ASK"))
+}
+
+/// The address that a cluster announces. Without a host, it is on the same host as the server that was asked.
+fn announced(host: &str, port: i64, asked: &str) -> String {
+    match host {
+        "" | "?" => format!("{}:{port}", asked.rsplit_once(':').map_or(asked, |(host, _)| host)),
+        _ if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    }
+}

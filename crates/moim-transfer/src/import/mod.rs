@@ -1,0 +1,64 @@
+//! `moim import`: copies keys from a file or from a running Redis into a cluster.
+//!
+//! A source turns its keys into entries, and the writer sends them to a [`Target`] in batches. An entry replaces its
+//! whole key, so it is safe to write it again after a timeout or an interruption.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`file`](mod@file) | RDB, JSON Lines and CSV files |
+//! | [`live`] | a running Redis or Valkey |
+//! | `entry` | one key on its way to the cluster |
+//! | `writer`, `target` | batches, and the cluster that takes them |
+//! | `report` | the counts of an import, and the keys that it left out |
+//! | `state`, `sorter` | the files that let an import resume, and keep its memory constant |
+
+mod entry;
+pub mod file;
+pub mod live;
+mod report;
+mod sorter;
+mod state;
+mod target;
+#[cfg(test)]
+mod testing;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub use self::report::{Example, Omissions, Report};
+pub use self::target::Target;
+use crate::text::visible;
+use crate::{Error, Job, Result};
+
+/// The settings that imports from all sources share.
+#[derive(Clone)]
+pub struct Import {
+    /// The cluster.
+    pub target: Arc<dyn Target>,
+    /// Progress, the bandwidth limit and Ctrl-C.
+    pub job: Job,
+    /// The namespace for all keys. Without it, each key goes to the namespace that its source names.
+    pub namespace: Option<String>,
+    /// The directory for temporary files and for the progress of unfinished imports.
+    pub state_directory: PathBuf,
+    /// Whether to discard the progress of an unfinished import.
+    pub restart: bool,
+}
+
+/// Fails unless the namespace is among those that exist.
+fn check_exists(namespace: &str, existing: &[String]) -> Result<()> {
+    if existing.iter().any(|name| name == namespace) {
+        return Ok(());
+    }
+    Err(Error::failed(format!(
+        "the cluster has no namespace \"{}\"; create it with `moim namespace create`, or choose another with -n",
+        visible(namespace.as_bytes())
+    )))
+}
+
+fn now_ms() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+}

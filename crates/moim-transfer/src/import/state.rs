@@ -1,0 +1,86 @@
+//! The files in which an unfinished import keeps its progress.
+//!
+//! Each import has a directory, which is named after its source, its settings and the cluster. The same command
+//! therefore finds it again. A finished import removes the directory.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::Import;
+use crate::{Error, Result};
+
+/// The directory of one import. It is locked while the import runs.
+pub(super) struct State {
+    directory: PathBuf,
+    _lock: File,
+}
+
+impl State {
+    /// Opens the directory of the import from this source.
+    pub(super) fn open(import: &Import, source: &str) -> Result<Self> {
+        let identity = format!("{:?}", (import.target.id(), &import.namespace, source));
+        let name = format!("import-{:032x}", xxh3_128(identity.as_bytes()));
+        let directory = import.state_directory.join(name);
+        create(&directory)?;
+        let lock = File::open(&directory).map_err(failed(&directory))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Error::failed("the same import is already running"),
+            TryLockError::Error(error) => failed(&directory)(error),
+        })?;
+        if import.restart {
+            for file in fs::read_dir(&directory).map_err(failed(&directory))? {
+                file.and_then(|file| fs::remove_file(file.path())).map_err(failed(&directory))?;
+            }
+        }
+        Ok(Self { directory, _lock: lock })
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The contents of a file, if it exists.
+    pub(super) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        match fs::read(self.directory.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            result => result.map(Some).map_err(failed(&self.directory)),
+        }
+    }
+
+    /// Replaces a file atomically.
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let new = self.directory.join("new");
+        File::create(&new)
+            .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()))
+            .and_then(|()| fs::rename(&new, self.directory.join(name)))
+            .map_err(failed(&self.directory))
+    }
+
+    /// Removes the directory of a finished import.
+    pub(super) fn remove(self) -> Result<()> {
+        fs::remove_dir_all(&self.directory).map_err(failed(&self.directory))
+    }
+}
+
+/// Creates a file without a name, which disappears when it is closed.
+pub(super) fn temporary_file(directory: &Path) -> Result<File> {
+    create(directory)?;
+    tempfile::tempfile_in(directory).map_err(failed(directory))
+}
+
+/// Only the owner may enter the directory, because its files contain keys.
+fn create(directory: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed(directory))
+}
+
+/// Describes an error of a file in this directory.
+pub(super) fn failed(directory: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| {
+        Error::failed(format!("cannot use the directory {}: {error}", directory.display()))
+            .with_remedy("choose another with --state-dir")
+    }
+}

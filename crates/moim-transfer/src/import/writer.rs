@@ -1,0 +1,179 @@
+//! Sends entries to the cluster in batches, several at a time.
+//!
+//! Batches are counted in the order in which they were filled, so [`Writer::done`] is always a point from which an
+//! import can resume. Batches that are in flight together may be applied in any order. A caller that writes a key
+//! twice must therefore [`Writer::flush`] in between.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use moim_api::record::{BATCH_BYTES, Record};
+
+use super::entry::{Entry, Item};
+use super::live::Ledger;
+use super::{Import, Report, Target};
+use crate::{Error, Job, Result};
+
+/// The most entries of a batch.
+const BATCH_ENTRIES: usize = 1_000;
+
+/// A batch that fills slowly, as under a bandwidth limit, is sent at this age.
+const BATCH_AGE_MAX: Duration = Duration::from_millis(200);
+
+/// The most batches that are in flight.
+const IN_FLIGHT_MAX: usize = 4;
+
+/// For each entry of a batch that the cluster rejected: its index, with the reason and the detail.
+type Rejections = BTreeMap<usize, (String, String)>;
+
+type Sent = Result<(Vec<Entry>, Rejections)>;
+
+pub(super) struct Writer {
+    target: Arc<dyn Target>,
+    job: Job,
+    batch: Vec<Entry>,
+    batch_bytes: usize,
+    batch_began: Instant,
+    in_flight: VecDeque<JoinHandle<Sent>>,
+    /// The number of entries that have been acknowledged, without a gap.
+    pub(super) done: u64,
+    /// The counts of those entries.
+    pub(super) report: Report,
+    /// Whether records count as changes, because the first copy is complete.
+    pub(super) is_updating: bool,
+    /// Records which keys are written, if the source is a running server.
+    pub(super) ledger: Option<Ledger>,
+}
+
+impl Writer {
+    pub(super) fn new(import: &Import) -> Self {
+        Self {
+            target: Arc::clone(&import.target),
+            job: import.job.clone(),
+            batch: Vec::new(),
+            batch_bytes: 0,
+            batch_began: Instant::now(),
+            in_flight: VecDeque::new(),
+            done: 0,
+            report: Report::default(),
+            is_updating: false,
+            ledger: None,
+        }
+    }
+
+    /// Adds an entry. It waits for the bandwidth limit, and while too many batches are in flight.
+    pub(super) fn push(&mut self, entry: Entry) -> Result<()> {
+        let bytes = entry.item.bytes();
+        self.job.advance(entry.item.key().is_some().into(), bytes as u64)?;
+        if self.batch.is_empty() {
+            self.batch_began = Instant::now();
+        }
+        self.batch.push(entry);
+        self.batch_bytes += bytes;
+        if self.batch.len() >= BATCH_ENTRIES
+            || self.batch_bytes >= BATCH_BYTES
+            || self.batch_began.elapsed() >= BATCH_AGE_MAX
+        {
+            self.send()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all entries are acknowledged.
+    pub(super) fn flush(&mut self) -> Result<()> {
+        self.send()?;
+        while !self.in_flight.is_empty() {
+            self.finish_oldest()?;
+        }
+        Ok(())
+    }
+
+    /// Drops the entries that were not sent, and waits for the others. It is called after an error.
+    pub(super) fn abandon(&mut self) {
+        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+        drop(self.flush());
+    }
+
+    fn send(&mut self) -> Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let batch = std::mem::take(&mut self.batch);
+        let is_large = std::mem::take(&mut self.batch_bytes) > IN_FLIGHT_MAX * BATCH_BYTES;
+        // A batch with a very large key waits for all others, so that few such keys are in memory.
+        while let Some(oldest) = self.in_flight.front()
+            && (oldest.is_finished() || is_large || self.in_flight.len() >= IN_FLIGHT_MAX)
+        {
+            self.finish_oldest()?;
+        }
+        if let Some(ledger) = &mut self.ledger {
+            ledger.before_writing(&batch)?;
+        }
+        let target = Arc::clone(&self.target);
+        let thread = thread::Builder::new()
+            .spawn(move || write(&*target, &batch).map(|rejections| (batch, rejections)))
+            .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
+        self.in_flight.push_back(thread);
+        Ok(())
+    }
+
+    fn finish_oldest(&mut self) -> Result<()> {
+        let Some(oldest) = self.in_flight.pop_front() else { return Ok(()) };
+        let sent = oldest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        // Later batches must not be counted after a gap.
+        let (batch, rejections) =
+            sent.inspect_err(|_| self.in_flight.drain(..).for_each(|later| drop(later.join())))?;
+        for (index, entry) in batch.iter().enumerate() {
+            match rejections.get(&index) {
+                Some((reason, detail)) => self.report.omit(entry, reason, detail),
+                None => self.count(entry),
+            }
+        }
+        self.done += batch.len() as u64;
+        self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.after_writing(&batch))
+    }
+
+    fn count(&mut self, entry: &Entry) {
+        let report = &mut self.report;
+        match &entry.item {
+            Item::Unsupported { reason, detail, .. } => return report.omit(entry, reason, detail),
+            Item::Record(_) if self.is_updating => report.changes += 1,
+            Item::Record(record) => report.keys += u64::from(!record.versions.is_empty()),
+            Item::Expired(_) => report.expired += 1,
+            Item::Library(_) => report.libraries += 1,
+        }
+        report.settle(entry);
+    }
+}
+
+/// Writes a batch, with one request for each namespace and library.
+fn write(target: &dyn Target, batch: &[Entry]) -> Result<Rejections> {
+    let mut rejections = Rejections::new();
+    let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<Record>)>::new();
+    for (index, entry) in batch.iter().enumerate() {
+        match &entry.item {
+            Item::Record(record) => {
+                let (indexes, records) = namespaces.entry(&entry.namespace).or_default();
+                indexes.push(index);
+                records.push(record.clone());
+            }
+            Item::Library(code) => {
+                if let Some(detail) = target.load_library(code)? {
+                    rejections.insert(index, ("function library rejected".to_owned(), detail));
+                }
+            }
+            Item::Expired(_) | Item::Unsupported { .. } => {}
+        }
+    }
+    for (namespace, (indexes, records)) in namespaces {
+        for rejected in target.write(namespace, &records)? {
+            let index = indexes.get(rejected.index);
+            let index =
+                index.ok_or_else(|| Error::failed("the node rejected an unknown record"))?;
+            rejections.insert(*index, (rejected.reason.to_string(), rejected.detail));
+        }
+    }
+    Ok(rejections)
+}
