@@ -26,6 +26,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     shards::check(&config.node)?;
     memory::check(&config.node)?;
     check_times(&config.node)?;
+    check_experiments(&config.node)?;
     check_reach(&config.node)?;
     config.node.load_tls()?;
     check_security(&config.node)
@@ -155,14 +156,29 @@ fn check_times(node: &NodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Rejects the settings for experiments unless experiments are allowed.
+fn check_experiments(node: &NodeConfig) -> Result<(), ConfigError> {
+    let has_prefix = !node.id_prefix.is_empty();
+    let settings = [
+        ("node.far_delay_ms", node.far_delay_ms > 0),
+        ("node.id_prefix", has_prefix),
+        ("node.manual_repair", node.manual_repair),
+    ];
+    if let Some((key, _)) = settings.iter().find(|(_, is_set)| *is_set && !node.experiments) {
+        return fail(key, "is only for experiments: set node.experiments = true too");
+    }
+    let is_hexadecimal = node.id_prefix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if has_prefix && (node.id_prefix.len() != 8 || !is_hexadecimal) {
+        return fail("node.id_prefix", "8 hexadecimal digits are expected");
+    }
+    if has_prefix && node.shards > 1 {
+        return fail("node.id_prefix", "applies only to a server with one shard");
+    }
+    Ok(())
+}
+
 /// An announced address that nobody can reach is the commonest complaint about clustered stores.
 fn check_reach(node: &NodeConfig) -> Result<(), ConfigError> {
-    if node.far_delay_ms > 0 && !node.experiments {
-        return fail(
-            "node.far_delay_ms",
-            "is only for experiments: set node.experiments = true too",
-        );
-    }
     let advertised = [
         ("node.advertise_client", &node.advertise_client),
         ("node.advertise_peer", &node.advertise_peer),

@@ -308,6 +308,14 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "An artificial delay for messages from other data centres, to simulate several on one machine. Do not use it in production."
     ),
     key!(
+        node.id_prefix,
+        "The first 8 hexadecimal digits of the id of a new node, for a server with one shard. The ring is ordered by id, so fixed prefixes give the same placement in every run. If empty, the whole id is random. Do not use it in production."
+    ),
+    key!(
+        node.manual_repair,
+        "Drops write retries and postpones scheduled anti-entropy by weeks, so that a stale replica stays stale until a read or `moim repair` finds it. Hints are still delivered. Do not use it in production."
+    ),
+    key!(
         node.experiments,
         "Allows HTTP requests that cut this node off from its peers, to simulate network failures. Do not use it in production."
     ),

@@ -154,6 +154,8 @@ pub struct NodeConfig {
     pub stop_linger_ms: u32,
     pub stop_timeout_ms: u32,
     pub far_delay_ms: u32,
+    pub id_prefix: String,
+    pub manual_repair: bool,
     pub experiments: bool,
 }
 
@@ -232,6 +234,8 @@ impl Default for NodeConfig {
             stop_linger_ms: 1_000,
             stop_timeout_ms: 10_000,
             far_delay_ms: 0,
+            id_prefix: String::new(),
+            manual_repair: false,
             experiments: false,
         }
     }

@@ -150,6 +150,14 @@ fn wrong_values_say_what_is_expected() {
             "[cluster]\npartitions = 300",
             "partitions = 300: partitions = 300 must be a power of two from 256 to 16384",
         ),
+        (
+            "[node]\nmanual_repair = true",
+            "node.manual_repair: is only for experiments: set node.experiments = true too",
+        ),
+        (
+            "[node]\nexperiments = true\nid_prefix = '1'",
+            "node.id_prefix: 8 hexadecimal digits are expected",
+        ),
         ("[cluster]\nr = 4", "cluster: r = 4 can never be reached with n = 3"),
         ("[cluster]\nn = 17", "n = 17: 1 to 16 copies are possible, not 17"),
         (

@@ -90,13 +90,19 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Opens a directory, making it and its identity if need be.
+    /// Opens a directory. A new identity is entirely random.
+    #[cfg(test)]
     pub(super) fn open(path: &Path) -> Result<Self, ServerError> {
-        Self::open_on(path, None)
+        Self::open_on(path, None, None)
     }
 
-    /// As [`Self::open`], on this machine if an identity is made.
-    pub(super) fn open_on(path: &Path, machine: Option<MachineId>) -> Result<Self, ServerError> {
+    /// Opens a directory, and creates it and its identity if necessary. A new identity gets this
+    /// machine, and a node id whose upper half is `id_prefix`. The parts that are not given are random.
+    pub(super) fn open_on(
+        path: &Path,
+        machine: Option<MachineId>,
+        id_prefix: Option<u32>,
+    ) -> Result<Self, ServerError> {
         make(path)?;
         let lock = lock(&path.join(LOCK_FILE))?;
         let has_data = path.join(ENGINE_DIRECTORY).exists();
@@ -117,7 +123,7 @@ impl Directory {
             }
             Err(_missing) => {
                 is_emptied = false;
-                Identity::draw(path, machine)?
+                Identity::draw(path, machine, id_prefix)?
             }
         };
         if Format::read(path)?.is_none() {
@@ -188,9 +194,15 @@ impl Directory {
 }
 
 impl Identity {
-    fn draw(directory: &Path, machine: Option<MachineId>) -> Result<Self, ServerError> {
+    fn draw(
+        directory: &Path,
+        machine: Option<MachineId>,
+        id_prefix: Option<u32>,
+    ) -> Result<Self, ServerError> {
         let machine = machine.map_or_else(|| draw(directory).map(MachineId), Ok)?;
-        let identity = Self { node: NodeId(draw(directory)?), machine };
+        let random = draw(directory)?;
+        let node = id_prefix.map_or(random, |prefix| (u64::from(prefix) << 32) | (random >> 32));
+        let identity = Self { node: NodeId(node), machine };
         write(directory, IDENTITY_FILE, &identity.text())?;
         Ok(identity)
     }

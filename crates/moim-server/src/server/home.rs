@@ -52,7 +52,9 @@ impl Home {
         // Looked at before anything is made, and again when nobody else can make it.
         made()?;
         if node.shards == 1 {
-            return Ok(Self { directories: vec![Directory::open(path)?], lock: None });
+            let id_prefix = u32::from_str_radix(&node.id_prefix, 16).ok();
+            let directory = Directory::open_on(path, None, id_prefix)?;
+            return Ok(Self { directories: vec![directory], lock: None });
         }
         make(path)?;
         let lock = lock(&path.join(LOCK_FILE))?;
@@ -60,7 +62,7 @@ impl Home {
             Some((_, machine)) => machine,
             None => found(path, node.shards)?,
         };
-        let open = |shard| Directory::open_on(&node.of_shard(shard).data_dir, machine);
+        let open = |shard| Directory::open_on(&node.of_shard(shard).data_dir, machine, None);
         let directories = (0..node.shards).map(open).collect::<Result<_, _>>()?;
         Ok(Self { directories, lock: Some(lock) })
     }

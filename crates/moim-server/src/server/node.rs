@@ -198,6 +198,11 @@ fn info(node: &NodeConfig, addresses: &Addresses, directory: &Directory) -> Memb
 fn options(config: &Config) -> Options {
     let node = &config.node;
     let memory = Memory::of(node);
+    let (tasks_bytes_max, exchange_interval_ms) = if node.manual_repair {
+        (0, u32::MAX)
+    } else {
+        (memory.owed_bytes, Options::default().exchange_interval_ms)
+    };
     Options {
         request_timeout_ms: node.request_timeout_ms,
         read_retry_ms: node.read_retry_ms,
@@ -210,7 +215,8 @@ fn options(config: &Config) -> Options {
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
         unsynced_bytes_max: memory.unsynced_bytes,
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
-        tasks_bytes_max: memory.owed_bytes,
+        tasks_bytes_max,
+        exchange_interval_ms,
         hints_bytes_max: node.hints_bytes_max,
         background_bytes_per_second_min: node.background_bytes_per_second_min,
         background_bytes_per_second_max: node.background_bytes_per_second_max,
