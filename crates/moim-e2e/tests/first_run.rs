@@ -100,7 +100,7 @@ fn moim_ring_shows_what_each_replica_stores() -> Result<()> {
             facts.push(text.as_str().with_context(|| format!("incomplete: {replica}"))?.to_owned());
         }
     }
-    let shown = cluster.moim(&["ring", "--key", "foo"])?.successful()?.stdout;
+    let shown = cluster.moim(&["ring", "--key", "foo", "--verbose"])?.successful()?.stdout;
     for fact in facts {
         ensure!(shown.contains(&fact), "{fact} is not shown: {shown}");
     }

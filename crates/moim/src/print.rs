@@ -36,7 +36,12 @@ pub(crate) fn line(text: &str) -> Result<Reader, Trouble> {
 
 /// Writes a document to standard output, on one line.
 pub(crate) fn json(document: &impl Serialize) -> Result<Reader, Trouble> {
-    line(&serde_json::to_string(document).expect("all maps in documents have string keys"))
+    raw(json_line(document).as_bytes())
+}
+
+/// Formats a document as one line, including the line's end.
+pub(crate) fn json_line(document: &impl Serialize) -> String {
+    serde_json::to_string(document).expect("all maps in documents have string keys") + "\n"
 }
 
 /// Writes a line to standard error.
@@ -111,7 +116,12 @@ fn column(rows: &[Vec<String>], at: usize) -> (usize, bool) {
     let number =
         |cell: &String| cell.starts_with(|first: char| first.is_ascii_digit() || first == '–');
     let addresses = cells().any(|cell| cell.contains(':'));
-    (width, !addresses && cells().skip(1).all(number))
+    // An id may consist of digits, but no number has a leading zero or as many digits.
+    let ids = cells().any(|cell| {
+        let digits = cell.bytes().take_while(u8::is_ascii_hexdigit).count();
+        digits == 16 || digits > 1 && cell.starts_with('0')
+    });
+    (width, !addresses && !ids && cells().skip(1).all(number))
 }
 
 /// Formats a size with a binary unit.
@@ -176,6 +186,8 @@ mod tests {
         let text =
             table(&[row(["node", "keys", "zone"]), row(["a", "10", "z1"]), row(["bcd", "9", ""])]);
         assert_eq!(text, "node  keys  zone\na       10  z1\nbcd      9\n");
+        let ids = ["node", "00000001 *", "00000002"].map(|cell| vec![cell.to_owned()]);
+        assert_eq!(table(&ids), "node\n00000001 *\n00000002\n");
     }
 
     #[test]

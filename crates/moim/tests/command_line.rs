@@ -279,6 +279,7 @@ fn mistakes_are_explained() {
         (&["server", "--join", "h"], 2, "'h' is not a peer address"),
         (&["dev", "--nodes", "0"], 2, "--nodes"),
         (&["dev", "kill"], 2, "<N>"),
+        (&["status", "--watch", "--interval", "0s"], 2, "at least 100ms"),
         (&["dev", "--data", "/nonexistent", "status"], 1, "no cluster"),
         (&["autoscale"], 2, "--policy"),
         (&["autoscale", "--policy", "/nonexistent"], 2, "/nonexistent: cannot be read"),
@@ -450,6 +451,29 @@ fn a_cluster_survives_what_is_done_to_it() {
 }
 
 #[test]
+fn a_watch_survives_the_node_that_it_asks_and_ends_with_its_reader() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("cluster");
+    let cluster = Cluster { data: data.to_str().unwrap(), base_port: free_base_port() };
+    let port = cluster.base_port.to_string();
+    done(&["dev", "--data", cluster.data, "--engine", "memory", "--base-port", &port, "--detach"]);
+    cluster.play("wait", &[]);
+    let first = format!("127.0.0.1:{}", cluster.base_port + 1_001);
+    let watch = ["status", "--watch", "--interval", "100ms", "--json", "--addr", &first];
+    let mut child = moim(&watch).stdout(Stdio::piped()).spawn().unwrap();
+    let mut askers = BufReader::new(child.stdout.take().unwrap()).lines().map(|line| {
+        let report: serde_json::Value = serde_json::from_str(&line.unwrap()).unwrap();
+        report["status"]["node"].as_str().unwrap()[..8].to_owned()
+    });
+    assert_eq!(askers.next().unwrap(), "00000001");
+    cluster.play("kill", &["1"]);
+    assert!(askers.any(|asked| asked != "00000001"), "the watch ended with node 1");
+    drop(askers);
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(code(&run(&watch)), 5, "a watch fails if its first request does");
+}
+
+#[test]
 fn a_cluster_goes_on_with_the_nodes_that_it_had() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
@@ -520,6 +544,8 @@ impl Drop for Cluster<'_> {
 
 /// Where three nodes find their twelve ports free: probably, which is as good as it gets.
 fn free_base_port() -> u16 {
+    /// Tests run in parallel, so a base is never given out twice.
+    static LAST: std::sync::Mutex<u16> = std::sync::Mutex::new(0);
     let is_free = |base: &u16| {
         let ports = [0, 100, 1_000, 2_000]
             .into_iter()
@@ -527,5 +553,7 @@ fn free_base_port() -> u16 {
         ports.clone().all(|port| TcpListener::bind(("127.0.0.1", base + port)).is_ok())
     };
     let start = 12_000 + u16::try_from(std::process::id() % 100).unwrap() * 100;
-    (start..30_000).step_by(10).find(is_free).expect("some ports are free")
+    let mut last = LAST.lock().unwrap();
+    *last = (start.max(*last + 10)..30_000).step_by(10).find(is_free).expect("some ports are free");
+    *last
 }

@@ -5,22 +5,16 @@ use base64::engine::general_purpose::STANDARD;
 use moim_api::document::{Hot, HotKey, HotNode};
 
 use super::node::Node;
-use crate::Ended;
-use crate::ending::Ending;
+use crate::ending::Trouble;
 use crate::print;
 
-/// Fetches the figures and prints them.
-pub(super) fn show(node: &Node) -> Ended {
+/// Fetches the figures and formats them.
+pub(super) fn report(node: &Node) -> Result<String, Trouble> {
     let hot: Hot = node.get("/v1/hot")?;
     if node.json() {
-        print::json(&hot)?;
-        return Ok(Ending::Done);
+        return Ok(print::json_line(&hot));
     }
-    for rows in [keys(&hot), partitions(&hot), nodes(&hot)] {
-        print::raw(print::table(&rows).as_bytes())?;
-        print::line("")?;
-    }
-    Ok(Ending::Done)
+    Ok([keys(&hot), partitions(&hot), nodes(&hot)].map(|rows| print::table(&rows) + "\n").concat())
 }
 
 /// Formats a key for one line of a terminal. A truncated key is followed by its full length.

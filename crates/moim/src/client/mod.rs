@@ -10,11 +10,13 @@ pub(crate) mod node;
 pub(crate) mod probes;
 pub(crate) mod recovery;
 pub(crate) mod repair;
+mod replicas;
 pub(crate) mod ring;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 pub(crate) mod user;
 pub(crate) mod value;
+mod watch;
 
 pub(crate) use moim_api::client::path;
 

@@ -70,7 +70,12 @@ impl Node {
 
     /// Another node of the same cluster, asked in the same way.
     pub(crate) fn like(&self, address: String) -> Self {
-        Self { json: self.json, ..self.beside(address, REQUEST_PATIENCE) }
+        self.like_within(address, REQUEST_PATIENCE)
+    }
+
+    /// As [`Self::like`], with another timeout.
+    pub(crate) fn like_within(&self, address: String, timeout: Duration) -> Self {
+        Self { json: self.json, ..self.beside(address, timeout) }
     }
 
     /// The HTTP client, with the address, credentials and TLS settings.

@@ -21,9 +21,13 @@ const BAR_WIDTH: f64 = 30.0;
 /// `moim ring`.
 #[derive(Debug, Args)]
 pub(crate) struct Ring {
-    /// Show this key's slot, partition and owners, and the version that each owner holds.
+    /// Show this key's slot, partition and owners, what each owner holds, and whether they agree.
+    /// This repairs nothing.
     #[arg(long, allow_hyphen_values = true)]
     key: Option<OsString>,
+    /// With --key, show node ids, versions, dots and clocks in full.
+    #[arg(long, requires = "key")]
+    verbose: bool,
     #[command(flatten)]
     namespace: InNamespace,
     #[command(flatten)]
@@ -35,7 +39,7 @@ impl Ring {
         let node = Node::choose(&self.connection)?;
         match &self.key {
             None => table(&node),
-            Some(key) => owners(&node, &self.namespace.namespace, key),
+            Some(key) => owners(&node, &self.namespace.namespace, key, self.verbose),
         }
     }
 }
@@ -82,7 +86,7 @@ fn bar(part: f64) -> String {
     "█".repeat((part.clamp(0.0, 1.0) * BAR_WIDTH).round() as usize)
 }
 
-fn owners(node: &Node, namespace: &str, key: &OsString) -> Ended {
+fn owners(node: &Node, namespace: &str, key: &OsString, is_verbose: bool) -> Ended {
     let key = key.as_bytes();
     let owners: KeyOwners = node.get(&path(&[b"ring", b"key", namespace.as_bytes(), key], &[]))?;
     if node.json() {
@@ -96,11 +100,19 @@ fn owners(node: &Node, namespace: &str, key: &OsString) -> Ended {
         owners.partition
     ))?;
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let rows = replicas(&owners.replicas, u64::try_from(wall_ms).unwrap_or(u64::MAX));
-    print::raw(print::table(&rows).as_bytes())?;
+    let wall_ms = u64::try_from(wall_ms).unwrap_or(u64::MAX);
+    let text = if is_verbose {
+        print::table(&replicas(&owners.replicas, wall_ms))
+    } else {
+        // A user may be allowed to read the key but not the ring. The zones are then left out.
+        let members = node.get::<document::Ring>("/v1/ring").map(|ring| ring.members);
+        super::replicas::report(&owners.replicas, &members.unwrap_or_default(), wall_ms)
+    };
+    print::raw(text.as_bytes())?;
     Ok(Ending::Done)
 }
 
+/// The table of `--verbose`.
 fn replicas(replicas: &[Replica], wall_ms: u64) -> Vec<Vec<String>> {
     let heading = ["owner", "peer", "holds", "version", "written", "expires", "dot", "clock"];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];

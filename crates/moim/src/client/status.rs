@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use moim_api::document::{self, Local, Shard, Transfer};
-use moim_api::duration::print_ms;
+use moim_api::duration::{parse_ms, print_ms};
 use serde::Serialize;
 
 use super::node::Node;
-use super::{copies, hot, members, parallel};
+use super::{copies, hot, members, parallel, watch};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
@@ -18,6 +18,9 @@ use crate::print;
 
 /// The timeout for the status of another server.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The shortest interval of `--watch`. Each report sends a request to every server.
+const INTERVAL_MS_MIN: u64 = 100;
 
 /// How long deletions are kept when no member holds them back, in milliseconds.
 const DELETES_MS_USUAL: u64 = 120_000;
@@ -28,6 +31,13 @@ pub(crate) struct Status {
     /// Show the busiest keys and partitions, and each node's load compared with its fair share.
     #[arg(long)]
     hot: bool,
+    /// Refresh the report until Ctrl-C. If the node stops answering, another member is asked. With
+    /// --json, each report is one line.
+    #[arg(long)]
+    watch: bool,
+    /// The time between two reports of --watch, at least 100ms.
+    #[arg(long, value_name = "DURATION", default_value = "1s", requires = "watch", value_parser = interval)]
+    interval: Duration,
     #[command(flatten)]
     connection: Connection,
 }
@@ -60,22 +70,32 @@ struct Member {
 impl Status {
     pub(crate) fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
-        if self.hot {
-            return hot::show(&node);
+        let report: watch::Report = if self.hot { hot::report } else { report };
+        if self.watch {
+            return watch::run(&node, report, self.interval);
         }
-        let status: document::Status = node.get("/v1/status")?;
-        let members = members(&node, &status)?;
-        if node.json() {
-            print::json(&Document { status, nodes: members })?;
-        } else {
-            print::line(&summary(&status, &members))?;
-            print::raw(print::table(&rows(&members)).as_bytes())?;
-            for line in remarks(&members) {
-                print::line(&line)?;
-            }
-        }
+        print::raw(report(&node)?.as_bytes())?;
         Ok(Ending::Done)
     }
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    match parse_ms(text)? {
+        ms if ms < INTERVAL_MS_MIN => Err(format!("must be at least {INTERVAL_MS_MIN}ms")),
+        ms => Ok(Duration::from_millis(ms)),
+    }
+}
+
+/// Fetches the state of the cluster and formats it.
+fn report(node: &Node) -> Result<String, Trouble> {
+    let status: document::Status = node.get("/v1/status")?;
+    let members = members(node, &status)?;
+    if node.json() {
+        return Ok(print::json_line(&Document { status, nodes: members }));
+    }
+    let mut text = format!("{}\n{}", summary(&status, &members), print::table(&rows(&members)));
+    text.extend(remarks(&members).into_iter().map(|remark| remark + "\n"));
+    Ok(text)
 }
 
 impl Nodes {

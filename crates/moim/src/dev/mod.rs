@@ -15,6 +15,7 @@ mod process;
 mod state;
 mod tls;
 mod up;
+mod wait;
 
 use std::path::PathBuf;
 
@@ -79,6 +80,10 @@ struct Wishes {
     /// Require TLS on all ports, with certificates that are created in DIR/tls. Use --tls=false to turn it off again
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tls: Option<bool>,
+    /// Turn off write retries and scheduled anti-entropy, so that a stale replica stays stale until a read or `moim repair`
+    /// finds it. Use --manual-repair=false to turn them on again
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    manual_repair: Option<bool>,
 }
 
 /// Engines of earlier versions can still be named.
@@ -107,6 +112,9 @@ enum Play {
     Cut(Cuts),
     /// Reconnect nodes that were cut off.
     Heal(AnyNumbers),
+    /// Wait until the nodes have noticed which others they can reach, and have delivered their hints and write retries to
+    /// those. It also waits for requests in progress, and fails after two minutes.
+    Wait,
 }
 
 /// Which nodes.
@@ -155,6 +163,7 @@ impl Arguments {
             Play::Remove(Numbers { nodes }) => members::remove(&data, &nodes),
             Play::Cut(Cuts { nodes, dc }) => play::cut(&data, &nodes, dc),
             Play::Heal(AnyNumbers { nodes }) => play::heal(&data, &nodes),
+            Play::Wait => wait::run(&data),
         }
     }
 }

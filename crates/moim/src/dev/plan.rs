@@ -63,6 +63,9 @@ pub(super) struct Plan {
     /// Whether the nodes require TLS.
     #[serde(default)]
     pub(super) tls: bool,
+    /// Whether write retries and scheduled anti-entropy are off.
+    #[serde(default)]
+    pub(super) manual_repair: bool,
 }
 
 /// What clusters had that were founded before there were several.
@@ -89,6 +92,7 @@ impl Default for Plan {
             namespaces: vec!["carts:conflict=siblings,sloppy=false".to_owned()],
             engine: ENGINE_DEFAULT.to_owned(),
             tls: false,
+            manual_repair: false,
         }
     }
 }
@@ -121,6 +125,7 @@ impl Plan {
         let plan = Self {
             dcs,
             tls: wishes.tls.unwrap_or(before.tls),
+            manual_repair: wishes.manual_repair.unwrap_or(before.manual_repair),
             delay_ms: wishes.delay.unwrap_or(before.delay_ms),
             nodes: wishes.nodes.filter(|_| !is_fixed).unwrap_or(before.nodes),
             left: before.left.clone(),
@@ -263,6 +268,13 @@ impl Plan {
         add("--shards", self.shards.to_string());
         add("--zone", self.zone(number));
         add("--engine", self.engine.clone());
+        // The node's short name is then its number, and keys have the same owners in every run.
+        if self.shards == 1 {
+            add("--set", format!("node.id_prefix={number:08}"));
+        }
+        if self.manual_repair {
+            add("--set", "node.manual_repair=true".to_owned());
+        }
         if self.dcs > 1 {
             add("--dc", self.dc(number));
             for setting in self.centre_settings() {

@@ -29,6 +29,9 @@ const DEATH_PATIENCE: Duration = Duration::from_secs(10);
 /// How often it is looked whether a killed node is gone.
 const DEATH_LOOK: Duration = Duration::from_millis(5);
 
+/// The request that cuts a node off from other data centres only.
+const CUT_FAR_PATH: &str = "/v1/dev/cut?far=true";
+
 /// `moim dev stop`.
 pub(super) fn stop(data: &Path) -> Ended {
     up::stop(&Home::find(data)?, || false)
@@ -129,7 +132,7 @@ fn start_one(home: &Home, state: &mut State, number: u16) -> Result<Launched, Tr
 /// `moim dev cut`.
 pub(super) fn cut(data: &Path, nodes: &[u16], is_by_centre: bool) -> Ended {
     let (path, from) = if is_by_centre {
-        ("/v1/dev/cut?far=true", "other data centres")
+        (CUT_FAR_PATH, "other data centres")
     } else {
         ("/v1/dev/cut", "the others")
     };
@@ -157,6 +160,11 @@ fn set_cut(data: &Path, nodes: &[u16], away: Option<(&str, &str)>) -> Ended {
         } else {
             state.cut.remove(&number)
         };
+        if matches!(away, Some((CUT_FAR_PATH, _))) {
+            state.cut_from_other_dcs.insert(number);
+        } else {
+            state.cut_from_other_dcs.remove(&number);
+        }
         home.write(&state)?;
         print::note(&match away {
             Some((_, from)) => format!(

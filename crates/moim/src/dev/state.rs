@@ -26,6 +26,9 @@ pub(super) struct State {
     pub(super) processes: BTreeMap<u16, Process>,
     /// Nodes that were cut off from the others.
     pub(super) cut: BTreeSet<u16>,
+    /// The nodes in `cut` that still reach their own data centre. It says nothing about nodes that are not in `cut`.
+    #[serde(default)]
+    pub(super) cut_from_other_dcs: BTreeSet<u16>,
     /// Nodes that were told to leave the cluster, and end by themselves.
     #[serde(default)]
     pub(super) leaving: BTreeSet<u16>,
@@ -122,6 +125,7 @@ impl State {
             is_stopped: false,
             processes: BTreeMap::new(),
             cut: BTreeSet::new(),
+            cut_from_other_dcs: BTreeSet::new(),
             leaving: BTreeSet::new(),
         }
     }
