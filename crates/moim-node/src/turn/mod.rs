@@ -338,6 +338,12 @@ impl Turn {
         node == self.own() || self.peers.is_reachable(node)
     }
 
+    /// Whether a peer can supply the elements of a large collection. A peer that is stopping or was removed can, because it
+    /// still hands over its writes, and their stubs name it as the source.
+    pub(crate) fn can_supply(&self, node: NodeId) -> bool {
+        self.peers.state(node) == PeerState::Up
+    }
+
     pub(crate) fn why_not(&self, node: NodeId) -> ReplicaError {
         match self.peers.state(node) {
             PeerState::Silent => ReplicaError::NoAnswer(self.options.silence_ms),

@@ -118,7 +118,7 @@ impl Replica {
     pub(super) fn watch_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
         let Some((fetch, target)) = self.fetch_of(key) else { return };
         let now_ms = turn.now.mono_ms;
-        let patience_ms = if turn.can_ask(fetch.source) { PAGE_MS } else { UNREACHABLE_MS };
+        let patience_ms = if turn.can_supply(fetch.source) { PAGE_MS } else { UNREACHABLE_MS };
         if now_ms >= fetch.first_mono_ms + patience_ms {
             self.fail_fetch(key, turn);
         } else if now_ms >= fetch.last_mono_ms + REPEAT_MS {

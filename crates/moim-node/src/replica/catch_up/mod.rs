@@ -232,7 +232,7 @@ impl Replica {
             (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
             (_, None) => return Some(Ok(None)),
             (_, Some(_)) if is_expired => return Some(Ok(None)),
-            (_, Some(_)) if source == own || !turn.can_ask(source) => {
+            (_, Some(_)) if source == own || !turn.can_supply(source) => {
                 return Some(Err(ReplicaError::CatchUp));
             }
             (_, Some(stub)) => self.begin_fetch(key, (source, &stub), turn),
