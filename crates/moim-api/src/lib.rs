@@ -9,11 +9,16 @@
 //! | [`record`] | whole keys in the binary encoding of backups and imports |
 //! | [`duration`] | durations as text, such as `30m` |
 //! | [`percent`] | percent-encoding of paths and queries |
+//! | [`words`] | sizes, counts and users' text, formatted for people |
+//! | `doctor` | the checks of `moim doctor` and the dashboard (feature `client`) |
 //! | `client` | a blocking client with retries (feature `client`) |
 
 #[cfg(feature = "client")]
 pub mod client;
+#[cfg(feature = "client")]
+pub mod doctor;
 pub mod document;
 pub mod duration;
 pub mod percent;
 pub mod record;
+pub mod words;

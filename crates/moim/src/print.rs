@@ -8,6 +8,8 @@ use serde::Serialize;
 
 use crate::ending::Trouble;
 
+pub(crate) use moim_api::words::{bytes, counted, visible};
+
 /// Whether standard output still has a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
@@ -124,24 +126,6 @@ fn column(rows: &[Vec<String>], at: usize) -> (usize, bool) {
     (width, !addresses && !ids && cells().skip(1).all(number))
 }
 
-/// Formats a size with a binary unit.
-pub(crate) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let step =
-        usize::try_from(count.max(1).ilog2() / 10).map_or(0, |step| step.min(UNITS.len() - 1));
-    if step == 0 {
-        return format!("{count} B");
-    }
-    let tenths = (u128::from(count) * 10) >> (10 * step);
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[step])
-}
-
-/// Formats a count with a noun that takes an "s" in the plural.
-pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
-
 /// Formats a fraction as a percentage.
 pub(crate) fn percent(part: f64) -> String {
     format!("{:.1} %", part * 100.0)
@@ -150,30 +134,6 @@ pub(crate) fn percent(part: f64) -> String {
 /// Formats a rate, with one decimal if it is small.
 pub(crate) fn rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
-}
-
-/// Formats bytes for one line of a terminal. Control characters and invalid UTF-8 are escaped.
-pub(crate) fn visible(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            if letter.is_control() || turns_text(letter) || letter == '\\' {
-                text.extend(letter.escape_default());
-            } else {
-                text.push(letter);
-            }
-        }
-        for byte in chunk.invalid() {
-            text.extend(std::ascii::escape_default(*byte).map(char::from));
-        }
-    }
-    text
-}
-
-/// Whether a character changes the direction of the text after it, which could make one key look
-/// like another.
-fn turns_text(letter: char) -> bool {
-    matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
@@ -188,26 +148,5 @@ mod tests {
         assert_eq!(text, "node  keys  zone\na       10  z1\nbcd      9\n");
         let ids = ["node", "00000001 *", "00000002"].map(|cell| vec![cell.to_owned()]);
         assert_eq!(table(&ids), "node\n00000001 *\n00000002\n");
-    }
-
-    #[test]
-    fn sizes_have_units() {
-        for (count, text) in [
-            (0, "0 B"),
-            (1_023, "1023 B"),
-            (1_024, "1.0 KiB"),
-            (10_240, "10.0 KiB"),
-            (1_572_864, "1.5 MiB"),
-            (u64::MAX, "16777215.9 TiB"),
-        ] {
-            assert_eq!(bytes(count), text);
-        }
-    }
-
-    #[test]
-    fn a_key_cannot_write_to_the_terminal() {
-        assert_eq!(visible(b"a\x1b[2J\n\xff\\"), "a\\u{1b}[2J\\n\\xff\\\\");
-        assert_eq!(visible("장바구니".as_bytes()), "장바구니");
-        assert_eq!(visible("a\u{202e}b".as_bytes()), "a\\u{202e}b", "b would stand before a");
     }
 }

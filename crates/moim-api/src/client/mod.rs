@@ -5,6 +5,7 @@
 //! response.
 
 mod objects;
+mod parallel;
 mod retry;
 mod tls;
 
@@ -16,12 +17,13 @@ use base64::engine::general_purpose::STANDARD;
 use moim_tls::rustls::ClientConfig;
 use ureq::Agent;
 pub use ureq::Error;
-use ureq::http::Request;
 pub use ureq::http::{HeaderMap, Method};
+use ureq::http::{HeaderValue, Request};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
 pub use self::objects::{Page, PageRequest, RequestError};
+pub use self::parallel::parallel;
 pub use self::retry::is_beyond_copies;
 use crate::percent;
 
@@ -41,6 +43,8 @@ pub struct Client {
     address: String,
     user: Option<String>,
     password: Option<String>,
+    authorization: Option<HeaderValue>,
+    reply_bytes_max: u64,
 }
 
 impl std::fmt::Debug for Client {
@@ -90,13 +94,33 @@ impl Client {
             .max_response_header_size(REPLY_HEAD_BYTES_MAX)
             .build()
             .new_agent();
-        Self { agent, tls: None, address, user: None, password }
+        Self {
+            agent,
+            tls: None,
+            address,
+            user: None,
+            password,
+            authorization: None,
+            reply_bytes_max: REPLY_BYTES_MAX,
+        }
     }
 
     /// Logs in as this user. With `None`, the user is `default`.
     #[must_use]
     pub fn with_user(self, user: Option<String>) -> Self {
         Self { user, ..self }
+    }
+
+    /// Sends this `Authorization` header, for a client that has no user and no password of its own.
+    #[must_use]
+    pub fn with_authorization(self, authorization: Option<HeaderValue>) -> Self {
+        Self { authorization, ..self }
+    }
+
+    /// Rejects responses whose body has more bytes than this.
+    #[must_use]
+    pub fn with_reply_limit(self, reply_bytes_max: u64) -> Self {
+        Self { reply_bytes_max, ..self }
     }
 
     /// The user, unless it is `default`.
@@ -138,6 +162,9 @@ impl Client {
         if self.user.is_some() || self.password.is_some() {
             request = request.header("Authorization", login(self.user(), self.password()));
         }
+        if let Some(authorization) = &self.authorization {
+            request = request.header("Authorization", authorization);
+        }
         if let Some(token) = call.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
@@ -146,7 +173,7 @@ impl Client {
         }
         let request = request.body(call.body).map_err(Error::Http)?;
         let (head, mut body) = self.agent.run(request)?.into_parts();
-        let body = body.with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
+        let body = body.with_config().limit(self.reply_bytes_max).read_to_vec()?;
         Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
     }
 }

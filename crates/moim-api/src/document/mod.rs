@@ -6,6 +6,7 @@
 
 mod cluster;
 mod collection;
+mod finding;
 mod health;
 mod hot;
 mod objects;
@@ -24,6 +25,7 @@ pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
+pub use self::finding::{Check, Finding, Severity};
 pub use self::health::{CopyCounts, Loss, Server, Tls};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{

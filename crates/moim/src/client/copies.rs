@@ -1,39 +1,9 @@
 //! Describes the counts of live copies in words.
 
-use moim_api::document::{CopyCounts, Loss};
+use moim_api::document::CopyCounts;
+pub(super) use moim_api::words::{describe_loss, namespaces_of};
 
 use crate::print;
-
-/// The number of named namespaces that a description lists.
-const NAMES_MAX: usize = 3;
-
-/// Names the namespaces of a group, such as `namespaces 0-15, carts`.
-pub(crate) fn namespaces_of(namespaces: &[String]) -> String {
-    let mut runs: Vec<(u32, u32)> = Vec::new();
-    let mut names = Vec::new();
-    for name in namespaces {
-        match (
-            name.parse::<u32>().ok().filter(|number| number.to_string() == *name),
-            runs.last_mut(),
-        ) {
-            (Some(number), Some((_, last))) if number.checked_sub(1) == Some(*last) => {
-                *last = number;
-            }
-            (Some(number), _) => runs.push((number, number)),
-            (None, _) => names.push(print::visible(name.as_bytes())),
-        }
-    }
-    let run = |&(first, last): &(u32, u32)| {
-        if first == last { first.to_string() } else { format!("{first}-{last}") }
-    };
-    let listed: Vec<_> =
-        runs.iter().map(run).chain(names.iter().take(NAMES_MAX).cloned()).collect();
-    let noun = if namespaces.len() == 1 { "namespace" } else { "namespaces" };
-    match names.len().saturating_sub(NAMES_MAX) {
-        0 => format!("{noun} {}", listed.join(", ")),
-        more => format!("{noun} {} and {more} more", listed.join(", ")),
-    }
-}
 
 /// Says how many live copies the worst partition has, and how many partitions have all, some or
 /// none.
@@ -54,29 +24,9 @@ pub(super) fn describe(counts: &CopyCounts) -> String {
     )
 }
 
-/// Says which partitions a removal left without a copy.
-pub(crate) fn describe_loss(loss: &Loss) -> String {
-    format!(
-        "{} of {} lost all copies with the removal of {}; their older keys are missing unless a \
-         removed node has handed them over",
-        print::counted(loss.partitions, "partition"),
-        namespaces_of(&loss.namespaces),
-        loss.holders.join(", ")
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numbered_namespaces_are_shown_as_ranges() {
-        let named =
-            |names: &str| namespaces_of(&names.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        assert_eq!(named("0 1 2 4 6 7 carts"), "namespaces 0-2, 4, 6-7, carts");
-        assert_eq!(named("one"), "namespace one");
-        assert_eq!(named("a b c d e"), "namespaces a, b, c and 2 more");
-    }
 
     #[test]
     fn the_worst_partition_comes_first() {

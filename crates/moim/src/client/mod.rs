@@ -26,15 +26,5 @@ const PARALLEL_MAX: usize = 64;
 /// Applies `work` to all items on several threads, so that servers that hang do not delay each
 /// other. The results are in the order of the items.
 pub(crate) fn parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let mut results = Vec::with_capacity(items.len());
-    for group in items.chunks(PARALLEL_MAX) {
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = group.iter().map(|item| scope.spawn(|| work(item))).collect();
-            for thread in threads {
-                results
-                    .push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-            }
-        });
-    }
-    results
+    moim_api::client::parallel(items, PARALLEL_MAX, work)
 }

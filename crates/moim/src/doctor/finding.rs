@@ -1,100 +1,23 @@
-//! A finding of `moim doctor`: a problem, its severity and its remedy.
+//! Prints a finding of `moim doctor`.
 
-use std::fmt;
-
+use moim_api::document::Finding;
 use serde::Serialize;
 
 use crate::print;
 
-/// How urgent a finding is. Findings are printed in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Severity {
-    /// Requests fail, or one more failure would lose data.
-    Critical,
-    /// The cluster serves, but needs attention.
-    Warning,
-    /// The state may be intended or will pass.
-    Note,
-}
-
-/// The subject of a finding. Scripts rely on these names. Causes come before their effects, and
-/// findings of one severity are printed in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Check {
-    Password,
-    Certificate,
-    Halted,
-    Clock,
-    Disk,
-    Files,
-    NodeDown,
-    Address,
-    Majority,
-    NotReady,
-    Copies,
-    RingChange,
-    Transfer,
-    Deletions,
-    Zones,
-    Versions,
-}
-
-/// See the module's documentation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
-    pub(super) severity: Severity,
-    pub(super) check: Check,
-    /// The HTTP address of the server that the finding is about, or `None` if it is about the
-    /// cluster.
-    pub(super) server: Option<String>,
-    pub(super) problem: String,
-    pub(super) remedy: String,
-}
-
-impl Finding {
-    pub(super) fn critical(
-        check: Check,
-        problem: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        Self { severity: Severity::Critical, ..Self::note(check, problem, remedy) }
-    }
-
-    pub(super) fn warning(
-        check: Check,
-        problem: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        Self { severity: Severity::Warning, ..Self::note(check, problem, remedy) }
-    }
-
-    pub(super) fn note(
-        check: Check,
-        problem: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        let (problem, remedy) = (problem.into(), remedy.into());
-        Self { severity: Severity::Note, check, server: None, problem, remedy }
-    }
-
-    /// Names the server that the finding is about.
-    pub(super) fn at(self, address: &str) -> Self {
-        Self { server: Some(address.to_owned()), ..self }
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Zones, addresses and reasons come from the servers, and must not control the terminal.
-        let visible = |text: &str| print::visible(text.as_bytes());
-        write!(f, "{} [{}]", name(self.severity).to_uppercase(), name(self.check))?;
-        if let Some(server) = &self.server {
-            write!(f, " {}", visible(server))?;
-        }
-        writeln!(f, "\n  {}\n  Remedy: {}", visible(&self.problem), visible(&self.remedy))
-    }
+/// Formats a finding with its remedy.
+pub(super) fn describe(finding: &Finding) -> String {
+    // Zones, addresses and reasons come from the servers, and must not control the terminal.
+    let visible = |text: &str| print::visible(text.as_bytes());
+    let server = finding.server.as_ref().map(|server| format!(" {}", visible(server)));
+    format!(
+        "{} [{}]{}\n  {}\n  Remedy: {}\n",
+        name(finding.severity).to_uppercase(),
+        name(finding.check),
+        server.unwrap_or_default(),
+        visible(&finding.problem),
+        visible(&finding.remedy)
+    )
 }
 
 /// The name that a severity or a check has in JSON.
@@ -105,6 +28,8 @@ fn name(value: impl Serialize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use moim_api::document::Check;
+
     use super::*;
 
     #[test]
@@ -112,6 +37,6 @@ mod tests {
         let finding =
             Finding::warning(Check::NodeDown, "Zone \u{1b}[2J is down.", "Start it.").at("a:1");
         let text = "WARNING [node-down] a:1\n  Zone \\u{1b}[2J is down.\n  Remedy: Start it.\n";
-        assert_eq!(finding.to_string(), text);
+        assert_eq!(describe(&finding), text);
     }
 }

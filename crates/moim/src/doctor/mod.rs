@@ -3,24 +3,24 @@
 //! | module | job |
 //! |---|---|
 //! | `survey` | asks all servers, in parallel and with a timeout; the only module that does IO |
-//! | `rules` | pure functions from the survey to findings |
-//! | `finding` | a finding, and how it is printed |
+//! | `finding` | prints a finding |
+//!
+//! The rules are in `moim_api::doctor`, because the dashboard shows the same findings.
 //!
 //! The command only reads. It uses the public HTTP API, and it opens and closes one TCP connection
 //! to each advertised client port (INV-10).
 
 mod finding;
-mod rules;
 mod survey;
 
 use std::time::Duration;
 
 use clap::Args;
+use moim_api::doctor::{self, Silence, Survey};
+use moim_api::document::{Finding, Severity};
 use moim_api::duration::parse_ms;
 use serde::Serialize;
 
-use self::finding::{Finding, Severity};
-use self::survey::{Silence, Survey};
 use crate::Ended;
 use crate::client::node::Node;
 use crate::ending::{Ending, Trouble};
@@ -61,7 +61,7 @@ impl Doctor {
         let survey = match survey::take(&self.seeds()?, self.timeout) {
             Ok(survey) => survey,
             Err(silences) => {
-                let findings = rules::no_node_answers(&silences);
+                let findings = doctor::no_node_answers(&silences);
                 self.print(&findings, (silences.len(), 0))?;
                 let is_rejected = silences
                     .iter()
@@ -69,7 +69,7 @@ impl Doctor {
                 return Ok(if is_rejected { Ending::Failed } else { Ending::Unavailable });
             }
         };
-        let findings = rules::check(&survey);
+        let findings = doctor::check(&survey);
         self.print(&findings, counts(&survey))?;
         Ok(if is_healthy(&findings) { Ending::Done } else { Ending::Failed })
     }
@@ -92,7 +92,7 @@ impl Doctor {
             print::json(&Report { healthy, servers, servers_answered, findings })?;
         } else {
             for finding in findings {
-                print::line(&finding.to_string())?;
+                print::line(&finding::describe(finding))?;
             }
             print::line(&summary(findings, servers, servers_answered))?;
         }
@@ -132,7 +132,8 @@ fn timeout(text: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::finding::Check;
+    use moim_api::document::Check;
+
     use super::*;
 
     #[test]

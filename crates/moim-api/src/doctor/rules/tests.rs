@@ -1,15 +1,15 @@
 //! Each test breaks one thing in the survey of a healthy cluster, and checks the complete list of
 //! findings.
 
-use moim_api::document::{
+use crate::document::{
     self, Addresses, Copies, CopyCounts, Local, MovingNode, RingChange, Shard, Status, Transfer,
     Upgrade,
 };
 
 use super::{check, list, no_node_answers};
-use crate::doctor::finding::Severity::{Critical, Note, Warning};
-use crate::doctor::finding::{Check, Finding, Severity};
 use crate::doctor::survey::{Answer, ClockOffset, ClosedAddress, Server, Silence, Survey};
+use crate::document::Severity::{Critical, Note, Warning};
+use crate::document::{Check, Finding, Severity};
 
 const GIB: u64 = 1 << 30;
 
@@ -122,6 +122,12 @@ fn kill(survey: &mut Survey, server: usize) {
     survey.servers[server].answer = Err(Silence::Failed("connection refused".to_owned()));
 }
 
+/// The server, the problem and the remedy of a finding.
+fn words(finding: &Finding) -> String {
+    let server = finding.server.as_deref().unwrap_or_default();
+    format!("{server}\n  {}\n  {}", finding.problem, finding.remedy)
+}
+
 /// Asserts that the survey gives exactly these findings, each with a text that it must contain.
 #[track_caller]
 fn assert_findings(survey: &Survey, expected: &[(Severity, Check, &str)]) {
@@ -130,7 +136,7 @@ fn assert_findings(survey: &Survey, expected: &[(Severity, Check, &str)]) {
     let kinds: Vec<_> = expected.iter().map(|&(severity, check, _)| (severity, check)).collect();
     assert_eq!(found, kinds, "{findings:#?}");
     for (finding, (.., text)) in findings.iter().zip(expected) {
-        assert!(finding.to_string().contains(text), "{finding} lacks {text:?}");
+        assert!(words(finding).contains(text), "{finding:?} lacks {text:?}");
     }
 }
 
@@ -452,7 +458,7 @@ fn a_first_node_that_does_not_answer_gets_a_remedy() {
         ("a:1".to_owned(), Silence::Failed("timed out".to_owned())),
         ("b:1".to_owned(), Silence::Unauthorized),
     ];
-    let text: Vec<_> = no_node_answers(&silences).iter().map(Finding::to_string).collect();
+    let text: Vec<_> = no_node_answers(&silences).iter().map(words).collect();
     assert!(text[0].contains("timed out") && text[0].contains("--addr"), "{text:?}");
     assert!(text[1].contains("--password-file"), "{text:?}");
 }

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_api::document::{Copies, CopyCounts, Loss};
-use moim_api::duration::print_ms;
+use crate::document::{Copies, CopyCounts, Loss};
+use crate::duration::print_ms;
 
 use super::list;
 use super::machines::locals;
-use crate::client::copies::{describe_loss, namespaces_of};
-use crate::doctor::finding::{Check, Finding};
 use crate::doctor::survey::Survey;
-use crate::print;
+use crate::document::{Check, Finding};
+use crate::words::{self, describe_loss, namespaces_of};
 
 /// Deletions that have been kept for longer than this get a warning, in milliseconds. A minute or
 /// two is usual.
@@ -139,7 +138,7 @@ pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
             let problem = format!(
                 "The {name} has made no progress for {}, with {} left.",
                 print_ms(transfer.idle_ms),
-                print::counted(transfer.left, unit)
+                words::counted(transfer.left, unit)
             );
             let remedy = "Make sure that the other owners are up, and that the receiver has disk space \
                  and a correct clock. The transfer then resumes by itself.";

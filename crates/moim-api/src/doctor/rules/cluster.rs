@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use moim_api::document::{self, RingChange};
+use crate::document::{self, RingChange};
 
 use super::list;
 use super::servers::{is_halted, is_up_for_peers};
-use crate::doctor::finding::{Check, Finding};
 use crate::doctor::survey::{Silence, Survey};
+use crate::document::{Check, Finding};
 
 /// Reports that too few members run for the cluster to agree on a change.
 pub(super) fn majority(survey: &Survey) -> Vec<Finding> {
@@ -40,7 +40,7 @@ fn runs(member: &document::Node, survey: &Survey) -> bool {
     let server = servers.find(|server| server.nodes.iter().any(|node| node.node == member.node));
     let answers = server.is_some_and(|server| match &server.answer {
         Ok(answer) => !is_halted(answer),
-        Err(silence) => *silence == Silence::Unauthorized,
+        Err(silence) => matches!(silence, Silence::Unauthorized | Silence::PasswordWithheld),
     });
     answers || is_up_for_peers(&member.node, survey)
 }

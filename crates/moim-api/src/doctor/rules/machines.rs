@@ -1,11 +1,11 @@
 //! Rules about the machines that the servers run on: disks, clocks and the limit of open files.
 
-use moim_api::document::{self, Local};
-use moim_api::duration::print_ms;
+use crate::document::{self, Local};
+use crate::duration::print_ms;
 
-use crate::doctor::finding::{Check, Finding};
 use crate::doctor::survey::{Answer, Survey};
-use crate::print;
+use crate::document::{Check, Finding};
+use crate::words;
 
 /// The default of `node.disk_used_percent_max`, for servers that do not report the setting.
 const DISK_USED_PERCENT_MAX_DEFAULT: u8 = 90;
@@ -39,7 +39,7 @@ pub(super) fn disks(survey: &Survey) -> Vec<Finding> {
         if let Some(last_s) = set_aside.iter().max() {
             let problem = format!(
                 "The server found damaged data {}, and kept it last as data.corrupt-{last_s}.",
-                print::counted(set_aside.len(), "time")
+                words::counted(set_aside.len(), "time")
             );
             let remedy = "Check the disk and the memory (smartctl, kernel log). Then delete the \
                  data.corrupt-* directories in its data directory.";
@@ -60,7 +60,7 @@ fn disk_room(answer: &Answer) -> Option<Finding> {
     let Local { disk_available_bytes: available, disk_size_bytes: size, .. } = **locals.first()?;
     let used =
         (u128::from(size.saturating_sub(available)) * 100).checked_div(size.into()).unwrap_or(0);
-    let usage = format!("The disk is {used} % full, with {} left.", print::bytes(available));
+    let usage = format!("The disk is {used} % full, with {} left.", words::bytes(available));
     let is = |room: &str| locals.iter().any(|local| local.disk_room == room);
     if is("exhausted") {
         let problem = format!(

@@ -16,10 +16,10 @@ mod servers;
 #[cfg(test)]
 mod tests;
 
-use super::finding::Finding;
 use super::survey::Survey;
+use crate::document::Finding;
 
-pub(super) use self::servers::no_node_answers;
+pub use self::servers::no_node_answers;
 
 /// The number of items that a finding lists by name.
 const LISTED_MAX: usize = 5;
@@ -44,7 +44,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
 ];
 
 /// Applies all rules. The most urgent findings come first.
-pub(super) fn check(survey: &Survey) -> Vec<Finding> {
+pub fn check(survey: &Survey) -> Vec<Finding> {
     let mut findings: Vec<_> = RULES.iter().flat_map(|rule| rule(survey)).collect();
     findings.sort_by_key(|finding| (finding.severity, finding.check));
     findings

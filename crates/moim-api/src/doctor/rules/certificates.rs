@@ -1,10 +1,10 @@
 //! Rules about the servers' TLS certificates.
 
-use moim_api::document::Tls;
+use crate::document::Tls;
 use moim_tls::{Validity, format_time};
 
-use crate::doctor::finding::{Check, Finding};
 use crate::doctor::survey::Survey;
+use crate::document::{Check, Finding};
 
 const DAY_S: i64 = 24 * 60 * 60;
 
@@ -18,10 +18,11 @@ const WARNING_PART: i64 = 4;
 const RENEW: &str = "Replace the server's TLS files, for example with `moim certificate`. The server \
      reloads them without a restart (docs/operations/tls.md).";
 
-/// The finding about a server with which this command cannot complete a TLS handshake.
+/// The finding about a server with which the TLS handshake failed.
 pub(super) fn failed_handshake(error: &str) -> Finding {
-    let remedy =
-        format!("Check this command's TLS flags. If the server's certificate is at fault: {RENEW}");
+    let remedy = format!(
+        "Check the TLS settings on both sides. If the server's certificate is at fault: {RENEW}"
+    );
     Finding::critical(Check::Certificate, format!("TLS with the server failed: {error}."), remedy)
 }
 

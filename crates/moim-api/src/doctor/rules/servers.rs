@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
-use moim_api::document;
+use crate::document;
 
 use super::list;
-use crate::doctor::finding::{Check, Finding};
 use crate::doctor::survey::{Answer, Server, Silence, Survey};
+use crate::document::{Check, Finding};
 
 const GIVE_PASSWORD: &str = "Give the cluster's password with --password-file or MOIM_PASSWORD.";
 
 /// The findings when none of the nodes on the command line answers.
-pub(in crate::doctor) fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
+pub fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
     let finding = |(address, silence): &(String, Silence)| {
         let finding = match silence {
             Silence::Failed(error) => Finding::critical(
@@ -21,11 +21,13 @@ pub(in crate::doctor) fn no_node_answers(silences: &[(String, Silence)]) -> Vec<
                  name the HTTP address of another node with --addr.",
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
-            Silence::Unauthorized | Silence::Stranger(_) => Finding::critical(
-                Check::Password,
-                "The password is missing or wrong.",
-                GIVE_PASSWORD,
-            ),
+            Silence::Unauthorized | Silence::PasswordWithheld | Silence::Stranger(_) => {
+                Finding::critical(
+                    Check::Password,
+                    "The password is missing or wrong.",
+                    GIVE_PASSWORD,
+                )
+            }
         };
         finding.at(address)
     };
@@ -49,6 +51,14 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 Check::Password,
                 format!("Node {id} rejects the password that another node accepts."),
                 "Give this server the same node.password_file as the others, and restart it.",
+            ),
+            Silence::PasswordWithheld => Finding::warning(
+                Check::Address,
+                format!(
+                    "A server answers at the address of node {id}, but has no peer connection to \
+                     this node. It was not sent the password, so it was not checked."
+                ),
+                address_remedy("peer"),
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
             Silence::Failed(error) if is_up => Finding::warning(
@@ -83,7 +93,7 @@ fn down(id: &str, reason: &str, survey: &Survey) -> Finding {
              same command without --dry-run."
         );
     }
-    let problem = format!("Node {id} answers neither its peers nor this command: {reason}.");
+    let problem = format!("Node {id} answers neither its peers nor HTTP requests: {reason}.");
     Finding::warning(Check::NodeDown, problem, remedy)
 }
 

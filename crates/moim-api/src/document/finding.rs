@@ -1,0 +1,80 @@
+//! A finding of `moim doctor` and the dashboard: a problem, its severity and its remedy.
+
+use serde::{Deserialize, Serialize};
+
+/// How urgent a finding is. With `critical`, requests fail or one more failure would lose data. With
+/// `warning`, the cluster serves but needs attention. A `note` may be intended or will pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "without comments on variants, the schema is a list of names")]
+pub enum Severity {
+    Critical,
+    Warning,
+    Note,
+}
+
+/// The subject of a finding. Causes are listed before their effects.
+// Scripts rely on these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "without comments on variants, the schema is a list of names")]
+pub enum Check {
+    Password,
+    Certificate,
+    Halted,
+    Clock,
+    Disk,
+    Files,
+    NodeDown,
+    Address,
+    Majority,
+    NotReady,
+    Copies,
+    RingChange,
+    Transfer,
+    Deletions,
+    Zones,
+    Versions,
+}
+
+/// A problem of the cluster or of one server, with its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Finding {
+    /// How urgent the problem is.
+    pub severity: Severity,
+    /// The subject of the problem.
+    pub check: Check,
+    /// The HTTP address of the affected server. It is null if the finding is about the cluster.
+    pub server: Option<String>,
+    /// The problem, in English.
+    pub problem: String,
+    /// What to do about it, in English.
+    pub remedy: String,
+}
+
+impl Finding {
+    /// Creates a critical finding about the cluster.
+    pub fn critical(check: Check, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { severity: Severity::Critical, ..Self::note(check, problem, remedy) }
+    }
+
+    /// Creates a warning about the cluster.
+    pub fn warning(check: Check, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { severity: Severity::Warning, ..Self::note(check, problem, remedy) }
+    }
+
+    /// Creates a note about the cluster.
+    pub fn note(check: Check, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        let (problem, remedy) = (problem.into(), remedy.into());
+        Self { severity: Severity::Note, check, server: None, problem, remedy }
+    }
+
+    /// Names the server that the finding is about.
+    #[must_use]
+    pub fn at(self, address: &str) -> Self {
+        Self { server: Some(address.to_owned()), ..self }
+    }
+}
