@@ -261,13 +261,14 @@ pub struct Inspection {
     pub copies: Vec<(NodeId, ReplicaCopy)>,
 }
 
-/// One owner's copy of a key, without the values.
+/// One owner's copy of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaCopy {
     /// The owner has no object for the key.
     Missing,
-    /// The owner's context and versions, with the values emptied.
-    Held(Context, Vec<Version>),
+    /// The owner's context, its versions, and the collection if the key holds one. As in [`Found`], a
+    /// collection has one version with an empty value, and a counter appears as its string.
+    Held(Context, Vec<Version>, Option<Collection>),
     /// The owner gave no result, for this reason.
     Unknown(ReplicaError),
 }

@@ -478,7 +478,7 @@ impl World {
             Outcome::Inspected(inspection) => {
                 let copy = |(node, copy): (NodeId, ReplicaCopy)| match copy {
                     ReplicaCopy::Missing => format!("{} missing", node.0),
-                    ReplicaCopy::Held(_, versions) => {
+                    ReplicaCopy::Held(_, versions, _) => {
                         format!("{} holds {}", node.0, versions.len())
                     }
                     ReplicaCopy::Unknown(why) => format!("{} unknown: {why}", node.0),

@@ -1,5 +1,5 @@
-//! The latency of reads, in two histograms: reads served from memory, and reads that waited for a
-//! disk. A single average would hide both.
+//! Histograms of latency. Reads have two: one for reads served from memory, and one for reads that
+//! waited for a disk. A single average would hide both.
 //!
 //! A read counts as a disk read if a replica in its quorum reported that it had to wait, or if a
 //! replica was so late that another one answered instead. The time runs from the submission of the
@@ -47,6 +47,10 @@ impl Latencies {
         self.buckets.iter().map(Cell::get).sum()
     }
 
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot(self.buckets.each_ref().map(Cell::get))
+    }
+
     /// The buckets that hold something: their upper bounds in microseconds, and how many.
     pub(crate) fn filled(&self) -> impl Iterator<Item = (u64, u64)> {
         let filled = self.buckets.iter().enumerate().filter(|(_, bucket)| bucket.get() > 0);
@@ -68,6 +72,29 @@ impl Latencies {
     }
 }
 
+/// The counts of a histogram at one moment.
+#[derive(Debug)]
+pub(crate) struct Snapshot([u64; BUCKETS]);
+
+impl Snapshot {
+    /// Returns the latencies that were observed after an earlier snapshot.
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at].saturating_sub(earlier.0[at])))
+    }
+
+    /// Returns the upper bound of the bucket that contains a percentile, or `None` if the histogram
+    /// is empty.
+    pub(crate) fn percentile_us(&self, percent: u64) -> Option<u64> {
+        let rank = (self.0.iter().sum::<u64>() * percent).div_ceil(100).max(1);
+        let mut below = 0;
+        let at = self.0.iter().position(|count| {
+            below += count;
+            below >= rank
+        });
+        at.map(bound_us)
+    }
+}
+
 /// Reads by where their answer came from.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
@@ -80,6 +107,12 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn observe(&self, from_disk: bool, took: Duration) {
         if from_disk { self.disk.observe(took) } else { self.memory.observe(took) }
+    }
+
+    /// Returns the counts of both kinds together.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let (memory, disk) = (self.memory.snapshot(), self.disk.snapshot());
+        Snapshot(std::array::from_fn(|at| memory.0[at] + disk.0[at]))
     }
 
     pub(crate) fn metric(&self) -> Metric {
@@ -132,6 +165,19 @@ mod tests {
             let us = 1 << (2 * half);
             assert_eq!(bound_us(bucket_of(us)), us, "a bucket of the metric ends where one ends");
         }
+    }
+
+    #[test]
+    fn percentiles_cover_only_the_time_between_two_snapshots() {
+        let reads = Reads::default();
+        reads.observe(true, Duration::from_secs(9));
+        let earlier = reads.snapshot();
+        assert_eq!(reads.snapshot().since(&earlier).percentile_us(50), None);
+        (0..98).for_each(|_| reads.observe(false, Duration::from_micros(64)));
+        (0..2).for_each(|_| reads.observe(true, Duration::from_micros(4_096)));
+        let recent = reads.snapshot().since(&earlier);
+        let percentiles = [50, 98, 99, 100].map(|percent| recent.percentile_us(percent));
+        assert_eq!(percentiles, [64, 64, 4_096, 4_096].map(Some));
     }
 
     #[test]

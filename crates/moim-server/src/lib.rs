@@ -11,7 +11,7 @@
 //! |---|---|
 //! | [`server`] | start, stop, ports, the data directory and the node's identity |
 //! | `alone` | a node without peers or ports |
-//! | [`http`] | the HTTP API, `/metrics` and the status page |
+//! | [`http`] | the HTTP API, `/metrics` and the dashboard |
 //! | [`resp`] | the Redis protocol |
 //! | `identity` | users and their passwords, for all protocols |
 //! | `functions` | the function libraries, for all protocols |
@@ -28,7 +28,7 @@
 //! | [`config`] | settings from the file, flags and environment |
 //! | `failure` | the text of each failure, for all protocols |
 //! | `stats` | counters of the loop, the disk and the links |
-//! | `latency` | the latency of reads |
+//! | `latency` | the latency of reads and writes |
 //! | [`metrics`] | metric types, and the names of the node's and the engine's metrics |
 //! | [`context_text`] | the causal context as text for clients |
 //! | `allowance` | the memory and CPU time that the system allows this process |

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::latency::Reads;
+use moim_node::Outcome;
+
+use crate::latency::{Latencies, Reads};
 use crate::metrics::Metric;
 
 /// What the loop did since the start.
@@ -18,6 +20,8 @@ pub(crate) struct LoopStats {
     pub(crate) heard: Cell<u64>,
     /// How long reads took.
     pub(crate) reads: Reads,
+    /// How long successful writes and programs took.
+    pub(crate) writes: Latencies,
 }
 
 /// What the committer did since the start.
@@ -52,6 +56,20 @@ impl LoopStats {
     pub(crate) fn turned(&self, inputs: usize) {
         self.turns.set(self.turns.get() + 1);
         self.inputs.set(self.inputs.get() + inputs as u64);
+    }
+
+    /// Records the latency of a read or write that succeeded.
+    pub(crate) fn observe(&self, outcome: &Outcome, took: Duration) {
+        match outcome {
+            Outcome::Found(found) => self.reads.observe(found.from_disk, took),
+            Outcome::Written { .. }
+            | Outcome::Updated(_)
+            | Outcome::Ran(_)
+            | Outcome::Pipeline(_) => {
+                self.writes.observe(took);
+            }
+            _ => {}
+        }
     }
 
     /// So many clients' connections have brought something for a pass.

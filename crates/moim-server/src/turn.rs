@@ -242,11 +242,8 @@ impl TurnTask {
                 Effect::Reply(id, outcome) => {
                     let shared = self.handle.shared();
                     let Some(waiter) = shared.waiting.borrow_mut().remove(id) else { continue };
-                    if let Outcome::Found(found) = &outcome {
-                        let now = *now.get_or_insert_with(std::time::Instant::now);
-                        let took = now.saturating_duration_since(waiter.since);
-                        shared.stats.reads.observe(found.from_disk, took);
-                    }
+                    let now = *now.get_or_insert_with(std::time::Instant::now);
+                    shared.stats.observe(&outcome, now.saturating_duration_since(waiter.since));
                     self.ended.push(Ended(waiter.reply, outcome));
                 }
                 Effect::Channels(event) => self.channel_events.push(*event),

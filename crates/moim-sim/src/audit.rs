@@ -234,7 +234,7 @@ impl Stage {
         let soon_ms = self.world.wall_ms_max() + CONVERGENCE_US_MAX / 1_000;
         let content = |copy: &ReplicaCopy| match copy {
             ReplicaCopy::Missing => Some((None, BTreeSet::new())),
-            ReplicaCopy::Held(context, versions) => {
+            ReplicaCopy::Held(context, versions, _) => {
                 let live = versions.iter().filter(|version| version.is_live(soon_ms));
                 let live = live.map(|version| (version.written, version.dot)).collect();
                 Some(((!abilities::REPAIRS).then(|| context.clone()), live))
@@ -262,7 +262,7 @@ impl Stage {
             let is_over = abilities::FORGETS && !leaves_a_value(&write);
             let now_ms = self.world.wall_ms_max();
             let has = |copy: &ReplicaCopy| match copy {
-                ReplicaCopy::Held(_, versions) => {
+                ReplicaCopy::Held(_, versions, _) => {
                     versions.iter().any(|held| held.base().written >= version)
                         || (is_over && !versions.iter().any(|held| held.is_live(now_ms)))
                 }

@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// Listen for Redis Cluster clients here.
     #[arg(long, value_name = "IP:PORT")]
     listen_cluster: Option<String>,
-    /// Listen for HTTP clients here: the API, metrics and the status page.
+    /// Listen for HTTP clients here: the API, metrics and the dashboard.
     #[arg(long, value_name = "IP:PORT")]
     listen_http: Option<String>,
     /// Listen for other nodes here.

@@ -218,6 +218,9 @@ pub struct Local {
     pub hints_bytes: u64,
     /// The age of the oldest hint.
     pub hints_oldest_ms: u64,
+    /// The keys that its anti-entropy exchanges have found to differ since it started. Releases 1
+    /// and 2 omit it.
+    pub exchanged_keys: Option<u64>,
     /// Running refills, repairs and handoffs of hints.
     #[serde(default)]
     pub transfers: Vec<Transfer>,

@@ -1,4 +1,4 @@
-//! The JSON bodies of the HTTP API. The server writes them, and the command line and the status page
+//! The JSON bodies of the HTTP API. The server writes them, and the command line and the dashboard
 //! read them. Their doc comments are the descriptions in `openapi.json`.
 //!
 //! Fields are added, never renamed, and a reader ignores fields that it does not know. Versions are
@@ -8,8 +8,10 @@ mod cluster;
 mod collection;
 mod finding;
 mod health;
+mod history;
 mod hot;
 mod objects;
+mod overview;
 mod problem;
 mod recovery;
 mod repair;
@@ -27,15 +29,17 @@ pub use self::cluster::{
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::finding::{Check, Finding, Severity};
 pub use self::health::{CopyCounts, Loss, Server, Tls};
+pub use self::history::{Event, History, Point};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
     Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason, Restore, SavedUser,
     SavedUsers,
 };
+pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};
 pub use self::repair::{Exchange, Repair, Repairs, Task, Tasks};
-pub use self::ring::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
+pub use self::ring::{KeyOwners, NextRing, Replica, ReplicaVersion, Ring, RingMember};
 pub use self::ring_change::{
     Cancellation, ChangedNamespace, Credentials, MovingNode, RingChange, RingPlan, Weight,
 };

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Collection;
+
 /// The ring.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -17,6 +19,19 @@ pub struct Ring {
     /// The members. `owner_runs` refers to them by index.
     pub members: Vec<RingMember>,
     /// First owners: `[first partition, last partition, index of the member]`.
+    pub owner_runs: Vec<(u16, u16, u16)>,
+    /// The ring that takes over when the running change ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextRing>,
+}
+
+/// The ring to which data is moving.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NextRing {
+    /// Its members. `owner_runs` refers to them by index.
+    pub members: Vec<RingMember>,
+    /// Its first owners: `[first partition, last partition, index of the member]`.
     pub owner_runs: Vec<(u16, u16, u16)>,
 }
 
@@ -76,10 +91,16 @@ pub struct Replica {
     /// Its versions, deleted and expired ones included.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<ReplicaVersion>,
+    /// The type, as `TYPE` names it, if the replica holds a hash, list, set, sorted set or stream.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// With `values=true`, the elements of such a collection, unless it is a large one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<Collection>,
 }
 
-/// A version as one owner holds it, without the value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A version as one owner holds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReplicaVersion {
     /// Identifies the write.
@@ -95,4 +116,10 @@ pub struct ReplicaVersion {
     pub written_ms: u64,
     /// When it expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// With `values=true`, the first 4,096 bytes of a string, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// With `values=true`, the length of the whole string.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value_bytes: Option<u64>,
 }

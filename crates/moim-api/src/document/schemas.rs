@@ -28,6 +28,7 @@ fn generate() -> Map<String, Value> {
             BatchResults,
             Cancellation,
             Fingerprint,
+            History,
             Hot,
             KeyOwners,
             KeysPage,
@@ -35,6 +36,7 @@ fn generate() -> Map<String, Value> {
             Namespace,
             Namespaces,
             Nodes,
+            Overview,
             Problem,
             RecordsWritten,
             Recovery,
@@ -48,6 +50,7 @@ fn generate() -> Map<String, Value> {
             Status,
             Tasks,
             Upgrade,
+            Usage,
             Users
         ]
     ));

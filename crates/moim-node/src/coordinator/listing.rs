@@ -163,10 +163,7 @@ impl Coordinator {
         let copy = match result {
             ReadResult::Object(None) => ReplicaCopy::Missing,
             ReadResult::Object(Some(encoded)) => match Object::decode(encoded) {
-                Ok(object) => ReplicaCopy::Held(
-                    object.context(),
-                    object.version_headers().map(without_bytes).collect(),
-                ),
+                Ok(object) => held(&object),
                 Err(_) => ReplicaCopy::Unknown(ReplicaError::Unsupported),
             },
             ReadResult::Digest(_) | ReadResult::Idle { .. } => {
@@ -237,4 +234,14 @@ fn join_pages(pages: Vec<KeyEntries>) -> KeysPage {
     }
     let keys = newest.into_iter().filter(|(_, (_, live))| *live).map(|((_, key), _)| key).collect();
     KeysPage { keys, next_hash: end }
+}
+
+/// Describes an owner's object.
+fn held(object: &Object) -> ReplicaCopy {
+    let Object::Collection(collection) = object else {
+        return ReplicaCopy::Held(object.context(), object.versions().to_vec(), None);
+    };
+    let version = collection.as_string().unwrap_or_else(|| without_bytes(collection.summary()));
+    let has_elements = collection.kind().is_some() && !collection.is_counter();
+    ReplicaCopy::Held(object.context(), vec![version], has_elements.then(|| collection.clone()))
 }

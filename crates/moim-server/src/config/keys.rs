@@ -144,7 +144,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     key!(node.listen_cluster, "The address for Redis Cluster clients."),
     key!(
         node.listen_http,
-        "The address for HTTP clients: the JSON API, metrics and the status page."
+        "The address for HTTP clients: the JSON API, metrics and the dashboard."
     ),
     key!(
         node.listen_peer,

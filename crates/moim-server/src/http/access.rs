@@ -15,7 +15,7 @@ use moim_node::membership::Record;
 
 use super::document::Verb;
 use super::problem::{Kind, Refusal};
-use super::routes::{Page, Route};
+use super::routes::{self, Page, Route};
 use super::site::Site;
 use crate::audit::Actor;
 use crate::identity::{DEFAULT_USER, Identity, LoginError, User};
@@ -40,14 +40,18 @@ fn requirement(page: Page, method: &Method) -> Requirement {
     use Requirement::{Admin, Command, Login};
     match page {
         Page::Value | Page::Batch | Page::Health | Page::Ready | Page::OpenApi => Login,
-        Page::Dashboard | Page::DashboardStyle | Page::DashboardScript => Login,
         Page::Keys | Page::Fingerprint => Command("scan"),
         Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
         Page::Restore | Page::LastBackup if method.is_safe() => Command("info"),
         Page::Restore | Page::LastBackup => Admin,
         Page::SavedUsers => Command(if method.is_safe() { "acl|list" } else { "acl|setuser" }),
+        Page::Dashboard | Page::DashboardStyle | Page::DashboardScript | Page::DashboardFile => {
+            Login
+        }
         Page::Status | Page::Metrics | Page::Nodes | Page::Tasks | Page::Ring => Command("info"),
         Page::RingChange | Page::Upgrade | Page::Namespaces => Command("info"),
+        Page::History | Page::Overview | Page::ClusterHistory | Page::Live => Command("info"),
+        Page::Usage => Command("dbsize"),
         Page::Namespace | Page::Repair if method.is_safe() => Command("info"),
         Page::Functions if method.is_safe() => Command("function|dump"),
         Page::Functions => Admin,
@@ -116,6 +120,13 @@ impl Caller {
             Requirement::Admin => permissions.check_admin(),
         };
         self.check(site, format_args!("{method} {}", route.template), check)
+    }
+
+    /// Repeats the login and the check of the route, for a response that outlasts changes of the user.
+    pub(super) async fn check_again(&self, site: &Site, request: &Parts) -> Result<(), Refusal> {
+        let (route, _) = routes::find(request.uri.path()).expect("the request was dispatched");
+        let caller = Self::log_in(site, &request.headers, self.address).await?;
+        caller.check_route(site, route, &request.method)
     }
 
     /// Checks a get, put or delete as the command `GET`, `SET` or `DEL`.

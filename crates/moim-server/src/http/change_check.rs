@@ -195,7 +195,8 @@ async fn object_bytes(site: &Site) -> BTreeMap<NamespaceId, u64> {
     tokio::task::spawn_blocking(move || sample(&*engine, &places)).await.unwrap_or_default()
 }
 
-fn sample(engine: &dyn Engine, places: &[Place]) -> BTreeMap<NamespaceId, u64> {
+/// Reads a few objects of each place, and returns their mean size in each namespace. It blocks.
+pub(super) fn sample(engine: &dyn Engine, places: &[Place]) -> BTreeMap<NamespaceId, u64> {
     let mut totals = BTreeMap::<NamespaceId, (u64, u64)>::new();
     for place in places.iter().take(SAMPLED_PLACES_MAX) {
         let (from, to) = keyspace::data_range(place.partition, place.namespace, 0);

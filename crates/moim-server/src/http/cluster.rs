@@ -34,12 +34,17 @@ const TASKS_MAX: usize = 1_000;
 /// Answers `/v1/status`.
 pub(super) async fn status(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
+    Ok(reply::json(&describe_status(site).await?))
+}
+
+/// Describes this server and its view of the cluster.
+pub(super) async fn describe_status(site: &Rc<Site>) -> Result<Status, Refusal> {
     let shards = neighbours::everywhere(site, |site| async move { shard(&site).await }).await;
     let shards = shards.into_iter().map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
     let server = server(site).await?;
     let own = site.context.shard.number();
     let reason = reason_of_server(&shards, own);
-    let status = Status {
+    Ok(Status {
         ready: reason.is_none(),
         reason,
         uptime_ms: u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -49,8 +54,7 @@ pub(super) async fn status(site: &Rc<Site>, request: &Parts) -> HttpResult {
         server: Some(server),
         shards: shards.into_iter().flatten().collect(),
         ..site.context.handle.view(glance)
-    };
-    Ok(reply::json(&status))
+    })
 }
 
 /// Returns why the server is not ready. That is the reason of the answering shard, or else of the
@@ -133,6 +137,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         hints: stats.hints,
         hints_bytes: stats.hints_bytes,
         hints_oldest_ms: stats.hints_oldest_ms,
+        exchanged_keys: Some(stats.exchanged_keys),
         transfers: site.context.handle.view(|node| {
             let mono_ms = site.context.handle.now().mono_ms;
             node.transfers().iter().map(|view| transfer(view, mono_ms)).collect()
@@ -213,9 +218,14 @@ fn copy_counts(counts: CopyCounts) -> document::CopyCounts {
 /// Answers `/v1/nodes`.
 pub(super) fn nodes(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
+    Ok(reply::json(&Nodes { nodes: describe_nodes(site) }))
+}
+
+/// Describes the members as this node sees them.
+pub(super) fn describe_nodes(site: &Site) -> Vec<document::Node> {
     let uptime_ms = u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let now_mono_ms = site.context.handle.now().mono_ms;
-    let nodes = site.context.handle.view(|node| {
+    site.context.handle.view(|node| {
         let shares = node.record().map(|record| Shares::of(&record.ring, &copies(node)));
         let (peers, members) = (node.peers(), node.members());
         let describe = |info: &MemberInfo| {
@@ -248,8 +258,7 @@ pub(super) fn nodes(site: &Site, request: &Parts) -> HttpResult {
             }
         };
         known_members(node.record(), node.info(), &peers).iter().map(describe).collect()
-    });
-    Ok(reply::json(&Nodes { nodes }))
+    })
 }
 
 /// Adds the member's state according to gossip.

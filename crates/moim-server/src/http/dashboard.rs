@@ -1,80 +1,99 @@
-//! Serves the status page at `/`, and the `OpenAPI` document.
+//! Serves the dashboard at `/`, and the `OpenAPI` document.
 //!
-//! The page consists of three static files. It needs no build step, loads nothing from other sites,
-//! and uses only the public API (INV-10).
+//! The dashboard consists of the static files in `assets/dashboard`. It needs no build step, loads
+//! nothing from other sites, and uses only the public API (INV-10).
 
+use hyper::StatusCode;
 use hyper::header::{self, HeaderName};
-use hyper::{Response, StatusCode};
 
-use super::reply::{self, HttpReply};
-use super::site::Site;
+use super::problem::Kind;
+use super::reply::{self, HttpReply, HttpResult};
 
 const OPENER: HeaderName = HeaderName::from_static("cross-origin-opener-policy");
 
+/// Allows only this server's own files and API. It also forbids scripts to turn strings into HTML.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+    img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("assets/dashboard/", $name)))),*]
+    };
+}
+
+/// The modules and style sheets, with their contents. A test compares the list with the directory.
+pub(super) const FILES: &[(&str, &str)] = files![
+    "app.js",
+    "core/api.js",
+    "core/bytes.js",
+    "core/dom.js",
+    "core/format.js",
+    "core/live.js",
+    "core/preferences.js",
+    "core/redraw.js",
+    "core/route.js",
+    "core/versions.js",
+    "dashboard.css",
+    "dashboard.js",
+    "parts/chart.js",
+    "parts/copies.js",
+    "parts/members.js",
+    "parts/ring.js",
+    "parts/table.js",
+    "parts/user-text.js",
+    "parts/widgets.js",
+    "styles/controls.css",
+    "styles/drawings.css",
+    "styles/inspector.css",
+    "styles/layout.css",
+    "styles/overview.css",
+    "styles/tables.css",
+    "styles/theme.css",
+    "text/en.js",
+    "text/index.js",
+    "text/ko.js",
+    "text/template.js",
+    "views/change.js",
+    "views/events.js",
+    "views/findings.js",
+    "views/frame.js",
+    "views/history.js",
+    "views/inspector.js",
+    "views/namespaces.js",
+    "views/nodes.js",
+    "views/overview.js",
+    "views/replicas.js",
+    "views/ring.js",
+    "views/values.js",
+    "views/zones.js",
+];
+
 /// The page.
-pub(super) fn page(site: &Site) -> HttpReply {
-    let mut reply = reply::body(
-        StatusCode::OK,
-        "text/html; charset=utf-8",
-        include_str!("assets/dashboard.html"),
-    );
-    reply::set(&mut reply, header::CONTENT_SECURITY_POLICY, policy(&site.http_addresses()));
+pub(super) fn page() -> HttpReply {
+    let html = include_str!("assets/dashboard/index.html");
+    let mut reply = reply::body(StatusCode::OK, "text/html; charset=utf-8", html);
+    reply::set(&mut reply, header::CONTENT_SECURITY_POLICY, POLICY);
     reply::set(&mut reply, header::X_FRAME_OPTIONS, "DENY");
     reply::set(&mut reply, header::REFERRER_POLICY, "no-referrer");
     reply::set(&mut reply, OPENER, "same-origin");
     reply
 }
 
-/// The page's style.
-pub(super) fn style() -> HttpReply {
-    reply::body(StatusCode::OK, "text/css; charset=utf-8", include_str!("assets/dashboard.css"))
-}
-
-/// The page's script.
-pub(super) fn script() -> HttpReply {
-    reply::body(
-        StatusCode::OK,
-        "text/javascript; charset=utf-8",
-        include_str!("assets/dashboard.js"),
-    )
+/// A module or a style sheet.
+pub(super) fn file(name: &str) -> HttpResult {
+    let &(_, contents) = FILES
+        .iter()
+        .find(|(known, _)| *known == name)
+        .ok_or_else(|| Kind::NoSuchPath.because("the dashboard has no such file"))?;
+    let content_type = match name.rsplit_once('.') {
+        Some((_, "css")) => "text/css; charset=utf-8",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Ok(reply::body(StatusCode::OK, content_type, contents))
 }
 
 /// The description of the HTTP API.
 pub(super) fn openapi() -> HttpReply {
-    let mut reply = Response::new(http_body_util::Full::default());
-    *reply.body_mut() = super::openapi::text().into();
-    reply::set(&mut reply, header::CONTENT_TYPE, "application/json");
-    reply::set(&mut reply, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    reply
-}
-
-/// The content security policy. It allows only this server's own files, and requests to the
-/// cluster's members.
-fn policy(members: &[String]) -> String {
-    let spelled = |address: &String| match address.strip_prefix("127.0.0.1:") {
-        // Browsers treat `localhost` and `127.0.0.1` as different sites, so both are allowed.
-        Some(port) => format!(" http://127.0.0.1:{port} http://localhost:{port}"),
-        None => format!(" http://{address}"),
-    };
-    let plain = |address: &&String| {
-        address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-[]_".contains(&byte))
-    };
-    let connect: String = members.iter().filter(plain).map(spelled).collect();
-    format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'{connect}; img-src data:; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_cannot_add_to_the_policy() {
-        let members = ["10.0.0.1:7379".to_owned(), "evil; script-src *".to_owned()];
-        let policy = policy(&members);
-        assert!(policy.contains("connect-src 'self' http://10.0.0.1:7379;"));
-        assert!(!policy.contains('*'));
-    }
+    reply::body(StatusCode::OK, "application/json", super::openapi::text())
 }

@@ -16,8 +16,8 @@ use super::reply::{self, HttpReply, HttpResult};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
-    batch, body, cluster, dashboard, health, hot, keys, namespaces, neighbours, readiness,
-    recovery, repair, ring, ring_change, upgrade, users, value,
+    batch, body, cluster, dashboard, health, history, hot, keys, namespaces, neighbours, overview,
+    readiness, recovery, repair, ring, ring_change, upgrade, usage, users, value,
 };
 use crate::clock;
 use crate::links::Cut;
@@ -168,6 +168,11 @@ async fn handle(
         Page::Status | Page::Nodes | Page::Tasks | Page::Repair => {
             view_anywhere(site, route.page, request).await
         }
+        Page::History => history::answer(site, request).await,
+        Page::Overview => overview::show(site, request).await,
+        Page::ClusterHistory => overview::show_history(site, request).await,
+        Page::Live => overview::stream(site, caller, request),
+        Page::Usage => usage::show(site, caller, request, path).await,
         Page::Hot => hot::show(site, caller, request).await,
         Page::Ring => ring::table(site, request),
         Page::KeyOwners => ring::key_owners(site, caller, request, path).await,
@@ -188,9 +193,10 @@ async fn handle(
         Page::Health => readiness::alive(site).await,
         Page::Ready => readiness::ready(site).await,
         Page::OpenApi => Ok(dashboard::openapi()),
-        Page::Dashboard => Ok(dashboard::page(site)),
-        Page::DashboardStyle => Ok(dashboard::style()),
-        Page::DashboardScript => Ok(dashboard::script()),
+        Page::Dashboard => Ok(dashboard::page()),
+        Page::DashboardStyle => dashboard::file("dashboard.css"),
+        Page::DashboardScript => dashboard::file("dashboard.js"),
+        Page::DashboardFile => dashboard::file(&path.concat()),
     }
 }
 

@@ -3,7 +3,7 @@
 //! A browser can reach its user's private network. A page of another site could therefore write to
 //! this server (`Origin` names that site), or make its own host name resolve to this server (`Host`
 //! names that site). Both are rejected. Other programs do not send a browser's headers and are not
-//! affected. The status page of one member may read from the others, so that it can show the cluster.
+//! affected. A page of one member may read from the others, as the status page of older releases does.
 
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;

@@ -1,4 +1,4 @@
-//! The HTTP API: values with their causal contexts, the cluster's state, metrics and the status page.
+//! The HTTP API: values with their causal contexts, the cluster's state, metrics and the dashboard.
 //!
 //! | module | contents |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | `objects` | whole keys, for backups, imports and exports |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
 //! | `functions` | saves and restores the function libraries |
+//! | `history`, `overview`, `usage` | the last hour, the state of all servers, and the size of a namespace |
 //! | `neighbours` | requests to the other nodes of this server |
-//! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the status page |
+//! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the dashboard |
 //! | `openapi` | the description of this API |
 //! | `problem`, `failure` | error responses (RFC 9457) |
 //! | `query`, `body`, `reply`, `patience`, `site`, [`Settings`] | parts that all handlers use |
@@ -36,6 +37,7 @@ mod failure;
 mod functions;
 mod guard;
 mod health;
+mod history;
 mod hot;
 mod keys;
 mod listen;
@@ -44,6 +46,7 @@ mod neighbours;
 mod objects;
 mod openapi;
 mod operation;
+mod overview;
 mod patience;
 mod plain;
 mod problem;
@@ -58,6 +61,7 @@ mod routes;
 mod settings;
 mod site;
 mod upgrade;
+mod usage;
 mod users;
 mod value;
 

@@ -155,7 +155,7 @@ async fn settings(site: &Site, name: &str, body: &mut Incoming) -> Result<toml::
     said.into_iter().map(setting).collect()
 }
 
-fn describe(policy: &Namespace) -> document::Namespace {
+pub(super) fn describe(policy: &Namespace) -> document::Namespace {
     document::Namespace {
         name: policy.name.clone(),
         n: (&policy.n).into(),

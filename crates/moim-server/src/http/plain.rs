@@ -16,6 +16,10 @@ use super::site::Site;
 use super::{body, dispatch};
 use crate::net::{PlainConnection, Protocol};
 
+/// An extension that marks a request that arrived without TLS.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unencrypted;
+
 /// A connection without TLS.
 pub(super) struct Plain {
     from: SocketAddr,
@@ -29,7 +33,12 @@ impl Plain {
     }
 
     /// Answers a request, or rejects it if TLS is required.
-    pub(super) async fn answer(&self, site: &Rc<Site>, request: Request<Incoming>) -> HttpReply {
+    pub(super) async fn answer(
+        &self,
+        site: &Rc<Site>,
+        mut request: Request<Incoming>,
+    ) -> HttpReply {
+        request.extensions_mut().insert(Unencrypted);
         let transport = &site.context.transport;
         let is_health_check = || {
             let found = routes::find(request.uri().path());

@@ -1,16 +1,17 @@
 //! Builds responses. Every response gets the same security headers.
 
 use bytes::Bytes;
-use http_body_util::Full;
+use http_body_util::{Either, Full};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
+use super::overview::EventStream;
 use super::problem::Refusal;
 use super::site::GatheringPermit;
 
-/// A whole response. Bodies are bounded (see the limits of each call), so none is streamed.
-pub(super) type HttpReply = Response<Full<Bytes>>;
+/// A response. Its body has a bounded size, unless it is a stream of events.
+pub(super) type HttpReply = Response<Either<Full<Bytes>, EventStream>>;
 
 /// What a handler answers.
 pub(super) type HttpResult = Result<HttpReply, Refusal>;
@@ -22,7 +23,7 @@ pub(super) fn body(
     body: impl Into<Bytes>,
 ) -> HttpReply {
     let mut reply = empty(status);
-    *reply.body_mut() = Full::new(body.into());
+    *reply.body_mut() = Either::Left(Full::new(body.into()));
     set(&mut reply, header::CONTENT_TYPE, content_type);
     reply
 }
@@ -69,13 +70,14 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-fn text(document: &impl Serialize) -> Vec<u8> {
+/// Serializes a document.
+pub(super) fn text(document: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(document).expect("documents have no maps with other keys than texts")
 }
 
 /// A reply without a body.
 pub(super) fn empty(status: StatusCode) -> HttpReply {
-    let mut reply = Response::new(Full::default());
+    let mut reply = Response::new(Either::Left(Full::default()));
     *reply.status_mut() = status;
     // Values are anybody's bytes: no browser is to guess that they are a page, nor to keep them.
     set(&mut reply, header::X_CONTENT_TYPE_OPTIONS, "nosniff");

@@ -2,22 +2,32 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use hyper::StatusCode;
 use hyper::http::request::Parts;
+use moim_commands::KeyType;
 use moim_commands::acl::Rights;
 use moim_core::NodeId;
-use moim_core::object::{Content, Context, Version};
+use moim_core::object::{Collection, Content, Context, Version};
 use moim_core::ring::{self, Copies};
 use moim_node::api::{Action, Intent, ReplicaCopy};
+use moim_node::membership::Record;
 use moim_node::{Outcome, Request};
 
 use super::access::Caller;
 use super::cluster::copies;
-use super::document::{KeyOwners, Replica, ReplicaVersion, Ring, RingMember};
+use super::document::{KeyOwners, NextRing, Replica, ReplicaVersion, Ring, RingMember, Verb};
 use super::operation::{NamespacedKey, deadline, unexpected};
+use super::problem::Kind;
 use super::query::Query;
 use super::reply::{self, HttpResult};
 use super::site::Site;
-use super::value;
+use super::{collection, value};
+
+/// How much of each string an inspection returns.
+const PREVIEW_BYTES_MAX: usize = 4_096;
 
 /// How much of the ring each member holds.
 #[derive(Debug)]
@@ -64,13 +74,27 @@ pub(super) fn table(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;
     site.context.handle.view(|node| match (node.record(), node.readiness()) {
-        (Some(record), _) => Ok(reply::json(&document(&record.ring, &copies(node)))),
+        (Some(record), _) => Ok(reply::json(&document(record, &copies(node)))),
         (None, Err(failure)) => Err(super::failure::problem(&failure, Intent::Read, |_| None)),
         (None, Ok(())) => Err(unexpected()),
     })
 }
 
-fn document(ring: &ring::Ring, n: &Copies) -> Ring {
+fn document(record: &Record, n: &Copies) -> Ring {
+    let ring = &record.ring;
+    let next =
+        |next: &ring::Ring| NextRing { members: members(next, n), owner_runs: runs(next.owners()) };
+    Ring {
+        version: ring.version(),
+        partitions: ring.partitions().get(),
+        slots: ring::SLOTS,
+        members: members(ring, n),
+        owner_runs: runs(ring.owners()),
+        next: record.next.as_ref().map(next),
+    }
+}
+
+fn members(ring: &ring::Ring, n: &Copies) -> Vec<RingMember> {
     let shares = Shares::of(ring, n);
     let members = ring.members().iter().map(|member| RingMember {
         node: member.node.to_string(),
@@ -81,13 +105,7 @@ fn document(ring: &ring::Ring, n: &Copies) -> Ring {
         partitions: shares.partitions(member.node),
         share: shares.share(member.node),
     });
-    Ring {
-        version: ring.version(),
-        partitions: ring.partitions().get(),
-        slots: ring::SLOTS,
-        members: members.collect(),
-        owner_runs: runs(ring.owners()),
-    }
+    members.collect()
 }
 
 /// Neighbouring partitions with one first owner, as one entry.
@@ -110,12 +128,26 @@ pub(super) async fn key_owners(
     path: &[&str],
 ) -> HttpResult {
     let &[namespace, key] = path else { return Err(unexpected()) };
-    let query = Query::parse(request.uri.query(), &["timeout"])?;
-    let (namespace, key) = value::decode_path(namespace, key)?;
+    let query = Query::parse(request.uri.query(), &["key", "values", "timeout"])?;
+    let (namespace, mut key) = value::decode_path(namespace, key)?;
+    // Browsers cannot put the keys `.` and `..` into a path.
+    if let Some(named) = query.bytes("key") {
+        if !key.is_empty() {
+            return Err(
+                Kind::BadRequest.because("give the key in the path or in the query, not both")
+            );
+        }
+        key = Bytes::copy_from_slice(named);
+    }
     caller.check(site, "an inspection of a key's copies", |permissions| {
         permissions.check_namespace(namespace.as_bytes())?;
         permissions.check_key(&key, Rights::READ)
     })?;
+    let with_values = query.flag("values")?;
+    if with_values {
+        caller.check_operation(site, Verb::Get, &namespace, &key)?;
+    }
+    let room = with_values.then(|| site.gather()).transpose()?;
     let place = NamespacedKey::find(site, &namespace, key)?;
     let asked = Request {
         namespace: place.namespace,
@@ -127,15 +159,18 @@ pub(super) async fn key_owners(
     };
     match site.context.handle.request(asked).await {
         Outcome::Inspected(inspection) => {
-            let wall_ms = site.context.handle.now().wall_ms;
             let copies = inspection.copies.iter();
-            Ok(reply::json(&KeyOwners {
+            let owners = KeyOwners {
                 slot: inspection.slot,
                 partition: inspection.partition,
                 replicas: copies
-                    .map(|(node, copy)| replica(site, &place, *node, copy, wall_ms))
+                    .map(|(node, copy)| replica(site, &place, *node, copy, with_values))
                     .collect(),
-            }))
+            };
+            Ok(match room {
+                Some(room) => reply::json_in(room, StatusCode::OK, &owners),
+                None => reply::json(&owners),
+            })
         }
         Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Read)),
         _ => Err(unexpected()),
@@ -147,8 +182,9 @@ fn replica(
     place: &NamespacedKey,
     node: NodeId,
     copy: &ReplicaCopy,
-    wall_ms: u64,
+    with_values: bool,
 ) -> Replica {
+    let wall_ms = site.context.handle.now().wall_ms;
     let shown =
         Replica { node: node.to_string(), address: site.peer_address(node), ..Replica::default() };
     match copy {
@@ -156,11 +192,22 @@ fn replica(
         ReplicaCopy::Unknown(why) => {
             Replica { state: "unknown".to_owned(), why: Some(why.to_string()), ..shown }
         }
-        ReplicaCopy::Held(context, versions) => Replica {
+        ReplicaCopy::Held(context, versions, collection) => Replica {
             state: "held".to_owned(),
             context: Some(place.context_text(context)),
             clock: clock(context),
-            versions: versions.iter().map(|held| version(held, wall_ms)).collect(),
+            versions: versions
+                .iter()
+                .map(|held| version(held, wall_ms, with_values && collection.is_none()))
+                .collect(),
+            kind: collection
+                .as_ref()
+                .and_then(Collection::kind)
+                .map(|kind| KeyType::Collection(kind).name().to_owned()),
+            collection: collection
+                .as_ref()
+                .filter(|held| with_values && !held.is_large() && held.is_live(wall_ms))
+                .map(|held| collection::document(&held.contents())),
             ..shown
         },
     }
@@ -182,7 +229,8 @@ fn clock(context: &Context) -> BTreeMap<String, String> {
     }
 }
 
-fn version(held: &Version, wall_ms: u64) -> ReplicaVersion {
+fn version(held: &Version, wall_ms: u64, with_value: bool) -> ReplicaVersion {
+    let value = held.value().filter(|_| with_value && !held.is_expired(wall_ms));
     let state = match held.content {
         Content::Deleted => "deleted",
         Content::Dropped => "expired",
@@ -196,6 +244,8 @@ fn version(held: &Version, wall_ms: u64) -> ReplicaVersion {
         created_ms: held.creation_ms(),
         written_ms: held.written.millis(),
         expires_ms: deadline(held),
+        value: value.map(|value| STANDARD.encode(&value[..value.len().min(PREVIEW_BYTES_MAX)])),
+        value_bytes: value.map(|value| value.len() as u64),
     }
 }
 

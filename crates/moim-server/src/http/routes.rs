@@ -21,6 +21,11 @@ pub(super) enum Page {
     User,
     Status,
     Nodes,
+    History,
+    Overview,
+    ClusterHistory,
+    Live,
+    Usage,
     Hot,
     Ring,
     KeyOwners,
@@ -46,6 +51,7 @@ pub(super) enum Page {
     Dashboard,
     DashboardStyle,
     DashboardScript,
+    DashboardFile,
 }
 
 /// A path and the methods it takes.
@@ -94,6 +100,11 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     route("/v1/status", READ, Page::Status),
     route("/v1/nodes", READ, Page::Nodes),
+    route("/v1/history", READ, Page::History),
+    route("/v1/cluster", READ, Page::Overview),
+    route("/v1/cluster/history", READ, Page::ClusterHistory),
+    route("/v1/cluster/live", READ, Page::Live),
+    route("/v1/usage/{namespace}", READ, Page::Usage),
     route("/v1/hot", READ, Page::Hot),
     route("/v1/ring", READ, Page::Ring),
     route("/v1/ring/key/{namespace}/{key}", READ, Page::KeyOwners),
@@ -119,6 +130,7 @@ pub(super) const ROUTES: &[Route] = &[
     route("/", READ, Page::Dashboard),
     route("/dashboard.css", READ, Page::DashboardStyle),
     route("/dashboard.js", READ, Page::DashboardScript),
+    route("/dashboard/{file}", READ, Page::DashboardFile),
 ];
 
 const fn route(template: &'static str, methods: &'static [Method], page: Page) -> Route {

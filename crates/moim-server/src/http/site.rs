@@ -11,7 +11,9 @@ use moim_storage::Engine;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::failure;
+use super::history::Recorder;
 use super::objects::Transfers;
+use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
 use crate::handle::NodeHandle;
@@ -69,6 +71,9 @@ pub(crate) struct Site {
     pub(super) traffic: Traffic,
     pub(super) transfers: Transfers,
     pub(super) rates: RefCell<RecentTotals>,
+    pub(super) history: RefCell<Recorder>,
+    pub(super) results: Results,
+    pub(super) streams: Streams,
     gatherings: Arc<Semaphore>,
     /// Apart from the former: whoever does not read what was gathered must not keep stats from others.
     reports: Arc<Semaphore>,
@@ -100,15 +105,19 @@ impl Site {
             traffic: Traffic { connections, ..Traffic::default() },
             transfers: Transfers::default(),
             rates: RefCell::default(),
+            history: RefCell::default(),
+            results: Results::default(),
+            streams: Streams::default(),
             gatherings,
             reports,
         }
     }
 
-    /// Keeps the node's counters of this moment, to say later what happened a second.
+    /// Samples the node's counters for its rates and its history. It is called once a second.
     pub(super) fn sample(&self) {
         let handle = &self.context.handle;
         let stats = handle.view(moim_node::Node::stats);
+        self.history.borrow_mut().sample(handle, &stats);
         self.rates.borrow_mut().sample(Totals {
             mono_ms: handle.now().mono_ms,
             reads: stats.reads,

@@ -111,6 +111,11 @@ impl Transport {
         .await
     }
 
+    /// The configuration with which this node connects to other nodes, if TLS is on.
+    pub(crate) fn dialing_config(&self) -> Option<Arc<rustls::ClientConfig>> {
+        Some(Arc::clone(&self.certificates.as_ref()?.current().dialing_peers))
+    }
+
     fn current(&self) -> Arc<moim_tls::ServerTls> {
         self.certificates.as_ref().expect("a handshake is started only if TLS is on").current()
     }

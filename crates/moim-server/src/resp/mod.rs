@@ -59,6 +59,7 @@ mod worker;
 use moim_commands::{arguments, glob, number};
 
 pub use command::CommandReference;
+pub(crate) use command::counts::Population;
 pub(crate) use command::{command_kind, command_named, script_runner};
 pub use redis_server::RedisServer;
 pub(crate) use service::RedisService;

@@ -1,4 +1,4 @@
-//! Counters of the Redis ports, for `/metrics`, `INFO` and the status page. No decision of the server depends on them.
+//! Counters of the Redis ports, for `/metrics`, `INFO` and the dashboard. No decision of the server depends on them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -161,6 +161,7 @@ mod tests {
             created_ms: 1_000,
             written_ms: 1_000,
             expires_ms: Some(61_000),
+            ..ReplicaVersion::default()
         };
         let holds = Replica {
             node: "a".to_owned(),

@@ -201,7 +201,7 @@ impl Plan {
         format!("127.0.0.1:{}", self.ports(what, number).start())
     }
 
-    /// The address of a node's status page.
+    /// The address of a node's dashboard.
     pub(super) fn url(&self, number: u16) -> String {
         format!("{}://{}/", if self.tls { "https" } else { "http" }, self.address("http", number))
     }

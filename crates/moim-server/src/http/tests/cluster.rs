@@ -338,24 +338,6 @@ fn a_change_of_the_ring_is_planned_and_refused_with_a_remedy() {
 }
 
 #[test]
-fn the_dashboard_needs_nothing_from_outside() {
-    with_server(|server| async move {
-        let page = server.get("/").await;
-        assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
-        let policy = page.header("content-security-policy").unwrap();
-        assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
-        assert!(policy.contains("http://127.0.0.1:8001 http://localhost:8001"));
-        for (path, kind) in [("/dashboard.js", "text/javascript"), ("/dashboard.css", "text/css")] {
-            assert!(page.text().contains(path));
-            let part = server.get(path).await;
-            assert!(part.header("content-type").unwrap().starts_with(kind));
-            assert!(!part.text().contains("https://"), "{path} reaches outside");
-        }
-        assert_eq!(server.get("/openapi.json").await.json()["openapi"], "3.1.0");
-    });
-}
-
-#[test]
 fn links_are_cut_only_where_experiments_are_allowed() {
     with(Setup { faults: true, ..Setup::default() }, |server| async move {
         assert_eq!(server.ask("POST /v1/dev/cut", "", "").await.status, 204);

@@ -11,9 +11,9 @@ use crate::PasswordDigest;
 use crate::http::Settings;
 use crate::http::routes::ROUTES;
 
-const ADMIN: &str = "default:s3cret";
+pub(super) const ADMIN: &str = "default:s3cret";
 
-fn with_password<F: Future<Output = ()>>(test: impl FnOnce(Server) -> F) {
+pub(super) fn with_password<F: Future<Output = ()>>(test: impl FnOnce(Server) -> F) {
     let settings = Settings {
         password: Some(PasswordDigest::of(b"s3cret")),
         password_penalty: Duration::from_millis(1),
@@ -22,14 +22,14 @@ fn with_password<F: Future<Output = ()>>(test: impl FnOnce(Server) -> F) {
     with(Setup { settings, faults: true, ..Setup::default() }, test);
 }
 
-async fn ask(server: &Server, login: &str, line: &str, body: &str) -> Reply {
+pub(super) async fn ask(server: &Server, login: &str, line: &str, body: &str) -> Reply {
     let login = STANDARD.encode(login);
     let headers = format!("Authorization: Basic {login}\r\nContent-Type: application/json\r\n");
     server.ask(line, &headers, body).await
 }
 
 /// Creates the user `app`, and returns its name and password for [`ask`].
-async fn create_app(server: &Server, rules: &[&str]) -> String {
+pub(super) async fn create_app(server: &Server, rules: &[&str]) -> String {
     let body = json!({ "rules": rules }).to_string();
     let created = ask(server, ADMIN, "POST /v1/users/app", &body).await;
     assert_eq!(created.status, 201, "{}", created.text());
@@ -96,7 +96,15 @@ fn a_user_without_rules_gets_only_the_static_pages() {
             }
         }
         served.dedup();
-        let open = ["/healthz", "/readyz", "/openapi.json", "/", "/dashboard.css", "/dashboard.js"];
+        let open = [
+            "/healthz",
+            "/readyz",
+            "/openapi.json",
+            "/",
+            "/dashboard.css",
+            "/dashboard.js",
+            "/dashboard/{file}",
+        ];
         assert_eq!(served, open);
     });
 }

@@ -96,15 +96,15 @@ impl Walk {
 
 /// Keys of a namespace, about: what has expired in a slice that has not passed is reckoned by its share of time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Population {
-    pub(super) keys: u64,
-    pub(super) expires: u64,
+pub(crate) struct Population {
+    pub(crate) keys: u64,
+    pub(crate) expires: u64,
     /// What those that expire have left on average, in milliseconds.
     pub(super) ttl_ms: u64,
 }
 
 impl Population {
-    pub(super) fn of(counts: &Counts, now_ms: u64) -> Self {
+    pub(crate) fn of(counts: &Counts, now_ms: u64) -> Self {
         let mut by_slice: BTreeMap<Slice, u64> = BTreeMap::new();
         for (slice, count) in counts.values().flat_map(|values| &values.slices) {
             *by_slice.entry(*slice).or_default() += count;

@@ -16,7 +16,7 @@ mod client;
 mod cluster;
 mod config;
 mod conversation;
-mod counts;
+pub(super) mod counts;
 mod data;
 mod elements;
 mod events;

@@ -193,7 +193,7 @@ fn inspected(inspection: &Inspection, store: &Store) -> Reply {
         let (state, versions) = match copy {
             ReplicaCopy::Missing => ("missing".to_owned(), Vec::new()),
             ReplicaCopy::Unknown(why) => (format!("unknown: {why}"), Vec::new()),
-            ReplicaCopy::Held(context, versions) => {
+            ReplicaCopy::Held(context, versions, _) => {
                 (held(context), versions.iter().map(version).collect())
             }
         };

@@ -482,16 +482,7 @@ impl Work<'_> {
         let partition = record.ring.partition_of(&self.request.key);
         let held = match self.state.objects.get(&self.place()) {
             None => ReplicaCopy::Missing,
-            Some(object) => {
-                let emptied = object.versions().iter().map(|version| Version {
-                    content: match version.content {
-                        Content::Value(_) => Content::Value(Bytes::new()),
-                        ref other => other.clone(),
-                    },
-                    ..version.clone()
-                });
-                ReplicaCopy::Held(object.context(), emptied.collect())
-            }
+            Some(object) => ReplicaCopy::Held(object.context(), object.versions().to_vec(), None),
         };
         let owners = record.ring.owners_of(partition, 3);
         let copy = |owner: NodeId| match owner {

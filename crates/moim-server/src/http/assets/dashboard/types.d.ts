@@ -1,0 +1,224 @@
+// The fields of the HTTP API's documents that the dashboard reads. /openapi.json describes them.
+// Only the type checker uses this file.
+
+type Tone = "good" | "warn" | "bad" | "info" | "muted";
+type Child = Node | string | false | null | undefined | Child[];
+
+interface Overview {
+  time_ms: number;
+  interval_ms: number;
+  status: Status;
+  members: Member[];
+  totals: {
+    nodes: number;
+    reads_per_second: number;
+    writes_per_second: number;
+    failures_per_second: number;
+    hints: number;
+    write_retries: number;
+  };
+  findings: Finding[];
+  recent: ClusterHistory;
+}
+
+interface Status {
+  version: string;
+  node: string;
+  ring_version: number | null;
+  nodes: number;
+  nodes_up: number;
+  machines: number;
+  redundancy: CopyCounts[];
+  ring_change?: RingChange;
+}
+
+interface CopyCounts {
+  namespaces: string[];
+  copies_wanted: number;
+  copies_possible: number;
+  partitions: number;
+  lacking: number;
+  without_copy: number;
+  by_copies: number[];
+}
+
+interface RingChange {
+  version: number;
+  stage: string;
+  members_before: number;
+  members_after: number;
+  copies: number;
+  copies_left: number;
+  nodes: { node: string; role: string; heard: boolean; left: number; total: number }[];
+  asked: string[];
+  waits_for?: string;
+  stalled: boolean;
+}
+
+interface Member {
+  seen: {
+    node: string;
+    self: boolean;
+    state: string;
+    state_for_ms: number;
+    agreed: string;
+    phi: number;
+    reporters: string[];
+    heartbeat: number;
+    heartbeat_age_ms: number;
+    peer_protocol: string | null;
+    dc: string;
+    zone: string;
+    share: number;
+    addresses: { http: string };
+  };
+  answers: boolean;
+  report: { version: string; uptime_ms: number; ready: boolean; reason: string | null; local: Local } | null;
+}
+
+interface Local {
+  keys_estimate: number;
+  disk_room: string;
+  disk_available_bytes: number;
+  disk_size_bytes: number;
+  reads_per_second: number;
+  writes_per_second: number;
+  p99_ms: number | null;
+  tasks: number;
+  hints: number;
+  exchanged_keys: number | null;
+  transfers: { reason: string; left: number; total: number; stalled: boolean }[];
+}
+
+interface Finding {
+  severity: "critical" | "warning" | "note";
+  check: string;
+  server: string | null;
+  problem: string;
+  remedy: string;
+}
+
+interface ClusterHistory {
+  step_ms: number;
+  points: Point[];
+  events: ClusterEvent[];
+}
+
+interface Point {
+  time_ms: number;
+  nodes: number;
+  reads: number;
+  writes: number;
+  unavailable: number;
+  timeouts: number;
+  overloaded: number;
+  read_p50_us: number | null;
+  read_p99_us: number | null;
+  write_p50_us: number | null;
+  write_p99_us: number | null;
+  hints: number;
+  write_retries: number;
+  read_repairs: number;
+  exchanged_keys: number;
+  commits: number;
+  cache_hits: number;
+  cache_misses: number;
+}
+
+interface ClusterEvent {
+  time_ms: number;
+  kind: string;
+  local: boolean;
+  node?: string;
+  namespace?: string;
+  count?: number;
+}
+
+interface RingTable {
+  members: RingMember[];
+  owner_runs: [number, number, number][];
+}
+
+interface Ring extends RingTable {
+  version: number;
+  partitions: number;
+  next?: RingTable;
+}
+
+interface RingMember {
+  node: string;
+  dc: string;
+  zone: string;
+  partitions: number;
+  share: number;
+}
+
+interface Namespace {
+  name: string;
+  n: number | Record<string, number>;
+  next_n?: number | Record<string, number>;
+  r: string;
+  w: string;
+  conflict: string;
+  mode: string;
+  sloppy: boolean;
+  ttl_ms: number | null;
+}
+
+interface Usage {
+  keys: number;
+  bytes: number | null;
+}
+
+interface HotItem {
+  operations_per_second: number;
+  share: number;
+  partition: number;
+  owners: string[];
+}
+
+interface Hot {
+  keys: (HotItem & { namespace: string; key?: string; key_base64?: string; cut: boolean })[];
+  partitions: HotItem[];
+}
+
+interface KeysPage {
+  keys: string[];
+  keys_base64?: string[];
+  cursor?: string;
+}
+
+interface KeyOwners {
+  slot: number;
+  partition: number;
+  replicas: Replica[];
+}
+
+interface Replica {
+  node: string;
+  state: "missing" | "held" | "unknown";
+  why?: string;
+  clock?: Record<string, string>;
+  versions?: Version[];
+  type?: string;
+  collection?: Collection;
+}
+
+interface Version {
+  dot: string;
+  version: string;
+  state: "value" | "deleted" | "expired";
+  written_ms: number;
+  expires_ms: number | null;
+  value?: string;
+  value_bytes?: number;
+}
+
+interface Collection {
+  base64: boolean;
+  fields?: Record<string, string>;
+  items?: string[];
+  members?: string[];
+  scored_members?: { member: string; score: string }[];
+  entries?: { id: string; fields: [string, string][] }[];
+}

@@ -1,0 +1,39 @@
+// The findings of `moim doctor`: whether anything is at risk, and what to do about it.
+
+import { h } from "../core/dom.js";
+import { badge, english, shorten } from "../parts/widgets.js";
+import { lookUp, text } from "../text/index.js";
+
+/** @type {Record<Finding["severity"], Tone>} */
+const TONES = { critical: "bad", warning: "warn", note: "muted" };
+
+/** @param {Finding[]} findings */
+export function verdictOf(findings) {
+  if (findings.some((finding) => finding.severity === "critical")) return "bad";
+  return findings.some((finding) => finding.severity === "warning") ? "warn" : "good";
+}
+
+/** @param {Overview} overview */
+export function findingsPanel({ findings }) {
+  const words = text().findings;
+  const verdict = verdictOf(findings);
+  const [shown, more] = shorten("findings", findings, 3);
+  return h(
+    `section.panel.findings.${verdict}`,
+    { id: "findings" },
+    h("div.panel-head", {}, h("p.summary", {}, words.summaries[verdict]), h("h2.aside", {}, words.title)),
+    shown.length > 0 && h("ul", {}, shown.map(item)),
+    more,
+  );
+}
+
+/** @param {Finding} finding */
+function item({ severity, check, server, problem, remedy }) {
+  const words = text().findings;
+  const advice = lookUp(words.advice, check);
+  const subject = h("div", {}, h("b", {}, lookUp(words.checks, check) ?? check), server && h("small", {}, server));
+  const lines = advice
+    ? [h("p", {}, advice), h("p.remedy", {}, english(`${problem} ${remedy}`))]
+    : [h("p", {}, english(problem)), h("p.remedy", {}, english(remedy))];
+  return h("li", {}, badge(TONES[severity], words.severities[severity]), subject, h("div.detail", {}, lines));
+}
