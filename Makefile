@@ -48,6 +48,7 @@ static-checks: bootstrap
 	$(CARGO) fmt --all --check
 	$(CARGO) xtask tidy
 	scripts/check-python
+	scripts/check-javascript
 	scripts/render-kubernetes --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 

@@ -1,0 +1,167 @@
+//! Controls headless Chromium with the W3C `WebDriver` protocol.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::process::Background;
+use moim_e2e::{Cluster, eventually, http, needs, step};
+use serde_json::{Value, json};
+
+/// Without most of these flags, Chromium would contact Google's servers.
+const FLAGS: [&str; 9] = [
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--no-proxy-server",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+];
+
+/// The name under which the protocol returns the id of an element.
+const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+
+/// The protocol's codes for keys.
+pub(crate) const ENTER: &str = "\u{e007}";
+pub(crate) const HOME: &str = "\u{e011}";
+
+/// One window of Chromium. Dropping it closes the browser.
+pub(crate) struct Browser {
+    address: SocketAddr,
+    session: String,
+    axe: String,
+    _driver: Background,
+}
+
+impl Browser {
+    pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
+        needs::program("chromedriver")?;
+        let axe = needs::node_modules(&["axe-core@4.14.1"])?.join("axe-core/axe.min.js");
+        let driver = Background::start(cluster.command("chromedriver").arg("--port=0"))?;
+        let address = eventually("chromedriver prints its port", || {
+            let output = driver.stdout()?;
+            let (_, rest) = output.split_once("successfully on port ").context("no port yet")?;
+            let (port, _) = rest.split_once('.').context("the line is incomplete")?;
+            Ok(SocketAddr::from(([127, 0, 0, 1], port.parse()?)))
+        })?;
+        let mut flags = FLAGS.map(str::to_owned).to_vec();
+        flags.push(format!("--user-data-dir={}", cluster.root().join("chromium").display()));
+        // Chromium refuses to run as root with its sandbox.
+        flags.extend(needs::root().is_ok().then(|| "--no-sandbox".to_owned()));
+        let capabilities = json!({ "capabilities": { "alwaysMatch": {
+            "goog:chromeOptions": { "args": flags },
+            "goog:loggingPrefs": { "browser": "SEVERE" },
+            "timeouts": { "script": 80_000 },
+        } } });
+        let session = call(address, "POST", "/session", &capabilities)?;
+        let session = session["sessionId"].as_str().context("no session id")?.to_owned();
+        let browser = Self { address, session, axe: fs::read_to_string(axe)?, _driver: driver };
+        browser.resize(1_366, 900)?;
+        Ok(browser)
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Result<Value> {
+        call(self.address, "POST", &format!("/session/{}/{path}", self.session), body)
+    }
+
+    pub(crate) fn open(&self, url: &str) -> Result<()> {
+        self.post("url", &json!({ "url": url })).map(drop)
+    }
+
+    /// Sets the size of the page. A window cannot be as narrow as a phone, so the size is emulated.
+    pub(crate) fn resize(&self, width: u32, height: u32) -> Result<()> {
+        let params =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
+        self.post("goog/cdp/execute", &command).map(drop)
+    }
+
+    /// Runs the body of a function in the page, and waits for its result.
+    pub(crate) fn run(&self, script: &str, arguments: &[&str]) -> Result<Value> {
+        self.post("execute/sync", &json!({ "script": script, "args": arguments }))
+    }
+
+    /// The texts of all elements that match a selector.
+    pub(crate) fn texts(&self, selector: &str) -> Result<Vec<String>> {
+        let script =
+            "return [...document.querySelectorAll(arguments[0])].map((it) => it.textContent)";
+        Ok(serde_json::from_value(self.run(script, &[selector])?)?)
+    }
+
+    /// Waits until an element that matches the selector contains all `parts`.
+    pub(crate) fn await_text(&self, selector: &str, parts: &[&str]) -> Result<()> {
+        eventually(&format!("{selector} shows {parts:?}"), || {
+            let texts = self.texts(selector)?;
+            let has_all = |text: &String| parts.iter().all(|part| text.contains(part));
+            ensure!(texts.iter().any(has_all), "the page has {texts:?}");
+            Ok(())
+        })?;
+        step!("{selector} shows {parts:?}");
+        Ok(())
+    }
+
+    /// Focuses an element and presses keys.
+    pub(crate) fn press(&self, selector: &str, keys: &str) -> Result<()> {
+        let element = self.element(selector)?;
+        self.post(&format!("element/{element}/value"), &json!({ "text": keys })).map(drop)
+    }
+
+    /// Empties a text field.
+    pub(crate) fn clear(&self, selector: &str) -> Result<()> {
+        self.post(&format!("element/{}/clear", self.element(selector)?), &json!({})).map(drop)
+    }
+
+    fn element(&self, selector: &str) -> Result<String> {
+        let query = json!({ "using": "css selector", "value": selector });
+        let found = eventually(&format!("{selector} exists"), || self.post("element", &query))?;
+        Ok(found[ELEMENT].as_str().context("no element id")?.to_owned())
+    }
+
+    /// Fails if axe-core finds a violation of any severity, or if the page scrolls sideways.
+    pub(crate) fn ensure_accessible(&self) -> Result<()> {
+        if self.run("return 'axe' in window", &[])? == false {
+            self.run(&self.axe, &[])?;
+        }
+        // Preloading would fetch the style sheets, which axe-core looks for at the wrong addresses.
+        let script = "return axe.run({ preload: false }).then(({ violations }) => violations.map(
+            (it) => [it.id, it.impact, it.nodes.map((node) => node.html + node.failureSummary)]))";
+        let violations = self.run(script, &[])?;
+        ensure!(violations == json!([]), "axe-core found {violations:#}");
+        let script =
+            "const root = document.documentElement; return root.scrollWidth - root.clientWidth";
+        let excess = self.run(script, &[])?;
+        ensure!(excess == 0, "the page is {excess} pixels wider than the window");
+        Ok(())
+    }
+
+    /// Fails if a script has thrown an error or has violated the content security policy.
+    pub(crate) fn ensure_no_errors(&self) -> Result<()> {
+        let log = self.post("se/log", &json!({ "type": "browser" }))?;
+        // Requests do fail while a scenario kills and cuts servers.
+        let errors: Vec<_> = log
+            .as_array()
+            .context("no log")?
+            .iter()
+            .filter(|it| it["source"] != "network")
+            .collect();
+        ensure!(errors.is_empty(), "the browser logged {errors:#?}");
+        Ok(())
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        drop(call(self.address, "DELETE", &format!("/session/{}", self.session), &json!({})));
+    }
+}
+
+fn call(address: SocketAddr, method: &str, path: &str, body: &Value) -> Result<Value> {
+    let headers = [("Content-Type", "application/json")];
+    let response = http::request(address, method, path, &headers, body.to_string().as_bytes())?;
+    let value = response.json()?["value"].take();
+    ensure!(response.status == 200, "{method} {path}: {}", value["message"]);
+    Ok(value)
+}
