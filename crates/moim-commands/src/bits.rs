@@ -231,7 +231,7 @@ pub(crate) mod tests {
     pub(crate) fn run_on(values: &[&[u8]], line: &str) -> (Reply, Option<Bytes>) {
         let mut keys = Keys::new(Rules::default());
         for (key, value) in (b'a'..).zip(values) {
-            let value = Value { bytes: Bytes::copy_from_slice(value), expires_ms: 0 };
+            let value = Value::new(Bytes::copy_from_slice(value), 0);
             keys.load(vec![key].into(), Held::Value(value));
         }
         let reply = run(&mut keys, &command(line)).unwrap();

@@ -9,6 +9,7 @@
 //! | `keys` | [`Keys`]: the values that commands see, with an undo log and a record of what changed |
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
+//! | [`memcached`] | the operations of the Memcached protocol |
 //! | [`publish`] | messages that scripts publish |
 //! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
@@ -39,6 +40,7 @@ mod keys;
 mod keyspace;
 mod lcs;
 mod lists;
+pub mod memcached;
 mod multi_pop;
 pub mod number;
 pub mod payload;

@@ -164,7 +164,7 @@ pub fn set_if(
         _ if !holds => {}
         Some(expiry) if condition == Condition::IfMissing => keys.create(key, value, expiry)?,
         Some(expiry) => keys.set(key, value, expiry)?,
-        None => keys.replace(key, value)?,
+        None => keys.overwrite(key, value)?,
     }
     Ok(holds)
 }

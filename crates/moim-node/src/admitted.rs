@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::object::{Content, Stamp};
+use moim_core::object::{Content, ItemMeta, Stamp};
 use moim_core::quorum::Level;
 use smallvec::SmallVec;
 
@@ -142,15 +142,23 @@ pub(crate) struct NewVersion<V = Bytes> {
     pub(crate) base: Option<Stamp>,
     /// For a deletion that found nothing, the time of the last write that changed the key.
     pub(crate) unchanged_since: Option<Hlc>,
+    /// The value's Memcached flags and nonce.
+    pub(crate) item: ItemMeta,
+}
+
+impl<V> NewVersion<V> {
+    pub(crate) fn independent(content: Content<V>, expires_ms: u64) -> Self {
+        Self { content, expires_ms, base: None, unchanged_since: None, item: ItemMeta::NONE }
+    }
 }
 
 impl NewVersion {
     pub(crate) fn deletion() -> Self {
-        Self { content: Content::Deleted, expires_ms: 0, base: None, unchanged_since: None }
+        Self::independent(Content::Deleted, 0)
     }
 
     pub(crate) fn value(value: Bytes, expires_ms: u64) -> Self {
-        Self { content: Content::Value(value), expires_ms, base: None, unchanged_since: None }
+        Self::independent(Content::Value(value), expires_ms)
     }
 }
 

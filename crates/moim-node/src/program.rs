@@ -121,9 +121,7 @@ impl Found {
             (Some(collection), _) if !collection.has_elements() => omitted(collection),
             (Some(collection), _) => Held::Collection(collection.contents()),
             (None, []) => Held::Missing,
-            (None, [version]) => version.value().map_or(Held::Missing, |bytes| {
-                Held::Value(Value { bytes: bytes.clone(), expires_ms: version.expires_ms })
-            }),
+            (None, [version]) => Value::of(version).map_or(Held::Missing, Held::Value),
             (None, several) => Held::Siblings(u32::try_from(several.len()).unwrap_or(u32::MAX)),
         }
     }

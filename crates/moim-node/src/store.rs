@@ -691,6 +691,7 @@ mod cost {
             expires_ms: if expires { written_ms + TTL_MS } else { 0 },
             content: Content::Value(Bytes::from(vec![7; 2_048])),
             base: None,
+            item: moim_core::object::ItemMeta::NONE,
         }))
     }
 

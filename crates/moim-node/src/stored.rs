@@ -90,13 +90,13 @@ impl StoredObject {
 
 /// Returns a version whose value, if it has one, is empty.
 pub(crate) fn without_bytes(header: Version<()>) -> Version {
-    let Version { written, dot, created_ms, expires_ms, content, base } = header;
+    let Version { written, dot, created_ms, expires_ms, content, base, item } = header;
     let content = match content {
         Content::Value(()) => Content::Value(Bytes::new()),
         Content::Deleted => Content::Deleted,
         Content::Dropped => Content::Dropped,
     };
-    Version { written, dot, created_ms, expires_ms, content, base }
+    Version { written, dot, created_ms, expires_ms, content, base, item }
 }
 
 #[cfg(test)]

@@ -201,7 +201,7 @@ mod tests {
     /// Applies an update to a key, and formats the resulting write and reply.
     fn check(held: Option<&'static str>, update: &Update) -> String {
         let mut keys = Keys::new(Rules::default());
-        let value = held.map(|text| Held::Value(Value { bytes: text.into(), expires_ms: 5_000 }));
+        let value = held.map(|text| Held::Value(Value::new(text.into(), 5_000)));
         keys.load("k".into(), value.unwrap_or_default());
         keys.begin(1_000);
         let answer = match update.apply(&mut keys, b"k") {

@@ -56,7 +56,7 @@ fn run(
     code.listings = Some(Listings::default());
     let mut keys = Keys::new(Rules::default());
     for (key, value) in held {
-        let value = value.map(|value| Held::Value(Value { bytes: value.into(), expires_ms: 0 }));
+        let value = value.map(|value| Held::Value(Value::new(value.into(), 0)));
         keys.load(Bytes::from_static(key.as_bytes()), value.unwrap_or_default());
     }
     keys.begin(NOW_MS);

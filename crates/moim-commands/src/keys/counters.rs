@@ -55,7 +55,7 @@ mod tests {
     /// Runs commands on the key `k`, each as a program of its own, and returns the increments of its edit.
     fn after(collections: Collections, held: Option<&str>, commands: &str) -> Option<Increments> {
         let mut keys = Keys::new(Rules { collections, ..Rules::default() });
-        let value = |text: &str| Value { bytes: text.to_owned().into(), expires_ms: 0 };
+        let value = |text: &str| Value::new(text.to_owned().into(), 0);
         keys.load("k".into(), held.map(value).map_or(Held::Missing, Held::Value));
         for command in commands.split("; ") {
             let words = OwnedArguments::gather(command.split(' ').map(str::as_bytes));

@@ -46,12 +46,14 @@ impl Keys {
         Ok(true)
     }
 
-    /// Replaces `target` with the value and deadline of `source`. Returns whether `source` has a value.
+    /// Replaces `target` with the value, deadline and flags of `source`. Returns whether `source` has a value.
     pub fn copy(&mut self, source: &[u8], target: &[u8]) -> Result<bool, Reply> {
         match self.look(source)? {
             Held::Missing => return Ok(false),
             Held::Value(value) => {
-                self.set(target, value.bytes, Expiry::of_deadline(value.expires_ms))?;
+                let expires_ms = self.deadline(Expiry::of_deadline(value.expires_ms));
+                let item = value.item.only_flags();
+                self.put(target, Value { item, ..Value::new(value.bytes, expires_ms) })?;
             }
             Held::Collection(mut contents) => {
                 Work::Change.charge(self, contents.expired_fields(self.now_ms()))?;

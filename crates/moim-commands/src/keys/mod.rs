@@ -38,8 +38,8 @@ pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Valu
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use moim_core::object::Increments;
 use moim_core::object::stream::IdLane;
+use moim_core::object::{Increments, ItemMeta};
 use moim_core::ring::Slot;
 
 use crate::keyspace::Listings;
@@ -164,7 +164,9 @@ impl Keys {
     pub fn into_edits(self) -> impl Iterator<Item = Edit> {
         let edited = self.entries.into_iter().filter(|(_, entry)| entry.edited);
         edited.map(|(key, Entry { held, independent, changed, increments, .. })| {
-            let increments = increments.filter(|_| matches!(held, Held::Value(_)));
+            // A counter has no place for Memcached flags.
+            let is_plain = matches!(&held, Held::Value(value) if value.item == ItemMeta::NONE);
+            let increments = increments.filter(|_| is_plain);
             let value = match held {
                 Held::Value(value) => NewValue::String(value),
                 Held::Collection(contents) => NewValue::Collection(contents),

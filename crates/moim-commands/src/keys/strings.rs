@@ -1,6 +1,7 @@
 //! The methods of [`Keys`] that read and write strings.
 
 use bytes::{Bytes, BytesMut};
+use moim_core::object::ItemMeta;
 
 use super::{Held, Keys, Refusal, Value};
 use crate::{Expiry, Reply, wrong_type};
@@ -25,26 +26,32 @@ impl Keys {
     /// Sets the key's string and expiry. An expiry in the past deletes the key.
     pub fn set(&mut self, key: &[u8], bytes: Bytes, expiry: Expiry) -> Result<(), Reply> {
         let expires_ms = self.deadline(expiry);
-        self.put(key, Value { bytes, expires_ms })
+        self.put(key, Value::new(bytes, expires_ms))
     }
 
     /// Sets the key's string and keeps its deadline. A new key gets the namespace's default expiry.
-    pub fn replace(&mut self, key: &[u8], bytes: Bytes) -> Result<(), Reply> {
+    pub fn overwrite(&mut self, key: &[u8], bytes: Bytes) -> Result<(), Reply> {
         let expires_ms = self.expires_ms(key)?.unwrap_or_else(|| self.deadline(Expiry::Default));
-        self.put(key, Value { bytes, expires_ms })
+        self.put(key, Value::new(bytes, expires_ms))
     }
 
-    /// Changes the key's string in place and keeps its deadline. A missing key starts empty, and the string is first
-    /// padded with zeros to `length` bytes. Only the first edit of a key in a run copies its string.
+    /// Like [`Self::overwrite`], for a string that was computed from the key's string. It keeps its Memcached flags.
+    pub fn replace(&mut self, key: &[u8], bytes: Bytes) -> Result<(), Reply> {
+        let Held::Value(held) = self.look(key)? else { return self.overwrite(key, bytes) };
+        self.put(key, Value { item: held.item.only_flags(), ..Value::new(bytes, held.expires_ms) })
+    }
+
+    /// Changes the key's string in place and keeps its deadline and flags. A missing key starts empty, and the string is
+    /// first padded with zeros to `length` bytes. Only the first edit of a key in a run copies its string.
     pub fn edit<T>(
         &mut self,
         key: &[u8],
         length: u64,
         change: impl FnOnce(&mut [u8]) -> T,
     ) -> Result<T, Reply> {
-        let (held_length, expires_ms) = match self.value(key)? {
-            Some(value) => (value.bytes.len() as u64, value.expires_ms),
-            None => (0, self.deadline(Expiry::Default)),
+        let (held_length, expires_ms, item) = match self.value(key)? {
+            Some(value) => (value.bytes.len() as u64, value.expires_ms, value.item.only_flags()),
+            None => (0, self.deadline(Expiry::Default), ItemMeta::NONE),
         };
         let length = length.max(held_length);
         let now_ms = self.now_ms();
@@ -61,12 +68,12 @@ impl Keys {
         bytes.resize(usize::try_from(length).expect("the pair limit fits into memory"), 0);
         let result = change(&mut bytes);
         (entry.held, entry.changed) =
-            (Held::Value(Value { bytes: bytes.freeze(), expires_ms }), true);
+            (Held::Value(Value { item, ..Value::new(bytes.freeze(), expires_ms) }), true);
         self.spend(copied / 4)?;
         Ok(result)
     }
 
-    pub(super) fn put(&mut self, key: &[u8], value: Value) -> Result<(), Reply> {
+    pub(crate) fn put(&mut self, key: &[u8], value: Value) -> Result<(), Reply> {
         let has_listings = self.run.listings.as_ref().is_some_and(|it| !it.is_empty());
         if self.rules.reads_before_writes || has_listings || self.events_need_reads() {
             self.fetch(key)?;

@@ -104,7 +104,7 @@ fn a_key_that_was_only_overwritten_is_read_before_it_becomes_a_collection() {
     keys.begin(NOW_MS);
     push(&mut keys, "a").unwrap();
     assert_eq!(keys.end(), Err(Unfinished::Unread(vec!["k".into()])));
-    keys.load("k".into(), Held::Value(Value { bytes: "old".into(), expires_ms: 0 }));
+    keys.load("k".into(), Held::Value(Value::new("old".into(), 0)));
     keys.begin(NOW_MS);
     push(&mut keys, "a").unwrap();
     assert_eq!(keys.end(), Ok(()));

@@ -1,7 +1,7 @@
 //! The data that [`super::Keys`] exchanges with its caller: stored states and rules in, edits and refusals out.
 
 use bytes::Bytes;
-use moim_core::object::{Contents, Increments, Kind};
+use moim_core::object::{Contents, Increments, ItemMeta, Kind, Version};
 use moim_core::ring::Slot;
 
 use crate::program::Need;
@@ -14,6 +14,36 @@ pub struct Value {
     pub bytes: Bytes,
     /// When it expires, in Unix milliseconds; 0 for never.
     pub expires_ms: u64,
+    /// Its Memcached flags and nonce, which are stored with it.
+    pub item: ItemMeta,
+    /// The nonce of the version that it was loaded from, or 0 if its bytes have been written since.
+    pub implied_nonce: u32,
+}
+
+impl Value {
+    /// A string without Memcached flags.
+    pub fn new(bytes: Bytes, expires_ms: u64) -> Self {
+        Self { bytes, expires_ms, item: ItemMeta::NONE, implied_nonce: 0 }
+    }
+
+    /// The string of a version, if it has one.
+    pub fn of(version: &Version) -> Option<Self> {
+        let (bytes, implied_nonce) = (version.value()?.clone(), version.implied_nonce());
+        Some(Self { bytes, expires_ms: version.expires_ms, item: version.item, implied_nonce })
+    }
+
+    /// Its Memcached CAS token.
+    pub fn cas_token(&self) -> u64 {
+        self.item_with_nonce().cas_token(&self.bytes)
+    }
+
+    /// Its flags, with the nonce that its token is made from.
+    pub(crate) fn item_with_nonce(&self) -> ItemMeta {
+        match self.item.nonce() {
+            0 => ItemMeta::new(self.item.flags(), self.implied_nonce),
+            _ => self.item,
+        }
+    }
 }
 
 /// The stored state of a key.

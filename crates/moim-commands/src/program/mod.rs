@@ -11,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::acl::{Guard, Permissions};
-use crate::table;
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
     not_an_integer, number,
 };
+use crate::{memcached, table};
 
 /// The commands of a program, and how to answer them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,6 +169,7 @@ fn run_command(
     }
     match table::find(arguments) {
         Some(command) => command.call(keys, arguments),
+        None if memcached::is_operation(arguments) => memcached::run(keys, arguments),
         None => keys.refuse_with(format!(
             "ERR the node that serves these keys does not know the command '{}'; nothing was changed",
             shown(arguments.get(0))
@@ -183,6 +184,9 @@ fn access_of(arguments: Arguments<'_>) -> Access {
         Some(command) if command.name == "set" && crate::strings::is_plain_set(arguments) => {
             Access::Overwrite
         }
+        None if memcached::is_operation(arguments) => {
+            memcached::Operation::of(arguments).map_or(Access::Update, |it| it.access())
+        }
         None if ScriptCall::parse(arguments).is_ok_and(|call| call.read_only) => Access::Read,
         _ => Access::Update,
     }
@@ -195,6 +199,7 @@ pub fn keys_of(arguments: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
         None if ScriptCall::is_script(arguments) => {
             ScriptCall::parse(arguments).map_or(0..0, |call| call.key_places()).into()
         }
+        None if memcached::is_operation(arguments) => (1..2).into(),
         None => (0..0).into(),
     };
     places.map(move |at| arguments.get(at))

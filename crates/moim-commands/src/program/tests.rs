@@ -10,7 +10,7 @@ fn transaction(lines: &[&str]) -> Code {
 }
 
 fn value(text: &'static str) -> Held {
-    Held::Value(Value { bytes: text.into(), expires_ms: 0 })
+    Held::Value(Value::new(text.into(), 0))
 }
 
 fn loaded(rules: Rules) -> Keys {

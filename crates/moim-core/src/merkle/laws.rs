@@ -49,6 +49,7 @@ fn object(at: usize, step: &Step) -> Object {
         expires_ms,
         content,
         base: None,
+        item: crate::object::ItemMeta::NONE,
     })
 }
 

@@ -109,6 +109,7 @@ mod tests {
             expires_ms,
             content: Content::Value(Bytes::new()),
             base: None,
+            item: crate::object::ItemMeta::NONE,
         }
     }
 

@@ -4,11 +4,11 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::encoding::{LWW_HEADER_BYTES, put_lww_header};
-use super::{Content, Header, Object, Version};
+use super::encoding::{KIND_ITEM, LWW_HEADER_BYTES, put_lww_header};
+use super::{Content, Header, ItemMeta, Object, Version};
 
 /// A value with space reserved in front for an object header, so that it can become an encoded last-writer-wins object
-/// without being copied.
+/// without being copied. If the value has an [`ItemMeta`], the header's kind and that data are already filled in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Draft(BytesMut);
 
@@ -28,6 +28,28 @@ impl Draft {
         Self(buffer)
     }
 
+    /// Copies a value with its Memcached flags into a new buffer. A `siblings` namespace ignores the flags.
+    pub fn with_item(value: &[u8], item: ItemMeta) -> Self {
+        if item == ItemMeta::NONE {
+            return Self::new(value);
+        }
+        let buffer = BytesMut::with_capacity(Self::bytes_for(value) + ItemMeta::BYTES);
+        let Self(mut bytes) = Self::new_in(buffer, &item.0);
+        bytes[1] = KIND_ITEM;
+        bytes.extend_from_slice(value);
+        Self(bytes)
+    }
+
+    /// Returns the value's Memcached flags and nonce.
+    pub fn item(&self) -> ItemMeta {
+        let bytes = self.0[LWW_HEADER_BYTES..self.value_at()].try_into();
+        bytes.map_or(ItemMeta::NONE, ItemMeta)
+    }
+
+    fn value_at(&self) -> usize {
+        LWW_HEADER_BYTES + if self.0[1] == KIND_ITEM { ItemMeta::BYTES } else { 0 }
+    }
+
     /// Returns the size of the value plus the reserved space.
     pub fn bytes_for(value: &[u8]) -> usize {
         LWW_HEADER_BYTES + value.len()
@@ -35,18 +57,20 @@ impl Draft {
 
     /// Returns the value.
     pub fn value(&self) -> &[u8] {
-        &self.0[LWW_HEADER_BYTES..]
+        &self.0[self.value_at()..]
     }
 
     /// Returns the value without copying it. The reserved space stays allocated as long as the value does.
     pub fn into_value(self) -> Bytes {
-        self.0.freeze().slice(LWW_HEADER_BYTES..)
+        let value_at = self.value_at();
+        self.0.freeze().slice(value_at..)
     }
 
     /// Encodes `version` with this value as its content, and returns the object's header and bytes. The version's own
-    /// content is ignored. It must not be a revision, because revisions have a longer header.
+    /// content and item are ignored. It must not be a revision, because revisions have a longer header.
     pub fn into_object(self, mut version: Version<()>) -> (Header, Bytes) {
         assert!(!version.is_revision(), "a draft has no room for a revision's base");
+        version.item = self.item();
         let Self(mut bytes) = self;
         version.content = Content::Value(());
         put_lww_header(&mut &mut bytes[..LWW_HEADER_BYTES], &version);
@@ -89,10 +113,10 @@ mod tests {
             let content = Content::Value(Bytes::copy_from_slice(&value));
             let dot = Dot { actor, counter };
             let written = Hlc::from_u64(written);
-            let version = Version { written, dot, created_ms, expires_ms, content, base: None };
+            let version = Version { written, dot, created_ms, expires_ms, content, base: None, item: ItemMeta::NONE };
             let object = Object::Lww(version);
             let content = Content::Deleted;
-            let blank = Version { written, dot, created_ms, expires_ms, content, base: None };
+            let blank = Version { written, dot, created_ms, expires_ms, content, base: None, item: ItemMeta::NONE };
             let (header, encoded) = Draft::new(&value).into_object(blank);
             prop_assert_eq!(Some(header), Header::of(&encoded));
             prop_assert_eq!(&encoded, &object.encode());

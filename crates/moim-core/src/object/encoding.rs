@@ -6,7 +6,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::collection::{KIND_COLLECTION, KIND_LARGE};
-use super::{Collection, Content, Header, Object, SIBLINGS_MAX, Siblings, Stamp, Version};
+use super::{
+    Collection, Content, Header, ItemMeta, Object, SIBLINGS_MAX, Siblings, Stamp, Version,
+};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use crate::codec::{DecodeError, Put, Reader};
@@ -28,6 +30,9 @@ const KIND_DROPPED: u8 = 3;
 const KIND_REVISED_VALUE: u8 = 4;
 const KIND_REVISED_DELETED: u8 = 5;
 const KIND_REVISED_DROPPED: u8 = 6;
+/// A value and a revised value whose header ends with an [`ItemMeta`].
+pub(super) const KIND_ITEM: u8 = 7;
+const KIND_REVISED_ITEM: u8 = 8;
 /// Siblings without the ages of context pairs, as the first version wrote them. This kind is read but no longer
 /// written.
 const KIND_SIBLINGS_AGELESS: u8 = 16;
@@ -42,6 +47,12 @@ const _: () = assert!(
 
 /// The size of a revision's header, which adds the identity of its base.
 const REVISED_HEADER_BYTES: usize = LWW_HEADER_BYTES + IDENTITY_BYTES;
+
+/// The size of the header that precedes a value.
+fn header_bytes(is_revision: bool, has_item: bool) -> usize {
+    let item_bytes = if has_item { ItemMeta::BYTES } else { 0 };
+    item_bytes + if is_revision { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES }
+}
 
 /// Returns the expiry field of an encoded object without decoding it, in Unix milliseconds. For siblings this is the
 /// earliest deadline. It is 0 if nothing expires.
@@ -59,7 +70,14 @@ pub fn hlc_of(encoded: &[u8]) -> Hlc {
 pub fn is_plain_value(encoded: &[u8]) -> bool {
     matches!(
         encoded.get(1),
-        Some(&(KIND_VALUE | KIND_REVISED_VALUE | KIND_COLLECTION | KIND_LARGE))
+        Some(
+            &(KIND_VALUE
+                | KIND_REVISED_VALUE
+                | KIND_ITEM
+                | KIND_REVISED_ITEM
+                | KIND_COLLECTION
+                | KIND_LARGE)
+        )
     )
 }
 
@@ -100,7 +118,7 @@ impl Object {
         let expires_ms = reader.u64("object expiry")?;
         let written = Hlc::from_u64(reader.u64("object time")?);
         match kind {
-            KIND_VALUE..=KIND_REVISED_DROPPED => Err(DecodeError::Truncated("object header")),
+            KIND_VALUE..=KIND_REVISED_ITEM => Err(DecodeError::Truncated("object header")),
             KIND_SIBLINGS | KIND_SIBLINGS_AGELESS => decode_siblings(reader, kind, written),
             KIND_COLLECTION..=KIND_LARGE => {
                 Collection::decode(reader, kind, expires_ms, written).map(Self::Collection)
@@ -127,7 +145,7 @@ impl Version<()> {
     /// Returns the version with its value, sliced from `encoded`. This header must have been decoded from those bytes.
     #[must_use]
     pub fn whole(&self, encoded: &Bytes) -> Version {
-        let header_bytes = if self.is_revision() { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES };
+        let header_bytes = header_bytes(self.is_revision(), self.item != ItemMeta::NONE);
         let whole = self.with_value(|| encoded.slice(header_bytes..));
         debug_assert_eq!(
             Object::decode(encoded.clone()).as_ref(),
@@ -143,23 +161,29 @@ struct LwwHeader<'encoded> {
     header: &'encoded [u8; LWW_HEADER_BYTES],
     /// The identity of the base, if the version is a revision.
     base: Option<&'encoded [u8; IDENTITY_BYTES]>,
+    item: Option<ItemMeta>,
 }
 
 impl<'encoded> LwwHeader<'encoded> {
     fn of(encoded: &'encoded [u8]) -> Option<Self> {
         let (header, rest) = encoded.split_first_chunk::<LWW_HEADER_BYTES>()?;
-        let base = match (header[0], header[1]) {
-            (FORMAT, KIND_VALUE | KIND_DELETED | KIND_DROPPED) => None,
+        let (base, item) = match (header[0], header[1]) {
+            (FORMAT, KIND_VALUE | KIND_DELETED | KIND_DROPPED) => (None, None),
             (FORMAT, KIND_REVISED_VALUE | KIND_REVISED_DELETED | KIND_REVISED_DROPPED) => {
-                Some(rest.first_chunk()?)
+                (Some(rest.first_chunk()?), None)
+            }
+            (FORMAT, KIND_ITEM) => (None, Some(ItemMeta(*rest.first_chunk()?))),
+            (FORMAT, KIND_REVISED_ITEM) => {
+                let (base, rest) = rest.split_first_chunk()?;
+                (Some(base), Some(ItemMeta(*rest.first_chunk()?)))
             }
             _ => return None,
         };
-        Some(Self { header, base })
+        Some(Self { header, base, item })
     }
 
     fn bytes(&self) -> usize {
-        if self.base.is_some() { REVISED_HEADER_BYTES } else { LWW_HEADER_BYTES }
+        header_bytes(self.base.is_some(), self.item.is_some())
     }
 
     /// Decodes the object. If it has a value, `value` is called with the value's offset. `bytes` is the length of the
@@ -171,7 +195,12 @@ impl<'encoded> LwwHeader<'encoded> {
     ) -> Result<Object<V>, DecodeError> {
         let header_bytes = self.bytes();
         let content = match self.header[1] {
-            KIND_VALUE | KIND_REVISED_VALUE => Content::Value(value(header_bytes)),
+            KIND_ITEM | KIND_REVISED_ITEM if self.item == Some(ItemMeta::NONE) => {
+                return Err(DecodeError::Invalid("item without flags or nonce"));
+            }
+            KIND_VALUE | KIND_REVISED_VALUE | KIND_ITEM | KIND_REVISED_ITEM => {
+                Content::Value(value(header_bytes))
+            }
             _ if bytes > header_bytes => {
                 return Err(DecodeError::Trailing(bytes - header_bytes));
             }
@@ -187,6 +216,7 @@ impl<'encoded> LwwHeader<'encoded> {
             expires_ms: fixed_u64(self.header, 2),
             content,
             base: self.base.map(stamp).transpose()?.map(Box::new),
+            item: self.item.unwrap_or_default(),
         }))
     }
 }
@@ -208,20 +238,26 @@ pub(super) fn read_stamp(reader: &mut Reader) -> Result<Stamp, DecodeError> {
 
 fn encode_lww(version: &Version) -> Bytes {
     let value = version.value().map_or(&[][..], |value| value);
-    let mut bytes = Vec::with_capacity(REVISED_HEADER_BYTES + value.len());
+    let has_item = version.value().is_some() && version.item != ItemMeta::NONE;
+    let mut bytes = Vec::with_capacity(header_bytes(true, has_item) + value.len());
     put_lww_header(&mut bytes, version);
     assert_eq!(bytes.len(), LWW_HEADER_BYTES, "the header's length is part of the format");
     if let Some(base) = version.base.as_deref() {
         put_stamp(&mut bytes, *base);
     }
+    if has_item {
+        bytes.put_slice(&version.item.0);
+    }
     bytes.put_slice(value);
     bytes.into()
 }
 
-/// Writes the header fields that every version has. For a revision, the caller appends the base.
+/// Writes the header fields that every version has. The caller appends a revision's base, and then the item.
 pub(super) fn put_lww_header<V>(bytes: &mut impl BufMut, version: &Version<V>) {
     bytes.put_u8(FORMAT);
     bytes.put_u8(match (&version.content, version.is_revision()) {
+        (Content::Value(_), false) if version.item != ItemMeta::NONE => KIND_ITEM,
+        (Content::Value(_), true) if version.item != ItemMeta::NONE => KIND_REVISED_ITEM,
         (Content::Value(_), false) => KIND_VALUE,
         (Content::Deleted, false) => KIND_DELETED,
         (Content::Dropped, false) => KIND_DROPPED,
@@ -278,7 +314,15 @@ fn decode_siblings(mut reader: Reader, kind: u8, written: Hlc) -> Result<Object,
         let created_ms = reader.u64("creation time")?;
         let expires_ms = reader.u64("expiry")?;
         let content = Content::Value(reader.slice("value")?);
-        versions.push(Version { written, dot, created_ms, expires_ms, content, base: None });
+        versions.push(Version {
+            written,
+            dot,
+            created_ms,
+            expires_ms,
+            content,
+            base: None,
+            item: ItemMeta::NONE,
+        });
     }
     reader.finish()?;
     let siblings = Siblings::from_parts(context, ages, versions, written);

@@ -24,6 +24,7 @@ mod collection;
 mod context;
 mod draft;
 mod encoding;
+mod item;
 mod siblings;
 mod version;
 
@@ -39,6 +40,7 @@ pub use collection::{
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
+pub use item::ItemMeta;
 pub use siblings::{SIBLINGS_MAX, Siblings};
 pub use version::{Content, Stamp, Version};
 

@@ -276,6 +276,14 @@ impl Version {
     pub fn of_value(written: Hlc, dot: Dot, value: Bytes) -> Self {
         let created_ms = written.millis();
         let content = Content::Value(value);
-        Self { written, dot, created_ms, expires_ms: 0, content, base: None }
+        Self {
+            written,
+            dot,
+            created_ms,
+            expires_ms: 0,
+            content,
+            base: None,
+            item: super::ItemMeta::NONE,
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::ItemMeta;
 use crate::clock::{Dot, Hlc};
 
 /// The content of a version. With `V = ()`, it records only whether there is a value.
@@ -43,6 +44,8 @@ pub struct Version<V = Bytes> {
     /// the version that it replaces, such as `EXPIRE`, `INCR` or `SET NX`. The field is `None` for an independent
     /// write, and is boxed because most writes are independent.
     pub base: Option<Box<Stamp>>,
+    /// The value's Memcached flags and nonce. Siblings and versions without a value have none.
+    pub item: ItemMeta,
 }
 
 /// A flag in `created_ms` that marks a tombstone that deleted nothing. No real wall or hybrid time has this bit set.
@@ -85,13 +88,13 @@ impl<V> Version<V> {
 
     /// Returns a copy in which the value, if there is one, is replaced by the result of `value`.
     pub(super) fn with_value<W>(&self, value: impl FnOnce() -> W) -> Version<W> {
-        let Self { written, dot, created_ms, expires_ms, .. } = *self;
+        let Self { written, dot, created_ms, expires_ms, item, .. } = *self;
         let content = match self.content {
             Content::Value(_) => Content::Value(value()),
             Content::Deleted => Content::Deleted,
             Content::Dropped => Content::Dropped,
         };
-        Version { written, dot, created_ms, expires_ms, content, base: self.base.clone() }
+        Version { written, dot, created_ms, expires_ms, content, base: self.base.clone(), item }
     }
 
     /// Returns a copy whose content is [`Content::Dropped`].
@@ -99,7 +102,7 @@ impl<V> Version<V> {
     pub fn without_value(&self) -> Version {
         let Self { written, dot, created_ms, expires_ms, .. } = *self;
         let (content, base) = (Content::Dropped, self.base.clone());
-        Version { written, dot, created_ms, expires_ms, content, base }
+        Version { written, dot, created_ms, expires_ms, content, base, item: ItemMeta::NONE }
     }
 
     /// Whether the write depended on the version that it replaced.

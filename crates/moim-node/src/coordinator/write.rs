@@ -152,8 +152,7 @@ impl Coordinator {
             }
             Conflict::Lww => match Self::observe_context(context.as_ref(), turn) {
                 Ok(()) => {
-                    let content = Content::Value(());
-                    let new = NewVersion { content, expires_ms, base: None, unchanged_since: None };
+                    let new = NewVersion::independent(Content::Value(()), expires_ms);
                     let version = self.new_version(&job.admitted, new, turn);
                     let (header, encoded) = value.into_object(version);
                     self.begin_write(job, StoredObject { header, encoded }, None, turn);
@@ -212,7 +211,7 @@ impl Coordinator {
     fn new_version<V>(
         &mut self,
         admitted: &AdmittedRequest,
-        NewVersion { content, expires_ms, base, unchanged_since }: NewVersion<V>,
+        NewVersion { content, expires_ms, base, unchanged_since, item }: NewVersion<V>,
         turn: &mut Turn,
     ) -> Version<V> {
         debug_assert_eq!(admitted.conflict, Conflict::Lww, "only a replica creates siblings");
@@ -226,7 +225,7 @@ impl Coordinator {
         let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
         let created_ms = created_ms.unwrap_or_else(|| written.millis());
         let base = base.map(Box::new);
-        let mut version = Version { written, dot, created_ms, expires_ms, content, base };
+        let mut version = Version { written, dot, created_ms, expires_ms, content, base, item };
         if let Some(since) = unchanged_since {
             version.mark_unchanged(since);
         }

@@ -137,7 +137,15 @@ impl Replica {
                     .unwrap_or_else(|| written.millis());
                 let NewVersion { content, expires_ms, base, .. } = new;
                 assert!(base.is_none(), "a sibling cannot be a revision");
-                let version = Version { written, dot, created_ms, expires_ms, content, base: None };
+                let version = Version {
+                    written,
+                    dot,
+                    created_ms,
+                    expires_ms,
+                    content,
+                    base: None,
+                    item: moim_core::object::ItemMeta::NONE,
+                };
                 siblings.put(version, &seen);
             }
             Content::Deleted | Content::Dropped => siblings.delete(dot, written, &seen),

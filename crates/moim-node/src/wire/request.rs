@@ -6,7 +6,7 @@ use moim_commands::KEYS_MAX;
 use moim_commands::program::Code;
 use moim_core::clock::{Actor, Dot, Epoch};
 use moim_core::codec::{DecodeError, Put, Reader};
-use moim_core::object::Context;
+use moim_core::object::{Context, Draft, ItemMeta};
 use moim_core::quorum::{COPIES_MAX, Level};
 use moim_core::{NamespaceId, NodeId};
 
@@ -26,7 +26,14 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
     out.put_length_prefixed(&request.key);
     match &request.action {
         Action::Put { value, expiry, context } => {
-            out.put_u8(1);
+            let item = value.item();
+            if item == ItemMeta::NONE {
+                out.put_u8(1);
+            } else {
+                out.put_u8(9);
+                out.put_u32(item.flags());
+                out.put_u32(item.nonce());
+            }
             put_expiry(out, *expiry);
             put_context(out, context.as_ref());
             out.put_length_prefixed(value.value());
@@ -70,9 +77,10 @@ pub(super) fn take(reader: &mut Reader) -> Result<Request, DecodeError> {
     let timeout_ms = Some(reader.u32("timeout")?).filter(|&ms| ms != 0);
     let key = reader.slice("key")?;
     let action = match reader.u8("action")? {
-        1 => {
-            let (expiry, context) = (expiry(reader)?, context(reader)?);
-            Action::Put { value: reader.slice("value")?.into(), expiry, context }
+        1 => take_put(reader, ItemMeta::NONE)?,
+        9 => {
+            let item = ItemMeta::new(reader.u32("flags")?, reader.u32("nonce")?);
+            take_put(reader, item)?
         }
         2 => Action::Delete { context: context(reader)? },
         3 => Action::Update(update(reader)?),
@@ -85,6 +93,11 @@ pub(super) fn take(reader: &mut Reader) -> Result<Request, DecodeError> {
         _ => return Err(DecodeError::Invalid("action")),
     };
     Ok(Request { namespace, key, action, r, w, timeout_ms })
+}
+
+fn take_put(reader: &mut Reader, item: ItemMeta) -> Result<Action, DecodeError> {
+    let (expiry, context) = (expiry(reader)?, context(reader)?);
+    Ok(Action::Put { value: Draft::with_item(&reader.slice("value")?, item), expiry, context })
 }
 
 fn put_program(out: &mut Vec<u8>, program: &Program) {

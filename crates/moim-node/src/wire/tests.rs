@@ -120,7 +120,9 @@ fn actions(key: &Bytes) -> Vec<Action> {
     let run = Action::Run(Box::new(program(key, context.clone())));
     let updates = updates().into_iter().map(Action::Update);
     let pipeline = Action::Pipeline(vec![program(key, None); 2]);
-    [put, run, pipeline, Action::Delete { context }].into_iter().chain(updates).collect()
+    let value = moim_core::object::Draft::with_item(b"v", moim_core::object::ItemMeta::new(7, 9));
+    let put_item = Action::Put { value, expiry: Expiry::Default, context: None };
+    [put, put_item, run, pipeline, Action::Delete { context }].into_iter().chain(updates).collect()
 }
 
 fn outcomes(key: &Bytes) -> Vec<Outcome> {

@@ -191,6 +191,7 @@ impl Collection {
                 None => Content::Deleted,
             },
             base: Some(Box::new(self.base())),
+            item: super::ItemMeta::NONE,
         }
     }
 

@@ -156,7 +156,15 @@ impl Cluster {
             };
             let dot = Dot { actor: self.fresh_actor(at), counter: 1 };
             let written = self.replicas[at].clock.tick(self.now_ms);
-            let version = Version { written, dot, created_ms: 0, expires_ms: 0, content, base };
+            let version = Version {
+                written,
+                dot,
+                created_ms: 0,
+                expires_ms: 0,
+                content,
+                base,
+                item: crate::object::ItemMeta::NONE,
+            };
             self.take(at, &Object::Lww(version));
             return None;
         }

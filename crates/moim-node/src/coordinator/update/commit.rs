@@ -167,7 +167,10 @@ impl Coordinator {
             }
             let mut new = match edit.value {
                 NewValue::Deleted => NewVersion::deletion(),
-                NewValue::String(value) => NewVersion::value(value.bytes, value.expires_ms),
+                NewValue::String(value) => NewVersion {
+                    item: value.item,
+                    ..NewVersion::value(value.bytes, value.expires_ms)
+                },
                 NewValue::Collection(contents)
                     if contents.is_empty()
                         && turn.options.mutation == Some(Mutation::EmptiedIsDeleted) =>
@@ -221,7 +224,7 @@ impl Coordinator {
         let key = written.key.clone();
         let mut new = NewVersion::deletion();
         if own.is_live(turn.now.wall_ms) {
-            (new.content, new.expires_ms) = (own.content, own.expires_ms);
+            (new.content, new.expires_ms, new.item) = (own.content, own.expires_ms, own.item);
         }
         new.base = own.base.map(|base| *base);
         (step.is_writing, step.awaited) = (true, 1);

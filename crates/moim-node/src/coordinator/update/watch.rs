@@ -67,6 +67,7 @@ mod tests {
                     expires_ms: 0,
                     content: content.clone(),
                     base: None,
+                    item: moim_core::object::ItemMeta::NONE,
                 });
                 assert_eq!(
                     is_unchanged(&watched, Some(&held), partition, &turn),

@@ -14,6 +14,7 @@ use moim_commands::{
 };
 use moim_core::NamespaceId;
 use moim_core::object::Contents;
+use moim_core::object::Draft;
 use moim_node::api::{Action, Expiry};
 use moim_node::program::{COPIED_BYTES_MAX, Program, Watched, outcome_of};
 use moim_node::{Outcome, Request};
@@ -194,6 +195,16 @@ fn commands_of(Edit { key, value, .. }: &Edit) -> Vec<OwnedArguments> {
             vec![restore(key, contents, true)]
         }
         NewValue::Collection(_) | NewValue::Deleted => vec![OwnedArguments::of(&[b"del", &**key])],
+        NewValue::String(value) if value.item.flags() != 0 => {
+            let expiry = Expiry::of_deadline(value.expires_ms);
+            vec![moim_commands::memcached::set_command(
+                key,
+                &value.bytes,
+                value.item,
+                expiry,
+                false,
+            )]
+        }
         NewValue::String(value) => vec![
             OwnedArguments::of(&[b"set", &**key, &value.bytes]),
             match value.expires_ms {
@@ -232,7 +243,11 @@ fn plain_write(connection: &Connection, template: &Request, edit: Edit) -> Reque
         NewValue::Deleted => Action::Delete { context: None },
         NewValue::String(value) => {
             let expiry = Expiry::of_deadline(value.expires_ms);
-            Action::Put { value: value.bytes.clone().into(), expiry, context: None }
+            Action::Put {
+                value: Draft::with_item(&value.bytes, value.item.only_flags()),
+                expiry,
+                context: None,
+            }
         }
         NewValue::Collection(_) => {
             let code = code_of(connection, template.namespace, commands_of(&edit), false);

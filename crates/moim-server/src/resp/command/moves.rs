@@ -5,9 +5,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::events::Class;
+use moim_commands::memcached::{self, Answer};
 use moim_commands::{Arguments, OwnedArguments};
 use moim_core::NamespaceId;
-use moim_core::object::{Collection, Context, Version};
+use moim_core::object::{Collection, Context, Draft, Version};
 use moim_node::api::{Action, Expiry};
 use moim_node::program::{Program, Watched};
 use moim_node::update::{self, Condition, Update};
@@ -265,15 +266,20 @@ impl Move {
         let store = &connection.server.store;
         let value = source.version.value().cloned().ok_or_else(mismatch)?;
         let expiry = Expiry::of_deadline(source.version.expires_ms);
+        let item = source.version.item.only_flags();
         let action = if let Some(collection) = &source.collection {
             let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
             let code = code_of(connection, self.to.namespace, vec![restore], false);
+            Action::Run(Box::new(Program::of(code, [])))
+        } else if self.if_missing && item.flags() != 0 {
+            let add = memcached::set_command(&self.to.key, &value, item, expiry, true);
+            let code = code_of(connection, self.to.namespace, vec![add], false);
             Action::Run(Box::new(Program::of(code, [])))
         } else if self.if_missing {
             let condition = Condition::IfMissing;
             Action::Update(Update::Set { value, expiry: Some(expiry), condition })
         } else {
-            Action::Put { value: value.into(), expiry, context: copied.take() }
+            Action::Put { value: Draft::with_item(&value, item), expiry, context: copied.take() }
         };
         match store.request_silently(Request { action, ..self.to.clone() }).await {
             Outcome::Written { context, .. } => {
@@ -283,7 +289,10 @@ impl Move {
             Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
             Outcome::Ran(Some(reply)) if reply.starts_with(b"+") => Ok(true),
             Outcome::Ran(Some(reply)) if reply.starts_with(b"-BUSYKEY") => Ok(false),
-            Outcome::Ran(Some(error)) => Err(Reply::Encoded(error)),
+            Outcome::Ran(Some(reply)) => match Answer::of_reply(&reply) {
+                Some(answer) => Ok(answer != Answer::NotStored),
+                None => Err(Reply::Encoded(reply)),
+            },
             Outcome::Failed(failure) => Err(failure::reply(&failure, self.to.namespace, store)),
             _ => Err(mismatch()),
         }

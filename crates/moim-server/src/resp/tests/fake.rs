@@ -329,6 +329,7 @@ impl Work<'_> {
             expires_ms,
             content,
             base: None,
+            item: moim_core::object::ItemMeta::NONE,
         }
     }
 
