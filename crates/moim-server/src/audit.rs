@@ -31,7 +31,7 @@ pub(crate) struct Actor<'a> {
     /// `None` if it gave a name that is no user's.
     pub(crate) user: Option<&'a str>,
     pub(crate) address: IpAddr,
-    /// Where it asked: `toplevel`, `multi` and `lua`, as Redis names them, or `http`.
+    /// Where it asked: `toplevel`, `multi` and `lua`, as Redis names them, or `http` or `memcached`.
     pub(crate) context: &'static str,
 }
 
@@ -39,6 +39,7 @@ impl fmt::Display for Actor<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let place = match self.context {
             "http" => "over HTTP",
+            "memcached" => "over the Memcached protocol",
             "lua" => "in a script",
             "multi" => "in a transaction",
             _ => "over the Redis protocol",

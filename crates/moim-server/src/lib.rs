@@ -12,7 +12,7 @@
 //! | [`server`] | start, stop, ports, the data directory and the node's identity |
 //! | `alone` | a node without peers or ports |
 //! | [`http`] | the HTTP API, `/metrics` and the dashboard |
-//! | [`resp`] | the Redis protocol |
+//! | [`resp`] | the Redis protocol, and the Memcached protocol on the same connections |
 //! | `identity` | users and their passwords, for all protocols |
 //! | `functions` | the function libraries, for all protocols |
 //! | `agreement` | changes a setting in the cluster record |

@@ -26,6 +26,9 @@ pub(crate) struct Arguments {
     /// Listen for Redis Cluster clients here.
     #[arg(long, value_name = "IP:PORT")]
     listen_cluster: Option<String>,
+    /// Listen for Memcached clients here. That port is off by default.
+    #[arg(long, value_name = "IP:PORT")]
+    listen_memcached: Option<String>,
     /// Listen for HTTP clients here: the API, metrics and the dashboard.
     #[arg(long, value_name = "IP:PORT")]
     listen_http: Option<String>,
@@ -118,6 +121,7 @@ impl Arguments {
             ("--shards", "node.shards", &self.shards),
             ("--listen-redis", "node.listen_redis", &self.listen_redis),
             ("--listen-cluster", "node.listen_cluster", &self.listen_cluster),
+            ("--listen-memcached", "node.listen_memcached", &self.listen_memcached),
             ("--listen-http", "node.listen_http", &self.listen_http),
             ("--listen-peer", "node.listen_peer", &self.listen_peer),
             ("--advertise", "node.advertise_client", &self.advertise),

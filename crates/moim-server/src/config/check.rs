@@ -4,7 +4,8 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use moim_core::quorum::Level;
-use moim_node::namespace::{Namespace, PAIR_BYTES_MAX};
+use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
+use moim_tls::Mode;
 
 use super::{Config, ConfigError, NodeConfig, memory, shards};
 
@@ -29,7 +30,8 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     check_experiments(&config.node)?;
     check_reach(&config.node)?;
     config.node.load_tls()?;
-    check_security(&config.node)
+    check_security(&config.node)?;
+    check_memcached(config)
 }
 
 fn fail(key: &str, what: impl Into<String>) -> Result<(), ConfigError> {
@@ -230,16 +232,46 @@ fn check_security(node: &NodeConfig) -> Result<(), ConfigError> {
         ("node.listen_http", node.listen_http),
         ("node.listen_peer", node.listen_peer),
     ];
-    let is_open = |(key, address): &&(&str, SocketAddr)| {
+    let memcached = node.listen_memcached.0.map(|address| ("node.listen_memcached", address));
+    let is_open = |(key, address): &(&str, SocketAddr)| {
         let has_own_secret = *key == "node.listen_peer" && !node.peer_secret.is_empty();
         !address.ip().is_loopback() && !has_own_secret
     };
-    match listeners.iter().find(is_open) {
+    match listeners.into_iter().chain(memcached).find(is_open) {
         Some((key, address)) if node.password.is_empty() && !node.allow_insecure => fail(
             key,
             format!(
                 "{address} can be reached from other machines, and there is no password: set node.password_file \
                  (MOIM_NODE_PASSWORD_FILE), listen on 127.0.0.1, or set node.allow_insecure = true"
+            ),
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn check_memcached(config: &Config) -> Result<(), ConfigError> {
+    let node = &config.node;
+    let Some(address) = node.listen_memcached.0 else { return Ok(()) };
+    let has_certificates =
+        node.tls_mode() == Mode::Required && node.tls_client_certs == Mode::Required;
+    let is_protected = address.ip().is_loopback() || has_certificates || node.allow_insecure;
+    if !node.memcached_user.is_empty() && !is_protected {
+        return fail(
+            "node.memcached_user",
+            format!(
+                "clients on other machines could use {address} without logging in: set node.tls and \
+                 node.tls_client_certs to 'required', listen on 127.0.0.1, or set node.allow_insecure = true"
+            ),
+        );
+    }
+    // A namespace that is not configured may have been created in the running cluster.
+    let name = &node.memcached_namespace;
+    let policies = config.cluster.namespaces().ok();
+    match policies.as_ref().and_then(|all| all.by_name(name)) {
+        Some(policy) if policy.conflict == Conflict::Siblings => fail(
+            "node.memcached_namespace",
+            format!(
+                "'{name}' keeps siblings, which Memcached clients cannot read: choose a namespace with conflict = lww"
             ),
         ),
         _ => Ok(()),

@@ -24,6 +24,15 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     warnings.extend(unused.map(|(name, _)| {
         format!("ignoring node.{name}: node.engine = 'memory' does not use the disk")
     }));
+    let of_memcached = [
+        ("memcached_namespace", node.memcached_namespace != default.memcached_namespace),
+        ("memcached_user", node.memcached_user != default.memcached_user),
+    ];
+    let unused =
+        of_memcached.iter().filter(|(_, is_set)| *is_set && node.listen_memcached.0.is_none());
+    warnings.extend(
+        unused.map(|(name, _)| format!("ignoring node.{name}: node.listen_memcached is not set")),
+    );
     let has_file = !node.password_file.as_os_str().is_empty();
     let secrets = [
         (if has_file { "node.password_file" } else { "node.password" }, &node.password),

@@ -143,6 +143,18 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(node.listen_cluster, "The address for Redis Cluster clients."),
     key!(
+        node.listen_memcached,
+        "The address for Memcached clients, such as 127.0.0.1:11211. If it is empty, that port is off."
+    ),
+    key!(
+        node.memcached_namespace,
+        "The namespace in which Memcached clients read and write. It must not keep siblings."
+    ),
+    key!(
+        node.memcached_user,
+        "The user that Memcached clients count as without logging in. Unless the port is on loopback, this needs client certificates or allow_insecure. If it is empty, clients log in when Redis clients must."
+    ),
+    key!(
         node.listen_http,
         "The address for HTTP clients: the JSON API, metrics and the dashboard."
     ),
@@ -270,7 +282,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.redis_connections_max,
-        "The limit on Redis and Redis Cluster connections together. Further connections are closed with an error. It is lowered if the limit on open files (ulimit -n) is too small."
+        "The limit on Redis, Redis Cluster and Memcached connections together. Further connections are closed with an error. It is lowered if the limit on open files (ulimit -n) is too small."
     ),
     key!(
         node.http_connections_max,

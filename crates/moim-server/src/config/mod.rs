@@ -42,7 +42,7 @@ pub use self::memory::Memory;
 pub use self::namespaces::{Mode, NamespaceConfig, one_slot_remedy};
 pub(crate) use self::namespaces::{check_name, with_settings};
 pub use self::reference::SettingReference;
-pub use self::setting::{DurabilityKind, EngineKind, PipelineOrder};
+pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PipelineOrder};
 pub use self::text_file::{hidden_characters, read_password, read_text};
 pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
@@ -106,6 +106,9 @@ pub struct NodeConfig {
     pub log_rest_ms: u32,
     pub listen_redis: SocketAddr,
     pub listen_cluster: SocketAddr,
+    pub listen_memcached: OptionalAddress,
+    pub memcached_namespace: String,
+    pub memcached_user: String,
     pub listen_http: SocketAddr,
     pub listen_peer: SocketAddr,
     pub advertise_client: String,
@@ -187,6 +190,9 @@ impl Default for NodeConfig {
             log_rest_ms: 300_000,
             listen_redis: loopback(6379),
             listen_cluster: loopback(6479),
+            listen_memcached: OptionalAddress(None),
+            memcached_namespace: "0".to_owned(),
+            memcached_user: String::new(),
             listen_http: loopback(7379),
             listen_peer: loopback(8379),
             advertise_client: String::new(),

@@ -40,6 +40,10 @@ pub enum DurabilityKind {
     Os,
 }
 
+/// The address of a port that can be off. The empty string turns it off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OptionalAddress(pub Option<SocketAddr>);
+
 /// Something that a key can be set to.
 pub(super) trait Setting: Sized {
     /// As TOML.
@@ -116,6 +120,16 @@ impl Setting for SocketAddr {
         let expected =
             "an IP address and a port are expected, such as 127.0.0.1:6379 or 0.0.0.0:6379";
         String::read(value)?.parse().map_err(|_unparsed| expected.to_owned())
+    }
+}
+
+impl Setting for OptionalAddress {
+    fn show(&self) -> Value {
+        self.0.show()
+    }
+
+    fn read(value: &Value) -> Result<Self, String> {
+        (value.as_str() != Some("")).then(|| SocketAddr::read(value)).transpose().map(Self)
     }
 }
 

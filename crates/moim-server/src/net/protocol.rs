@@ -11,11 +11,13 @@ pub(crate) enum Protocol {
     Http,
     Cluster,
     Peer,
+    Memcached,
 }
 
 impl Protocol {
     /// All protocols, in the order in which their ports are opened.
-    pub(crate) const ALL: [Self; 4] = [Self::Redis, Self::Http, Self::Cluster, Self::Peer];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Redis, Self::Http, Self::Cluster, Self::Peer, Self::Memcached];
 
     /// The name of its port in the log.
     pub(crate) fn name(self) -> &'static str {
@@ -24,21 +26,23 @@ impl Protocol {
             Self::Http => "HTTP",
             Self::Cluster => "cluster",
             Self::Peer => "peer",
+            Self::Memcached => "memcached",
         }
     }
 
-    /// The setting with its address, and that address.
-    pub(crate) fn setting(self, node: &NodeConfig) -> (&'static str, SocketAddr) {
-        match self {
+    /// The setting with its address, and that address. Returns `None` if the port is off.
+    pub(crate) fn setting(self, node: &NodeConfig) -> Option<(&'static str, SocketAddr)> {
+        Some(match self {
             Self::Redis => ("node.listen_redis", node.listen_redis),
             Self::Http => ("node.listen_http", node.listen_http),
             Self::Cluster => ("node.listen_cluster", node.listen_cluster),
             Self::Peer => ("node.listen_peer", node.listen_peer),
-        }
+            Self::Memcached => ("node.listen_memcached", node.listen_memcached.0?),
+        })
     }
 
     /// Whether all nodes of a server share one port, which the first node owns.
     pub(crate) fn is_shared(self) -> bool {
-        matches!(self, Self::Redis | Self::Http)
+        matches!(self, Self::Redis | Self::Http | Self::Memcached)
     }
 }

@@ -13,6 +13,7 @@ use moim_node::update;
 use super::command::Plan;
 use super::encode::Reply;
 use super::failure;
+use super::memcached::ItemShape;
 use super::redis_server::RedisServer;
 use super::store::Store;
 use crate::context_text;
@@ -36,6 +37,8 @@ pub(crate) enum Shape {
     Script(Box<Plan>),
     /// What this function makes of the answer to an update.
     Updated(fn(update::Reply) -> Reply),
+    /// The reply to a Memcached operation.
+    Item(Box<ItemShape>),
     /// The context of a write of this key.
     Context(Bytes),
     /// Context and siblings of this key.

@@ -250,8 +250,10 @@ impl Connection {
         mut outcome: Outcome,
         namespace: NamespaceId,
     ) -> Reply {
-        if matches!(shape, Shape::Script(_)) {
-            self.take_script_denial(&mut outcome);
+        match shape {
+            Shape::Item(item) => return item.reply(outcome, namespace, &self.server),
+            Shape::Script(_) => self.take_script_denial(&mut outcome),
+            _ => {}
         }
         let reply = shape.reply(outcome, namespace, &self.server.store);
         match (shape, &reply) {
@@ -335,6 +337,10 @@ impl Connection {
             (Action::Run(program), _) => return Some((**program).clone()),
             (Action::Get, Shape::Value | Shape::StringOrNull) => OwnedArguments::of(&[b"get", key]),
             (Action::Get | Action::Peek, Shape::Read(command)) => command.clone(),
+            (Action::Get, Shape::Item(item)) => item.operation.command(key, b""),
+            (Action::Put { value, .. }, Shape::Item(item)) => {
+                item.operation.command(key, value.value())
+            }
             // In a `siblings` namespace a plain write adds a sibling, which no program does.
             (Action::Put { value, expiry, .. }, Shape::Ok) if conflict() == Some(Conflict::Lww) => {
                 let value = value.value();

@@ -5,9 +5,26 @@ pub(crate) use moim_commands::{Protocol, Reply};
 use crate::out::Out;
 
 /// Values of this size and above are handed to the kernel by reference. A smaller one is cheaper to copy.
-const SHARED_BYTES_MIN: usize = 1 << 10;
+pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;
 
-/// Appends the bytes of a reply.
+/// The syntax of a connection's replies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Syntax {
+    Resp(Protocol),
+    Memcached,
+}
+
+impl Syntax {
+    /// Appends the bytes of a reply.
+    pub(crate) fn send(self, reply: &Reply, out: &mut Out) {
+        match self {
+            Self::Resp(protocol) => send(reply, protocol, out),
+            Self::Memcached => super::memcached::send(reply, out),
+        }
+    }
+}
+
+/// Appends the bytes of a reply in RESP.
 pub(crate) fn send(reply: &Reply, protocol: Protocol, out: &mut Out) {
     match reply {
         Reply::Bulk(bytes) if bytes.len() >= SHARED_BYTES_MIN => {

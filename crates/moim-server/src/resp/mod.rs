@@ -23,6 +23,7 @@
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands |
+//! | `memcached` | the Memcached port, which is another syntax on the same connections |
 //! | `answer`, `failure` | turning the node's outcomes into replies |
 //! | `store` | the interface to the node |
 //! | `stats`, `rate`, `slow_log` | counters, their rates, and `SLOWLOG` |
@@ -36,6 +37,7 @@ mod dispatch;
 mod encode;
 mod failure;
 mod flow;
+mod memcached;
 mod order;
 mod parse;
 mod pubsub;

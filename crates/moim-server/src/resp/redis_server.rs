@@ -15,6 +15,7 @@ use super::blocking::Waits;
 use super::command::{self, Configuration, Scripts};
 use super::connection::{Closing, Connection};
 use super::failure;
+use super::memcached;
 use super::pubsub::PubSub;
 use super::rate::Rate;
 use super::settings::{Port, RespSettings};
@@ -27,6 +28,7 @@ use super::worker;
 use crate::audit::Audit;
 use crate::handle::NodeHandle;
 use crate::identity::Identity;
+use crate::log_limit::LogLimit;
 use crate::memory::Ledger;
 use crate::net::{Stream, turn_away};
 use crate::shards::Shard;
@@ -83,6 +85,7 @@ pub struct RedisServer {
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
+    binary_client_log: RefCell<LogLimit>,
     /// What `CONFIG SET` has changed.
     pub(crate) configuration: RefCell<Configuration>,
     /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
@@ -136,6 +139,7 @@ impl RedisServer {
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),
             has_logged_watch: Cell::default(),
+            binary_client_log: RefCell::default(),
             settings,
             scripts: RefCell::default(),
             functions: RefCell::default(),
@@ -178,7 +182,7 @@ impl RedisServer {
                     Some(word) => format!("{word} {refusal}"),
                     None => refusal,
                 };
-                turn_away(stream, format!("-{refusal}\r\n").as_bytes()).await;
+                turn_away(stream, &port.error_line(&refusal)).await;
             }
         }
     }
@@ -187,6 +191,9 @@ impl RedisServer {
     pub fn stats(&self) -> RespStats {
         let mut stats = self.stats.borrow().clone();
         stats.connections = self.connections.borrow().len() as u64;
+        let is_memcached = |connection: &&Rc<Connection>| connection.port == Port::Memcached;
+        stats.memcached.connections =
+            self.connections.borrow().values().filter(is_memcached).count() as u64;
         stats.buffers_bytes = self.buffers_bytes();
         stats.blocked = self.waits.blocked() as u64;
         self.store.subscriptions(|subscriptions| {
@@ -287,6 +294,10 @@ impl RedisServer {
         took: Duration,
         error: Option<&[u8]>,
     ) {
+        if connection.port == Port::Memcached {
+            return self
+                .count(|stats| stats.memcached.count_command(command, took, error.is_some()));
+        }
         self.slow_log.ended(connection, command::at(command), took);
         let mut stats = self.stats.borrow_mut();
         if let Some(error) = error {
@@ -322,6 +333,13 @@ impl RedisServer {
                  moim_redis_watches_across_slots_total counts such transactions. {}",
                 failure::slot_remedy(namespace, &self.store)
             );
+        }
+    }
+
+    /// Logs why the connection of a client of Memcached's binary protocol is closed.
+    pub(crate) fn log_binary_client(&self, from: SocketAddr, why: &str) {
+        if self.binary_client_log.borrow_mut().admits_of_stranger(Some(from.ip()), why) {
+            tracing::warn!(%from, "closed a connection to the memcached port: {why}");
         }
     }
 
@@ -381,12 +399,24 @@ impl RedisServer {
         let peer = stream.peer_addr().ok()?;
         let local = stream.local_addr().ok()?;
         self.set_options(stream);
-        if let Some(refusal) = self.refusal(peer) {
-            self.count(|stats| stats.connections_refused += 1);
-            return Some(Err(refusal));
-        }
+        let assumed_user = match self.refusal(peer) {
+            Some(refusal) => Err(refusal),
+            None if port == Port::Memcached => memcached::assumed_user(self),
+            None => Ok(None),
+        };
+        let assumed_user = match assumed_user {
+            Ok(user) => user,
+            Err(refusal) => {
+                self.count(|stats| stats.connections_refused += 1);
+                return Some(Err(refusal));
+            }
+        };
         let id = self.next_id();
         let connection = Connection::new(self, id, port, (peer, local));
+        if let Some(user) = assumed_user {
+            let mut session = connection.session.borrow_mut();
+            (session.user, session.admitted) = (user, true);
+        }
         self.connections.borrow_mut().insert(id, Rc::clone(&connection));
         self.count(|stats| stats.connections_accepted += 1);
         Some(Ok(ConnectionGuard { connection }))

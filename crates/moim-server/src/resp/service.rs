@@ -1,14 +1,15 @@
-//! Connects a Redis port to the connection layer.
+//! Connects a Redis or Memcached port to the connection layer.
 
 use std::rc::Rc;
 
+use super::memcached;
 use super::redis_server::{FULL, RedisServer};
 use super::settings::Port;
 use crate::net::{Rejection, Service, Stream};
 
 const TLS_REQUIRED: &str = "ERR this node requires TLS: connect with rediss:// or redis-cli --tls";
 
-/// One of a node's Redis ports.
+/// One of a node's Redis ports, or its Memcached port.
 pub(crate) struct RedisService {
     pub(crate) server: Rc<RedisServer>,
     pub(crate) port: Port,
@@ -23,8 +24,21 @@ impl Service for RedisService {
         self.server.count(|stats| stats.connections_refused += 1);
         let error = match why {
             Rejection::TooManyConnections => FULL,
+            Rejection::TlsRequired if self.port == Port::Memcached => {
+                "ERR this node requires TLS: turn it on in the client"
+            }
             Rejection::TlsRequired => TLS_REQUIRED,
         };
-        format!("-{error}\r\n").into()
+        self.port.error_line(error)
+    }
+}
+
+impl Port {
+    /// The bytes of an error for a client of this port.
+    pub(super) fn error_line(self, error: &str) -> Vec<u8> {
+        match self {
+            Self::Plain | Self::Cluster => format!("-{error}\r\n").into(),
+            Self::Memcached => memcached::error_line(error.as_bytes()),
+        }
     }
 }

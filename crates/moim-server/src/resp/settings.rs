@@ -12,13 +12,15 @@ const LONG_TIMEOUT_FACTOR: u32 = 10;
 /// must not reach its limit while a quorum needs it.
 const IN_PROGRESS_DIVISOR: u64 = 8;
 
-/// Which of the two Redis ports a connection came in on.
+/// The port that a connection came in on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// Behaves as one big Redis: never redirects, keyspace commands speak for the whole cluster.
     Plain,
     /// Behaves as a master of a Redis Cluster: hints at a new ring, keyspace commands speak for what this node leads.
     Cluster,
+    /// Speaks the Memcached protocol.
+    Memcached,
 }
 
 /// Limits and policies of the Redis ports. Lengths are in bytes, times in milliseconds.
@@ -31,7 +33,7 @@ pub struct RespSettings {
     /// Whether clients from other machines are refused while there is no password. Default: yes. The configuration
     /// refuses such a node already; this holds when a port is forwarded to it.
     pub protected: bool,
-    /// Connections at once, both ports together. Default 10,000.
+    /// Connections at once, on all ports together. Default 10,000.
     pub clients_max: usize,
     /// The longest argument that is kept, in bytes; a command with a longer one is refused. Must exceed the largest pair limit of a namespace, so that a value over *that* gets an error which names it. Default: the
     /// largest pair limit that can be set (16 MiB) and 1 MiB.
@@ -73,6 +75,10 @@ pub struct RespSettings {
     pub appendfsync: &'static str,
     /// How long the answer to a wrong password is held back, in milliseconds. Default 100.
     pub login_delay_ms: u64,
+    /// The name of the Memcached port's namespace. Default `0`.
+    pub memcached_namespace: String,
+    /// The user that Memcached clients count as without logging in. Default: none, which is the empty name.
+    pub memcached_user: String,
 }
 
 impl Default for RespSettings {
@@ -99,6 +105,8 @@ impl Default for RespSettings {
             unfinished_timeout_ms: 60_000,
             unread_timeout_ms: 10_000,
             login_delay_ms: 100,
+            memcached_namespace: "0".to_owned(),
+            memcached_user: String::new(),
             appendfsync: "always",
         }
     }
@@ -114,6 +122,8 @@ impl From<&Config> for RespSettings {
                 .then(|| PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
             pipeline_order: node.pipeline_order,
+            memcached_namespace: node.memcached_namespace.clone(),
+            memcached_user: node.memcached_user.clone(),
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use moim_commands::acl::Reason;
 
+use super::memcached::MemcachedStats;
 use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// Upper bounds of the latency buckets, in microseconds; one more bucket holds what is above the last.
@@ -72,6 +73,7 @@ pub struct RespStats {
     pub subscribers_after_gap: u64,
     /// Each command that was called.
     pub commands: Vec<CommandStats>,
+    pub(crate) memcached: MemcachedStats,
 }
 
 /// Denied commands, by what the user lacked.
@@ -131,6 +133,7 @@ impl RespStats {
             count(self.blocked),
         ));
         metrics.extend(self.of_pubsub());
+        metrics.extend(self.memcached.metrics());
         metrics.push(Metric {
             name: "moim_redis_command_seconds",
             help: "Time from a command's arrival until its reply could be sent.",
@@ -299,12 +302,12 @@ impl CommandStats {
         LATENCY_BOUNDS_MICROS[bucket.min(LATENCY_BOUNDS_MICROS.len() - 1)]
     }
 
-    fn latency(&self) -> Sample {
+    pub(crate) fn latency(&self) -> Sample {
         let buckets = LATENCY_BOUNDS_MICROS.into_iter().zip(self.buckets);
         Sample::buckets(buckets, self.calls, self.micros).label("command", self.name)
     }
 
-    fn errors(&self) -> Sample {
+    pub(crate) fn errors(&self) -> Sample {
         Sample::new(count(self.failed)).label("command", self.name)
     }
 }

@@ -1,9 +1,10 @@
-//! The listeners for clients: two Redis ports with a shared connection limit, and HTTP.
+//! The listeners for clients: two Redis ports and the Memcached port with a shared connection limit,
+//! and HTTP.
 //!
-//! The first node of a server owns the Redis port and distributes its connections round-robin. This
-//! gives every node the same number of connections, which `SO_REUSEPORT` would leave to a hash of
-//! addresses, and it keeps other processes from binding the port. The first node also owns the HTTP
-//! port, and asks the other nodes for their local state.
+//! The first node of a server owns the Redis and Memcached ports and distributes their connections
+//! round-robin. This gives every node the same number of connections, which `SO_REUSEPORT` would leave
+//! to a hash of addresses, and it keeps other processes from binding the port. The first node also owns
+//! the HTTP port, and asks the other nodes for their local state.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -57,7 +58,7 @@ pub(super) struct Clients {
 
 /// Where what the first node hands over arrives.
 pub(super) struct ShardInbox {
-    clients: mpsc::Receiver<std::net::TcpStream>,
+    clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
     tasks: mpsc::Receiver<ShardTask>,
 }
 
@@ -95,9 +96,15 @@ impl Clients {
             move |socket| admission.admit(socket)
         };
         let redis = admit(Protocol::Redis, Port::Plain);
-        let services: [(Protocol, Acceptor); 2] = [
+        let memcached = admit(Protocol::Memcached, Port::Memcached);
+        let shard = session.shard.clone();
+        let services: [(Protocol, Acceptor); 3] = [
             (Protocol::Cluster, Box::new(admit(Protocol::Cluster, Port::Cluster))),
-            (Protocol::Redis, Box::new(dealt_out(session.shard.clone(), redis.clone()))),
+            (Protocol::Redis, Box::new(dealt_out(shard.clone(), Protocol::Redis, redis.clone()))),
+            (
+                Protocol::Memcached,
+                Box::new(dealt_out(shard.clone(), Protocol::Memcached, memcached.clone())),
+            ),
         ];
         let mut listeners = Vec::new();
         for (protocol, serve) in services {
@@ -108,7 +115,7 @@ impl Clients {
                 started.map_err(|error| ServerError::System { what: "use an open port", error })?,
             );
         }
-        spawn_local(receive(inbox.clients, redis));
+        spawn_local(receive(inbox.clients, redis, memcached));
         spawn_local(watch_peers(Rc::downgrade(&server)));
         let close_http = Rc::<Notify>::default();
         let closed = Rc::clone(&close_http);
@@ -124,7 +131,6 @@ impl Clients {
         let requests = Requests { listener: serving, tasks: inbox.tasks };
         let serving_http =
             spawn_local(http::serve(requests, context, async move { closed.notified().await }));
-        let shard = session.shard.clone();
         Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
     }
 
@@ -202,7 +208,7 @@ async fn rejoined(handle: NodeHandle) {
 
 /// Gives every node of the server that serves a connection in turn. One that cannot be handed over is served here.
 /// The TLS handshake happens afterwards, on the node that serves the connection.
-fn dealt_out(shard: Shard, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
+fn dealt_out(shard: Shard, protocol: Protocol, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
     let next = Cell::new(shard.number());
     move |stream| {
         let to = shard.next_serving(next.get());
@@ -210,19 +216,26 @@ fn dealt_out(shard: Shard, serve: impl Fn(TcpStream)) -> impl Fn(TcpStream) {
         if to == shard.number() {
             return serve(stream);
         }
-        let kept = stream.into_std().and_then(|stream| match shard.hand_over(to, stream) {
-            Ok(()) => Ok(None),
-            Err(stream) => TcpStream::from_std(stream).map(Some),
-        });
+        let kept =
+            stream.into_std().and_then(|stream| match shard.hand_over(to, protocol, stream) {
+                Ok(()) => Ok(None),
+                Err(stream) => TcpStream::from_std(stream).map(Some),
+            });
         // A connection that the event loop does not take has ended.
         kept.ok().flatten().into_iter().for_each(&serve);
     }
 }
 
 /// Serves what the first node hands over, for ever.
-async fn receive(mut clients: mpsc::Receiver<std::net::TcpStream>, serve: impl Fn(TcpStream)) {
-    while let Some(client) = clients.recv().await {
-        TcpStream::from_std(client).into_iter().for_each(&serve);
+async fn receive(
+    mut clients: mpsc::Receiver<(Protocol, std::net::TcpStream)>,
+    redis: impl Fn(TcpStream),
+    memcached: impl Fn(TcpStream),
+) {
+    while let Some((protocol, client)) = clients.recv().await {
+        let serve: &dyn Fn(TcpStream) =
+            if protocol == Protocol::Memcached { &memcached } else { &redis };
+        TcpStream::from_std(client).into_iter().for_each(serve);
     }
 }
 

@@ -36,6 +36,8 @@ pub struct Addresses {
     pub http: SocketAddr,
     /// Other nodes.
     pub peer: SocketAddr,
+    /// Memcached clients, if that port is on; of all nodes of the server.
+    pub memcached: Option<SocketAddr>,
 }
 
 impl Listeners {
@@ -47,13 +49,14 @@ impl Listeners {
             cluster: node.listen_cluster,
             http: node.listen_http,
             peer: node.listen_peer,
+            memcached: None,
         };
         for shard in 0..node.shards {
             let (node, mut own) = (node.of_shard(shard), Ports::default());
             for protocol in Protocol::ALL.into_iter().filter(|it| shard == 0 || !it.is_shared()) {
-                let (setting, address) = protocol.setting(&node);
+                let Some((setting, address)) = protocol.setting(&node) else { continue };
                 let (listener, address) = listen(setting, address)?;
-                *bound.of(protocol) = address;
+                bound.set(protocol, address);
                 own.0.push((protocol, listener));
             }
             ports.push(own);
@@ -103,12 +106,13 @@ pub(super) fn again(listener: &TcpListener) -> Result<TcpListener, ServerError> 
 }
 
 impl Addresses {
-    fn of(&mut self, protocol: Protocol) -> &mut SocketAddr {
+    fn set(&mut self, protocol: Protocol, address: SocketAddr) {
         match protocol {
-            Protocol::Redis => &mut self.redis,
-            Protocol::Http => &mut self.http,
-            Protocol::Cluster => &mut self.cluster,
-            Protocol::Peer => &mut self.peer,
+            Protocol::Redis => self.redis = address,
+            Protocol::Http => self.http = address,
+            Protocol::Cluster => self.cluster = address,
+            Protocol::Peer => self.peer = address,
+            Protocol::Memcached => self.memcached = Some(address),
         }
     }
 

@@ -26,6 +26,7 @@ pub(crate) use self::task::ShardTask;
 use crate::audit::Audit;
 use crate::inbox::Mailbox;
 use crate::log_limit::LogLimit;
+use crate::net::Protocol;
 
 /// Bytes of messages that may wait for a node that does not take them, as of a connection. What comes on top of that
 /// closes the link; what one pass of the sender's loop has for a node may exceed it, as the largest object does.
@@ -59,8 +60,8 @@ pub(crate) struct ShardHandle {
     /// What it says of itself when it meets others.
     pub(crate) hello: Hello,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// Takes connections of Redis clients.
-    pub(crate) clients: mpsc::Sender<std::net::TcpStream>,
+    /// Takes connections of Redis and Memcached clients.
+    pub(crate) clients: mpsc::Sender<(Protocol, std::net::TcpStream)>,
     /// Takes questions of the first node.
     pub(crate) tasks: mpsc::Sender<ShardTask>,
 }
@@ -261,10 +262,11 @@ impl Shard {
     pub(crate) fn hand_over(
         &self,
         other: usize,
+        protocol: Protocol,
         client: std::net::TcpStream,
     ) -> Result<(), std::net::TcpStream> {
         let Some(handle) = self.shards.handle(other) else { return Err(client) };
-        handle.clients.try_send(client).map_err(mpsc::error::TrySendError::into_inner)
+        handle.clients.try_send((protocol, client)).map_err(|refused| refused.into_inner().1)
     }
 
     /// Has another node do something; says whether it will.

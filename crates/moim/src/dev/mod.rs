@@ -71,6 +71,9 @@ struct Wishes {
     /// peer port 2000 higher [default: 7000]
     #[arg(long, value_name = "PORT")]
     base_port: Option<u16>,
+    /// Also serve Memcached clients, on a port 900 above each node's Redis port. Use --memcached=false to turn it off again
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    memcached: Option<bool>,
     /// Define a namespace; may be repeated [default: carts:conflict=siblings,sloppy=false]
     #[arg(long, value_name = "NAME:KEY=VALUE,…")]
     namespace: Vec<String>,

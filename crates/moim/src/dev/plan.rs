@@ -32,7 +32,8 @@ const COPIES_EACH: u16 = 3;
 pub(super) const FORGETFUL: &str = "memory";
 
 /// Distances of a node's ports from its base, by what listens there.
-const PORTS: [(&str, u16); 4] = [("redis", 0), ("cluster", 100), ("http", 1_000), ("peer", 2_000)];
+const PORTS: [(&str, u16); 5] =
+    [("redis", 0), ("cluster", 100), ("memcached", 900), ("http", 1_000), ("peer", 2_000)];
 
 /// The highest number that a node can have: behind its port for Redis come those for cluster clients.
 pub(super) const NUMBER_MAX: u16 = 99;
@@ -58,6 +59,9 @@ pub(super) struct Plan {
     #[serde(default)]
     pub(super) delay_ms: u64,
     pub(super) base_port: u16,
+    /// Whether the nodes serve Memcached clients.
+    #[serde(default)]
+    pub(super) memcached: bool,
     pub(super) namespaces: Vec<String>,
     pub(super) engine: String,
     /// Whether the nodes require TLS.
@@ -89,6 +93,7 @@ impl Default for Plan {
             dcs: 1,
             delay_ms: 0,
             base_port: 7_000,
+            memcached: false,
             namespaces: vec!["carts:conflict=siblings,sloppy=false".to_owned()],
             engine: ENGINE_DEFAULT.to_owned(),
             tls: false,
@@ -133,6 +138,7 @@ impl Plan {
             shards: wishes.shards.unwrap_or(before.shards),
             zones: wishes.zones.unwrap_or(before.zones),
             base_port: wishes.base_port.unwrap_or(before.base_port),
+            memcached: wishes.memcached.unwrap_or(before.memcached),
             namespaces: if is_fixed || wishes.namespace.is_empty() {
                 // A namespace that is not named again still has data; of two words on one setting the last counts.
                 let is_new = |wished: &&String| !before.namespaces.contains(wished);
@@ -196,6 +202,19 @@ impl Plan {
         Err(Trouble::usage(format!("there is no node {number}: this cluster has nodes {nodes}")))
     }
 
+    /// The names of the ports that are on.
+    fn listeners(&self) -> impl Iterator<Item = &'static str> {
+        PORTS
+            .into_iter()
+            .map(|(what, _)| what)
+            .filter(|what| self.memcached || *what != "memcached")
+    }
+
+    /// The address of a node's Memcached port, if that is on.
+    pub(super) fn memcached_address(&self, number: u16) -> Option<String> {
+        self.memcached.then(|| self.address("memcached", number))
+    }
+
     /// Where a node listens for this.
     pub(super) fn address(&self, what: &str, number: u16) -> String {
         format!("127.0.0.1:{}", self.ports(what, number).start())
@@ -254,7 +273,7 @@ impl Plan {
     pub(super) fn arguments(&self, number: u16, directory: &Path) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = vec!["server".into(), "--data".into(), directory.into()];
         let mut add = |flag: &str, value: String| arguments.extend([flag.into(), value.into()]);
-        for (what, _) in PORTS {
+        for what in self.listeners() {
             add(&format!("--listen-{what}"), self.address(what, number));
         }
         // Passed again when the cluster goes on: nodes that have a record do not read it.
@@ -300,7 +319,7 @@ impl Plan {
     /// Checks that nobody else listens where a node will.
     pub(super) fn check_ports(&self, number: u16) -> Result<(), Trouble> {
         let ports = |what| self.ports(what, number).map(move |port| (what, port));
-        for (what, port) in PORTS.iter().flat_map(|&(what, _)| ports(what)) {
+        for (what, port) in self.listeners().flat_map(ports) {
             let address = format!("127.0.0.1:{port}");
             if let Err(error) = TcpListener::bind(&address) {
                 return Err(Trouble::failed(format!(

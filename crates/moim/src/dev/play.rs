@@ -195,6 +195,8 @@ struct NodeState {
     zone: String,
     redis: String,
     cluster: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    memcached: Option<String>,
     http: String,
     peer: String,
     log: String,
@@ -249,6 +251,7 @@ fn describe(home: &Home, state: &State, number: u16) -> NodeState {
         zone: plan.zone(number),
         redis: plan.address("redis", number),
         cluster: plan.address("cluster", number),
+        memcached: plan.memcached_address(number),
         http: plan.address("http", number),
         peer: plan.address("peer", number),
         log: home.log(number).display().to_string(),

@@ -330,6 +330,13 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
         )
     });
     let trust = trust.unwrap_or_default();
+    let addresses: Vec<_> =
+        plan.numbers().filter_map(|number| plan.memcached_address(number)).collect();
+    let memcached = if addresses.is_empty() {
+        String::new()
+    } else {
+        format!("\nMemcached clients: {}", addresses.join(", "))
+    };
     // With fewer machines a majority of the copies would be gone with one.
     let loss = if plan.numbers().count() >= 3 * usize::from(plan.dcs) {
         format!(
@@ -339,7 +346,7 @@ fn welcome(home: &Home, state: &State, detached: bool) -> String {
         String::new()
     };
     format!(
-        "{}\n{kept}. {end}.{caution}{trust}\n\nTry:\n  \
+        "{}\n{kept}. {end}.{caution}{memcached}{trust}\n\nTry:\n  \
          {cli} -p {one} SET greeting hello && {cli} -p {two} GET greeting\n  \
          {loss}open {} in a browser\n",
         print::table(&rows),

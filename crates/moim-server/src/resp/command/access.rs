@@ -6,13 +6,14 @@ use moim_commands::acl::{self, Denial, Reason};
 use moim_node::Outcome;
 use moim_node::pubsub::{Kind, SubscriberId};
 
-use super::super::arguments::Arguments;
+use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
 use super::super::failure::namespace_name;
 use super::super::redis_server::RedisServer;
 use super::super::session::Session;
-use super::{Call, Command, client, table};
+use super::super::settings::Port;
+use super::{Call, Command, Decided, client, table};
 use crate::audit::Actor;
 use crate::identity::{LoginError, User};
 
@@ -39,6 +40,27 @@ pub(super) fn recheck(connection: &Connection, arguments: Arguments<'_>) -> Resu
     }
     let Ok((_, command)) = table::find(arguments) else { return Ok(()) };
     check(&connection.server, &session, command, arguments)
+}
+
+/// Checks a Memcached command by the Redis command that it counts as, and logs a denial.
+pub(crate) fn check_for_memcached(connection: &Connection, words: &[&[u8]]) -> Result<(), Reply> {
+    if !connection.session.borrow().user.is_restricted {
+        return Ok(());
+    }
+    let arguments = OwnedArguments::of(words);
+    let (_, command) = table::find(arguments.borrow())?;
+    let checked =
+        check(&connection.server, &connection.session.borrow(), command, arguments.borrow());
+    checked.map_err(|denial| deny(connection, command, &denial))
+}
+
+/// Checks and runs the Redis command that a Memcached command stands for.
+pub(crate) fn run_for_memcached(connection: &Rc<Connection>, words: &[&str]) -> Decided {
+    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    check_for_memcached(connection, &words)?;
+    let arguments = OwnedArguments::of(&words);
+    let (_, command) = table::find(arguments.borrow())?;
+    Ok(Call { command, arguments: arguments.borrow(), connection }.run())
 }
 
 /// Logs a command that is denied on arrival, and returns its reply. An open transaction can no longer run.
@@ -96,11 +118,19 @@ fn spelled(command: &str) -> String {
 
 impl Connection {
     pub(super) fn actor<'a>(&self, user: &'a User, context: &'static str) -> Actor<'a> {
-        Actor { user: Some(&user.name), address: self.peer.ip(), context }
+        Actor {
+            user: Some(&user.name),
+            address: self.peer.ip(),
+            context: self.audit_context(context),
+        }
+    }
+
+    fn audit_context(&self, of_redis: &'static str) -> &'static str {
+        if self.port == Port::Memcached { "memcached" } else { of_redis }
     }
 
     /// Makes the connection a user's, if the password is right.
-    pub(super) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<(), LoginError> {
+    pub(crate) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<(), LoginError> {
         let server = &self.server;
         match server.store.record(|record| server.identity.log_in(record, name, password)) {
             Ok(user) => {
@@ -112,7 +142,7 @@ impl Connection {
                 if let LoginError::Rejected(user) = &error {
                     server.count(|stats| stats.login_failures += 1);
                     let (user, address) = (user.as_deref(), self.peer.ip());
-                    let actor = Actor { user, address, context: "toplevel" };
+                    let actor = Actor { user, address, context: self.audit_context("toplevel") };
                     server.audit().failed_login(actor, client::description(self));
                 }
                 Err(error)

@@ -40,7 +40,7 @@ pub(super) fn get(call: &Call<'_>) -> Decided {
 }
 
 /// Whether reads cause the event `keymiss`. They then run as programs, which report it.
-fn reports_misses(connection: &Connection, request: &Request) -> bool {
+pub(crate) fn reports_misses(connection: &Connection, request: &Request) -> bool {
     let classes = connection.server.store.events_of(request.namespace);
     classes.has(Class::Miss) && classes.is_active()
 }

@@ -110,7 +110,7 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
     let uptime = server.started.elapsed().as_secs();
     let own = server.store.own();
     let (mode, address) = match port {
-        Port::Plain => ("standalone", &own.redis_address),
+        Port::Plain | Port::Memcached => ("standalone", &own.redis_address),
         Port::Cluster => ("cluster", &own.cluster_address),
     };
     lines.put("redis_version", REDIS_VERSION);

@@ -51,11 +51,9 @@ struct Executing {
 }
 
 impl Executing {
-    fn new(call: &Call<'_>) -> Self {
-        let executing = Self {
-            connection: Rc::clone(call.connection),
-            arguments: OwnedArguments::copy(call.arguments),
-        };
+    fn new(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Self {
+        let executing =
+            Self { connection: Rc::clone(connection), arguments: OwnedArguments::copy(arguments) };
         let bytes = &executing.connection.executing_bytes;
         bytes.set(bytes.get() + executing.arguments.weight());
         executing
@@ -82,12 +80,23 @@ pub(super) fn step(
     {
         return Step::One(make(call.arguments, at));
     }
+    job_for_each(call.connection, call.arguments, places, make, together)
+}
+
+/// Like [`step`], for the keys at these positions of any arguments.
+pub(crate) fn job_for_each(
+    connection: &Rc<Connection>,
+    arguments: Arguments<'_>,
+    places: impl ExactSizeIterator<Item = usize> + 'static,
+    make: impl Fn(Arguments<'_>, usize) -> Job + 'static,
+    together: Together,
+) -> Step {
     if places.len() <= WINDOW {
-        return Step::Many(places.map(|at| make(call.arguments, at)).collect(), together);
+        return Step::Many(places.map(|at| make(arguments, at)).collect(), together);
     }
-    let executing = Executing::new(call);
+    let executing = Executing::new(connection, arguments);
     let jobs = places.map(move |at| make(executing.arguments.borrow(), at));
-    Step::Task(in_windows(call.connection, jobs, together))
+    Step::Task(in_windows(connection, jobs, together))
 }
 
 /// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.

@@ -62,11 +62,12 @@ use super::redirect;
 use super::redis_server::RedisServer;
 use super::settings::Port;
 
+pub(crate) use access::{check_for_memcached, run_for_memcached};
 pub(crate) use acl::command_kind;
 pub(crate) use config::Configuration;
-pub(crate) use data::is_deletion;
+pub(crate) use data::{is_deletion, reports_misses};
 pub(crate) use function::CachedCatalog;
-pub(crate) use many::{Together, in_windows};
+pub(crate) use many::{Together, in_windows, job_for_each};
 pub(crate) use program::{Plan, code_of};
 pub use reference::CommandReference;
 pub(crate) use script::{Scripts, script_runner};

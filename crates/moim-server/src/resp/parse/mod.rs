@@ -1,4 +1,5 @@
-//! Parses requests: RESP arrays of bulk strings, and inline commands as people type them.
+//! Parses requests: RESP arrays of bulk strings, and inline commands as people type them. `memcached` parses the
+//! commands of the Memcached port in the same way.
 //!
 //! The parser owns no bytes. It scans the connection's buffer, records where each argument is, and continues from that
 //! point when more input arrives. A command that arrives in pieces is therefore parsed only once. Arguments are ranges
@@ -10,6 +11,7 @@
 //! The parser never allocates memory for a length that a client declares. It checks the length against its limit and
 //! waits for the bytes. Errors use Redis's texts, because clients and their tests recognise those.
 
+mod memcached;
 mod refusal;
 
 use super::arguments::{ArgumentSpan, Arguments, place};
@@ -71,6 +73,8 @@ pub(crate) struct Parser {
     places: Vec<ArgumentSpan>,
     /// Arguments of an inline command, whose quotes are undone; places then point in here.
     unquoted: Option<Vec<u8>>,
+    /// The bytes of a too large Memcached value that still have to be skipped.
+    skipped_bytes: usize,
 }
 
 impl Parser {
@@ -108,7 +112,7 @@ impl Parser {
 
     /// Whether the beginning of a command has come, and not its end.
     pub(crate) fn is_within(&self) -> bool {
-        self.awaited.is_some() && !self.complete
+        (self.awaited.is_some() || self.skipped_bytes > 0) && !self.complete
     }
 
     /// How many bytes at the front of `input` are needed no more, though the command is not complete: those of a spoiled

@@ -27,6 +27,10 @@ pub(crate) enum ProtocolError {
     Quotes,
     /// A web page speaks, through somebody's browser. It gets no answer, and nothing behind it is run.
     Http,
+    /// A Memcached command's line is longer than this many bytes.
+    MemcachedLine(usize),
+    /// The client speaks Memcached's binary protocol.
+    MemcachedBinary,
 }
 
 impl fmt::Display for ProtocolError {
@@ -45,6 +49,11 @@ impl fmt::Display for ProtocolError {
             Self::LengthLine => f.write_str("Protocol error: too big bulk count string"),
             Self::InlineLine => f.write_str("Protocol error: too big inline request"),
             Self::Quotes => f.write_str("Protocol error: unbalanced quotes in request"),
+            Self::MemcachedLine(limit) => write!(f, "Protocol error: the line of this command may have {limit} bytes; send fewer keys at once"),
+            Self::MemcachedBinary => f.write_str(
+                "Protocol error: Memcached's binary protocol is not supported; switch the client to the text or meta \
+                 protocol (for PHP's sessions, set memcached.sess_binary_protocol = Off)",
+            ),
             Self::Http => f.write_str("Protocol error: HTTP on the Redis port"),
         }
     }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use crate::out::Out;
 use crate::resp::connection::Connection;
-use crate::resp::encode::{self, Protocol, Reply};
+use crate::resp::encode::{Reply, Syntax};
 use crate::resp::pubsub::Push;
 use crate::resp::redis_server::{RedisServer, SHARE_BYTES};
 
@@ -56,7 +56,7 @@ impl Backlog {
     }
 
     /// Appends a reply behind all others.
-    pub(super) fn push_reply(&mut self, reply: &Reply, protocol: Protocol, server: &RedisServer) {
+    pub(super) fn push_reply(&mut self, reply: &Reply, syntax: Syntax, server: &RedisServer) {
         let has_room =
             |last: &mut Piece| matches!(last, Piece::Replies(it) if it.bytes() < PIECE_BYTES);
         let mut piece = match self.replies.pop_back_if(has_room) {
@@ -66,7 +66,7 @@ impl Backlog {
             }
             _ => empty_piece(server),
         };
-        encode::send(reply, protocol, &mut piece);
+        syntax.send(reply, &mut piece);
         self.reply_bytes += piece.memory_bytes();
         self.replies.push_back(Piece::Replies(piece));
     }

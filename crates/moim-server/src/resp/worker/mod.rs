@@ -17,6 +17,7 @@
 mod backlog;
 mod ending;
 mod intake;
+mod memcached;
 mod pacing;
 mod patience;
 mod reading;
@@ -35,17 +36,18 @@ use crate::net::Stream;
 use crate::out::Out;
 use crate::resp::command::{self, Step, Task};
 use crate::resp::connection::{Closing, Connection};
-use crate::resp::encode::{self, Reply};
+use crate::resp::encode::{Reply, Syntax};
 use crate::resp::failure;
-use crate::resp::flow::CommandNumber;
+use crate::resp::flow::{CommandNumber, Load};
 use crate::resp::parse::{ParseLimits, Parser, Progress, ProtocolError};
 use crate::resp::redis_server::SHARE_BYTES;
+use crate::resp::settings::Port;
 use crate::resp::window::Window;
 
 use backlog::Backlog;
 use ending::LingeringClose;
 use intake::Intake;
-use pacing::Pacing;
+use pacing::{Demand, Pacing};
 
 /// Rounds of one poll; then the other connections have their turn.
 const ROUNDS_MAX: usize = 4;
@@ -210,9 +212,12 @@ impl Worker {
             if slot.muted {
                 continue;
             }
-            let protocol = connection.session.borrow().protocol;
+            let syntax = match connection.port {
+                Port::Plain | Port::Cluster => Syntax::Resp(connection.session.borrow().protocol),
+                Port::Memcached => Syntax::Memcached,
+            };
             if self.output.bytes() >= soft || self.backlog.has_replies() {
-                self.backlog.push_reply(&reply, protocol, &connection.server);
+                self.backlog.push_reply(&reply, syntax, &connection.server);
                 continue;
             }
             if self.output.own().capacity() == 0 {
@@ -221,7 +226,7 @@ impl Worker {
             if self.output.is_empty() {
                 connection.seen.unread_since.set(ended);
             }
-            encode::send(&reply, protocol, &mut self.output);
+            syntax.send(&reply, &mut self.output);
         }
         // A transaction may subscribe, and its confirmation must come before the first message.
         if !connection.is_executing_transaction()
@@ -266,11 +271,15 @@ impl Worker {
         if !self.may_execute() || !self.has_command() {
             return false;
         }
+        if self.connection.port == Port::Memcached {
+            return self.execute_memcached();
+        }
         if self.parser.spoiled().is_some() {
             return self.refuse_command();
         }
         let arguments = self.parser.arguments(&self.input[self.begin..]);
         let found = command::find(&self.connection, arguments);
+        let demand = Demand::of(&found, arguments.len());
         if found.runs_alone() {
             // Perhaps all before it are answered, and only not yet on their way.
             self.collect();
@@ -282,13 +291,23 @@ impl Worker {
             self.connection.close(Closing::Now);
             return false;
         }
-        let Some(load) = self.admit(&found) else { return false };
+        let Some(load) = self.admit(demand) else { return false };
+        let number = self.open_command(found.index, found.command.name);
         let arguments = self.parser.arguments(&self.input[self.begin..]);
-        let seen = &self.connection.seen;
-        seen.command.set(found.command.name);
-        seen.input.set((self.input.len() - self.begin, self.input.capacity() - self.input.len()));
-        let number = self.connection.flow.borrow_mut().open(found.index, self.now);
         let step = command::execute(&self.connection, number, found, arguments);
+        self.finish_command(number, load, step)
+    }
+
+    /// Reserves the place for the reply of the command at which the parser stands.
+    fn open_command(&self, index: usize, name: &'static str) -> CommandNumber {
+        let seen = &self.connection.seen;
+        seen.command.set(name);
+        seen.input.set((self.input.len() - self.begin, self.input.capacity() - self.input.len()));
+        self.connection.flow.borrow_mut().open(index, self.now)
+    }
+
+    /// Moves the parser past its command, and starts that command's step. Returns whether to go on.
+    fn finish_command(&mut self, number: CommandNumber, load: Load, step: Step) -> bool {
         let step = self.count_in(number, load, step);
         self.begin += self.parser.finish();
         self.end_large_command();
@@ -300,7 +319,12 @@ impl Worker {
         self.starved = false;
         loop {
             let limits = self.limits();
-            match self.parser.advance(&self.input[self.begin..], &limits) {
+            let input = &self.input[self.begin..];
+            let progress = match self.connection.port {
+                Port::Plain | Port::Cluster => self.parser.advance(input, &limits),
+                Port::Memcached => self.parser.advance_memcached(input, &limits),
+            };
+            match progress {
                 Ok(Progress::Command)
                     if self.parser.spoiled().is_none() && self.parser.arguments(&[]).is_empty() =>
                 {
@@ -358,7 +382,11 @@ impl Worker {
     /// Begins a step, or keeps it until it may begin. Says whether to go on.
     fn start(&mut self, number: CommandNumber, step: Step) -> bool {
         let connection = &self.connection;
-        if !connection.may_start(&step, || begins_with_deletion(&self.input[self.begin..])) {
+        let is_next_a_deletion = || match connection.port {
+            Port::Plain | Port::Cluster => begins_with_deletion(&self.input[self.begin..]),
+            Port::Memcached => memcached::begins_with_deletion(&self.input[self.begin..]),
+        };
+        if !connection.may_start(&step, is_next_a_deletion) {
             self.stalled = Some((number, step));
             return false;
         }
@@ -393,6 +421,10 @@ impl Worker {
         if error == ProtocolError::Http {
             connection.close(Closing::Now);
             return;
+        }
+        // A client of the binary protocol cannot show the error.
+        if error == ProtocolError::MemcachedBinary {
+            connection.server.log_binary_client(connection.peer, &error.to_string());
         }
         self.say_last(&format!("ERR {error}"));
     }

@@ -44,6 +44,27 @@ enum Place {
     Served,
 }
 
+/// The properties of a command that decide when it may start.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// Its place in the table of commands of the connection's protocol.
+    pub(super) index: usize,
+    /// About how many keys it has.
+    pub(super) keys: usize,
+    pub(super) is_read: bool,
+    pub(super) is_write: bool,
+}
+
+impl Demand {
+    /// The demand of a Redis command with this many arguments.
+    pub(super) fn of(found: &Found, arguments: usize) -> Self {
+        // An estimate that needs no knowledge of the command: exact for MSET, half of the keys for MGET and DEL.
+        let keys = (arguments / 2).max(1);
+        let is_read = found.command.has(Flag::READONLY);
+        Self { index: found.index, keys, is_read, is_write: may_write(found) }
+    }
+}
+
 impl Pacing {
     /// Whether the node, and not the client, is the reason that nothing happens.
     pub(super) fn is_waiting(&self) -> bool {
@@ -77,16 +98,14 @@ impl Worker {
     }
 
     /// Returns the load of the parsed command if it may start now, and chooses its timeout.
-    pub(super) fn admit(&mut self, found: &Found) -> Option<Load> {
+    pub(super) fn admit(&mut self, demand: Demand) -> Option<Load> {
+        let Demand { index, keys, is_read, is_write } = demand;
         let input = &self.input[self.begin..];
         let (bytes, is_last) = (self.parser.command_bytes(), self.parser.is_last(input));
-        // An estimate that needs no knowledge of the command: exact for MSET, half of the keys for MGET and DEL.
-        let keys = (self.parser.arguments(input).len() / 2).max(1);
         let server = &self.connection.server;
         let (throttle, flow) = (&server.throttle, self.connection.flow.borrow());
         let in_progress = flow.unanswered();
-        let (likely, guess) = flow.predict_reply(found.index, keys);
-        let is_read = found.command.has(Flag::READONLY);
+        let (likely, guess) = flow.predict_reply(index, keys);
         drop(flow);
 
         // After many small replies, the next reads may all find the largest value. Their replies must fit even then.
@@ -100,7 +119,6 @@ impl Worker {
         let is_small_and_alone = in_progress == 0 && throttle.may_skip_queue(cost);
         let is_pipelined = in_progress > 0 || !is_last || self.pacing.had_more_input;
 
-        let is_write = may_write(found);
         let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
         let disk_limit = if is_small_and_alone { DISK_FULL_PERCENT } else { DISK_PAUSE_PERCENT };
         let is_blocked = disk_percent >= disk_limit

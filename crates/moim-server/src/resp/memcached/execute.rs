@@ -1,0 +1,189 @@
+//! Checks a Memcached command, and turns it into requests to the node.
+//!
+//! | operation | path |
+//! |---|---|
+//! | a read that changes no expiry | one quorum read from this node |
+//! | `set` without a CAS token | one quorum write from this node |
+//! | any other | a program in the queue of the key's slot |
+
+use std::rc::Rc;
+
+use moim_commands::memcached::{Kind, Operation};
+use moim_commands::program::Access;
+use moim_commands::{Arguments, Expiry};
+use moim_core::object::{Draft, ItemMeta};
+use moim_node::api::Action;
+use moim_node::membership::FeatureLevel;
+use moim_node::namespace::{Conflict, Namespaces};
+use moim_node::program::Program;
+
+use super::reply::{ItemShape, Style, TOO_LARGE};
+use super::request::{Data, ItemRequest, Request, StatsGroup, Verb};
+use super::{MEMCACHED_VERSION, login, stats, text};
+use crate::buffer_pool;
+use crate::resp::answer::Shape;
+use crate::resp::command::{self, Decided, Step, Together, code_of, reports_misses};
+use crate::resp::connection::{Closing, Connection};
+use crate::resp::dispatch::Job;
+use crate::resp::encode::Reply;
+use crate::resp::failure;
+use crate::resp::flow::CommandNumber;
+use crate::resp::order::Role;
+
+/// Decides what the connection does for a command.
+pub(crate) fn execute(
+    connection: &Rc<Connection>,
+    number: CommandNumber,
+    verb: Verb,
+    line: Arguments<'_>,
+    data: Data<'_>,
+) -> Step {
+    if !connection.session.borrow().admitted {
+        return login::log_in(connection, verb, line, data);
+    }
+    if text::is_noreply(verb, line) {
+        connection.flow.borrow_mut().mute(number);
+    }
+    let request = verb.parse(line, connection.server.store.now().wall_ms).map_err(Reply::error);
+    request.and_then(|request| decide(connection, request, data)).unwrap_or_else(Step::Done)
+}
+
+fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Data<'_>) -> Decided {
+    let line = |text: String| Ok(Step::Done(Reply::Simple(text.into())));
+    match request {
+        Request::Item(request) => item(connection, request, data),
+        Request::Retrieve(operation, keys) => retrieve(connection, operation, keys),
+        Request::Flush => {
+            select_namespace(connection)?;
+            command::run_for_memcached(connection, &["flushdb"])
+        }
+        Request::Stats(StatsGroup::Reset) => {
+            command::run_for_memcached(connection, &["config", "resetstat"])?;
+            line("RESET".to_owned())
+        }
+        Request::Stats(group) => {
+            command::check_for_memcached(connection, &[b"info"])?;
+            Ok(Step::Done(stats::reply(&connection.server, group)))
+        }
+        Request::Version => line(format!("VERSION {MEMCACHED_VERSION}")),
+        Request::Constant(text) => line(text.to_owned()),
+        Request::Quit => {
+            connection.close(Closing::AfterReplies);
+            Ok(Step::Done(Reply::Silence))
+        }
+    }
+}
+
+/// Gives the connection the port's namespace, and returns that namespace's limit for a key with its value. The name is
+/// looked up for each command, because the namespace can be created or deleted at any time.
+fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
+    let (store, name) = (&connection.server.store, &connection.server.settings.memcached_namespace);
+    let look_up = |all: &Namespaces| {
+        all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))
+    };
+    let error = match store.namespaces(look_up) {
+        _ if store.feature_level() < FeatureLevel::STEPS => {
+            "the Memcached port needs a higher feature level of the cluster; run `moim upgrade finish` once every node \
+             runs this version"
+                .to_owned()
+        }
+        Some((id, Conflict::Lww, pair_bytes_max)) => {
+            let before = std::mem::replace(&mut connection.session.borrow_mut().namespace, id);
+            if before != id {
+                connection.expect_replies();
+            }
+            return Ok(pair_bytes_max);
+        }
+        Some(_) => format!(
+            "the namespace '{name}' keeps siblings, which Memcached clients cannot read; set node.memcached_namespace \
+             to a namespace with conflict = lww"
+        ),
+        None => format!(
+            "the namespace '{name}' does not exist; create it with `moim namespace create`, or change \
+             node.memcached_namespace"
+        ),
+    };
+    // A node that has no cluster yet knows neither the level nor the namespaces.
+    let namespace = connection.session.borrow().namespace;
+    store.admission().map_err(|why| failure::reply(&why, namespace, store))?;
+    Err(Reply::error(format!("SERVER_ERROR {error}")))
+}
+
+fn check_access(connection: &Connection, operation: &Operation, key: &[u8]) -> Result<(), Reply> {
+    command::check_for_memcached(connection, &[operation.redis_name().as_bytes(), key])
+}
+
+fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> Decided {
+    let ItemRequest { key, operation, style } = request;
+    let pair_bytes_max = select_namespace(connection)?;
+    check_access(connection, &operation, &key)?;
+    match data {
+        Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {
+            Ok(Step::One(job(connection, (&key, data), operation, style)))
+        }
+        Data::Unterminated => Err(Reply::error("CLIENT_ERROR bad data chunk")),
+        // As in memcached, the old value must not outlive a failed attempt to overwrite it. Django relies on that.
+        Data::Block(_) | Data::Skipped if operation.access() == Access::Overwrite => {
+            let delete = Operation::new(Kind::Delete);
+            Ok(Step::One(job(connection, (&key, b""), delete, Style::TooLarge)))
+        }
+        Data::Block(_) | Data::Skipped => Err(Reply::error(TOO_LARGE)),
+    }
+}
+
+fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'_>) -> Decided {
+    select_namespace(connection)?;
+    keys.skip(0).try_for_each(|key| check_access(connection, &operation, key))?;
+    let job_at = move |connection: &Connection, keys: Arguments<'_>, at: usize| {
+        let key = keys.get(at);
+        let style = Style::Listed { key: buffer_pool::key(key), is_last: at + 1 == keys.len() };
+        job(connection, (key, b""), operation, style)
+    };
+    Ok(match keys.len() {
+        0 => Step::Done(Reply::Simple("END".into())),
+        1 => Step::One(job_at(connection, keys, 0)),
+        count => {
+            let shared = Rc::clone(connection);
+            let make = move |keys: Arguments<'_>, at| job_at(&shared, keys, at);
+            command::job_for_each(connection, keys, 0..count, make, Together::List)
+        }
+    })
+}
+
+fn job(
+    connection: &Connection,
+    (key, data): (&[u8], &[u8]),
+    operation: Operation,
+    style: Style,
+) -> Job {
+    let mut request = connection.request(key, Action::Get);
+    let mut shape = ItemShape { operation, style, cas_of_put: 0 };
+    match operation.access() {
+        Access::Read if !reports_misses(connection, &request) => {}
+        Access::Overwrite => {
+            let mut item = ItemMeta::of_flags(operation.flags);
+            if operation.wants_cas {
+                item = ItemMeta::with_random_nonce(operation.flags, connection.server.draw());
+                shape.cas_of_put = item.cas_token(data);
+            }
+            let value = match item {
+                ItemMeta::NONE => buffer_pool::draft(data),
+                _ => Draft::with_item(data, item),
+            };
+            let expiry = operation.expiry.unwrap_or(Expiry::Default);
+            request.action = Action::Put { value, expiry, context: None };
+        }
+        Access::Read | Access::Update => {
+            let command = operation.command(key, data);
+            let code = code_of(connection, request.namespace, vec![command], false);
+            let program = Program::new(vec![request.key.clone()], code, Vec::new());
+            request.action = Action::Run(Box::new(program));
+        }
+    }
+    let role = match operation.kind {
+        Kind::Add => Role::Acquire,
+        Kind::Delete => Role::Release,
+        _ => Role::Plain,
+    };
+    Job { request, shape: Shape::Item(Box::new(shape)), role }
+}

@@ -1,0 +1,65 @@
+//! Decides which user a Memcached client is.
+//!
+//! The text protocol has no command to log in. As in memcached, a client that must log in first sends a `set` of any key
+//! whose value is the user's name, a space and the password.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use moim_commands::Arguments;
+use moim_core::NamespaceId;
+
+use super::request::{Data, Verb};
+use crate::identity::{LoginError, User};
+use crate::resp::command::Step;
+use crate::resp::connection::Connection;
+use crate::resp::encode::Reply;
+use crate::resp::failure;
+use crate::resp::redis_server::RedisServer;
+
+/// The user that `node.memcached_user` names, if it is set. The error is the reason to reject a new connection.
+pub(crate) fn assumed_user(server: &RedisServer) -> Result<Option<Rc<User>>, String> {
+    let name = &server.settings.memcached_user;
+    if name.is_empty() {
+        return Ok(None);
+    }
+    match server.store.record(|record| server.identity.find(record, name.as_bytes())) {
+        Some(user) if user.is_enabled => Ok(Some(user)),
+        _ => Err(format!(
+            "SERVER_ERROR the user '{name}' of node.memcached_user does not exist or is off; see `moim user list`"
+        )),
+    }
+}
+
+/// Handles a command of a client that has not logged in.
+pub(super) fn log_in(
+    connection: &Connection,
+    verb: Verb,
+    line: Arguments<'_>,
+    data: Data<'_>,
+) -> Step {
+    let reject = |text: &'static str| Step::Done(Reply::error(text));
+    if verb != Verb::Set || verb.data_bytes(line).is_none() {
+        return reject("CLIENT_ERROR unauthenticated");
+    }
+    let Data::Block(credentials) = data else {
+        return reject("CLIENT_ERROR bad command line termination");
+    };
+    let Some(space) = credentials.iter().position(|byte| *byte == b' ') else {
+        return reject("CLIENT_ERROR bad authentication token format");
+    };
+    let Err(error) = connection.log_in(&credentials[..space], &credentials[space + 1..]) else {
+        return Step::Done(Reply::Simple("STORED".into()));
+    };
+    let server = &connection.server;
+    let reply = match (error, server.store.admission()) {
+        (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), &server.store),
+        _ => Reply::error("CLIENT_ERROR authentication failure"),
+    };
+    // The delay makes guessing slow, and does not hold up other clients.
+    let delay = Duration::from_millis(server.settings.login_delay_ms);
+    Step::Task(Box::pin(async move {
+        tokio::time::sleep(delay).await;
+        reply
+    }))
+}

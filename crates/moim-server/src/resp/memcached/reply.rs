@@ -1,0 +1,236 @@
+//! Turns the outcome of an operation into its reply, and writes replies in the syntax of Memcached.
+//!
+//! The connection's task handles [`Reply`] values. On this port, a simple string is a line, a bulk is a data block, and
+//! an array is its elements one after the other.
+
+use std::fmt::Display;
+use std::io::Write as _;
+
+use bytes::Bytes;
+use moim_commands::Value;
+use moim_commands::memcached::{Answer, Item, Kind, Operation};
+use moim_core::NamespaceId;
+use moim_node::Outcome;
+use moim_node::api::Failure;
+
+use crate::out::Out;
+use crate::resp::answer::{mismatch, single};
+use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
+use crate::resp::failure;
+use crate::resp::redis_server::RedisServer;
+
+/// Client libraries recognise this text, so it cannot name the limit.
+pub(super) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
+
+/// The form of the reply to an operation.
+#[derive(Debug)]
+pub(super) enum Style {
+    /// One word, or the number that `incr` and `decr` return.
+    Status,
+    /// One key of `get` and its relatives. The last key's reply includes `END`.
+    Listed { key: Bytes, is_last: bool },
+    /// The code of a meta command, followed by these fields.
+    Meta { fields: Vec<Field>, is_quiet: bool },
+    /// The operation deletes the item that a too large `set` should have replaced.
+    TooLarge,
+}
+
+/// A part of the reply to a meta command.
+#[derive(Debug)]
+pub(super) enum Field {
+    /// The key or the opaque token, which every reply repeats.
+    Echo(Bytes),
+    Cas,
+    Flags,
+    Size,
+    /// The remaining time. It includes the effect of the flags `T` and `N` only if it follows them.
+    Ttl {
+        is_after_touch: bool,
+        is_after_creation: bool,
+    },
+}
+
+/// An operation that has been sent to the node, and the data that its reply needs.
+#[derive(Debug)]
+pub(crate) struct ItemShape {
+    pub(crate) operation: Operation,
+    pub(super) style: Style,
+    /// The CAS token of a value that is sent as a put, if the client has asked for it.
+    pub(super) cas_of_put: u64,
+}
+
+impl ItemShape {
+    /// The reply to an outcome. Counts the hits and misses of reads.
+    pub(crate) fn reply(
+        &self,
+        outcome: Outcome,
+        namespace: NamespaceId,
+        server: &RedisServer,
+    ) -> Reply {
+        let answer = match self.answer(outcome, namespace, server) {
+            Ok(Answer::NotANumber) => {
+                return Reply::error(
+                    "CLIENT_ERROR cannot increment or decrement non-numeric value",
+                );
+            }
+            Ok(answer) => answer,
+            Err(error) => return error,
+        };
+        if self.operation.kind == Kind::Get && !matches!(self.style, Style::Status) {
+            server.count(|stats| stats.memcached.count_read(matches!(answer, Answer::Done(_))));
+        }
+        match &self.style {
+            Style::Status => self.status(answer),
+            Style::Listed { key, is_last } => self.listed(key, answer, *is_last),
+            Style::Meta { fields, is_quiet } if !(*is_quiet && self.is_usual(&answer)) => {
+                self.meta(fields, answer, server.store.now().wall_ms)
+            }
+            Style::Meta { .. } => Reply::Silence,
+            Style::TooLarge => Reply::error(TOO_LARGE),
+        }
+    }
+
+    fn answer(
+        &self,
+        outcome: Outcome,
+        namespace: NamespaceId,
+        server: &RedisServer,
+    ) -> Result<Answer, Reply> {
+        let failed = |failure| failure::reply(&failure, namespace, &server.store);
+        match outcome {
+            Outcome::Found(found) if found.collection.is_some() => Ok(Answer::NotFound),
+            Outcome::Found(found) => {
+                let value = single(found).map_err(failed)?.as_ref().and_then(Value::of);
+                let answer = |it: Value| self.operation.answer_with(&it, Some(it.expires_ms));
+                Ok(value.map_or(Answer::NotFound, answer))
+            }
+            Outcome::Written { .. } => {
+                Ok(Answer::Done(Item { cas: self.cas_of_put, ..Item::default() }))
+            }
+            Outcome::Ran(Some(reply)) => Answer::of_reply(&reply).ok_or_else(|| {
+                let text = reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
+                text.map_or_else(mismatch, |text| Reply::error(reply.slice_ref(text)))
+            }),
+            Outcome::Failed(Failure::TooLarge { .. }) => match self.operation.kind {
+                Kind::Append | Kind::Prepend => Ok(Answer::NotStored),
+                _ => Err(Reply::error(TOO_LARGE)),
+            },
+            Outcome::Failed(failure) => Err(failed(failure)),
+            _ => Err(mismatch()),
+        }
+    }
+
+    fn status(&self, answer: Answer) -> Reply {
+        Reply::Simple(match (answer, self.operation.kind) {
+            (Answer::Done(item), Kind::Increment | Kind::Decrement) => item.value,
+            (Answer::Done(_), Kind::Get) => "TOUCHED".into(),
+            (Answer::Done(_), Kind::Delete) => "DELETED".into(),
+            (Answer::Done(_), _) => "STORED".into(),
+            (Answer::NotStored, _) => "NOT_STORED".into(),
+            (Answer::Exists, _) => "EXISTS".into(),
+            (Answer::NotFound | Answer::NotANumber, _) => "NOT_FOUND".into(),
+        })
+    }
+
+    fn listed(&self, key: &[u8], answer: Answer, is_last: bool) -> Reply {
+        let end = if is_last { Reply::Simple("END".into()) } else { Reply::Silence };
+        let Answer::Done(item) = answer else { return end };
+        let mut line = Vec::with_capacity(key.len() + 48);
+        line.extend_from_slice(b"VALUE ");
+        line.extend_from_slice(key);
+        put_field(&mut line, "", item.flags);
+        put_field(&mut line, "", item.length);
+        if self.operation.wants_cas {
+            put_field(&mut line, "", item.cas);
+        }
+        Reply::Array(vec![Reply::Simple(line.into()), Reply::Bulk(item.value), end])
+    }
+
+    /// Whether the flag `q` suppresses the reply to this answer.
+    fn is_usual(&self, answer: &Answer) -> bool {
+        match (self.operation.kind, answer) {
+            (Kind::Get, _) => *answer == Answer::NotFound,
+            (Kind::Increment | Kind::Decrement, Answer::Done(item)) => {
+                item.earlier_expires_ms.is_some()
+            }
+            _ => matches!(answer, Answer::Done(_)),
+        }
+    }
+
+    fn meta(&self, fields: &[Field], answer: Answer, now_ms: u64) -> Reply {
+        let Operation { kind, wants_value, .. } = self.operation;
+        let (code, item) = match answer {
+            Answer::Done(item) => (if wants_value { "VA" } else { "HD" }, Some(item)),
+            Answer::NotFound if kind == Kind::Get => ("EN", None),
+            Answer::NotFound | Answer::NotANumber => ("NF", None),
+            Answer::NotStored => ("NS", None),
+            Answer::Exists => ("EX", None),
+        };
+        let mut line = code.as_bytes().to_vec();
+        if let Some(item) = item.as_ref().filter(|_| wants_value) {
+            put_field(&mut line, "", item.length);
+        }
+        for field in fields {
+            match (field, &item) {
+                (Field::Echo(bytes), _) => line.extend(b" ".iter().chain(bytes)),
+                (Field::Cas, Some(item)) => put_field(&mut line, "c", item.cas),
+                (Field::Cas, None)
+                    if !matches!(kind, Kind::Get | Kind::Increment | Kind::Decrement) =>
+                {
+                    put_field(&mut line, "c", 0);
+                }
+                (Field::Flags, Some(item)) => put_field(&mut line, "f", item.flags),
+                (Field::Size, Some(item)) => put_field(&mut line, "s", item.length),
+                (&Field::Ttl { is_after_touch, is_after_creation }, Some(item)) => {
+                    let expires_ms = match item.earlier_expires_ms {
+                        Some(earlier_ms) if !is_after_touch => earlier_ms,
+                        None if !is_after_creation => 0,
+                        _ => item.expires_ms,
+                    };
+                    match expires_ms {
+                        0 => put_field(&mut line, "t", -1),
+                        at_ms => {
+                            put_field(&mut line, "t", at_ms.saturating_sub(now_ms).div_ceil(1_000))
+                        }
+                    }
+                }
+                (_, None) => {}
+            }
+        }
+        let line = Reply::Simple(line.into());
+        match item {
+            Some(item) if wants_value => Reply::Array(vec![line, Reply::Bulk(item.value)]),
+            _ => line,
+        }
+    }
+}
+
+fn put_field(line: &mut Vec<u8>, letter: &str, number: impl Display) {
+    write!(line, " {letter}{number}").expect("a vector accepts every write");
+}
+
+/// Appends the bytes of a reply. A large value is not copied.
+pub(crate) fn send(reply: &Reply, out: &mut Out) {
+    match reply {
+        Reply::Silence => return,
+        Reply::Array(parts) => return parts.iter().for_each(|part| send(part, out)),
+        Reply::Error(text) => return out.own().extend(error_line(text)),
+        Reply::Bulk(bytes) if bytes.len() >= SHARED_BYTES_MIN => out.share(bytes.clone()),
+        Reply::Bulk(bytes) | Reply::Simple(bytes) => out.own().extend_from_slice(bytes),
+        _ => return send(&mismatch(), out),
+    }
+    out.own().extend_from_slice(b"\r\n");
+}
+
+/// The line for an error. An error that is worded for Redis clients gets one of Memcached's prefixes.
+pub(crate) fn error_line(text: &[u8]) -> Vec<u8> {
+    let starts_with = |words: &[&str]| words.iter().any(|word| text.starts_with(word.as_bytes()));
+    let prefix: &[u8] = match () {
+        () if starts_with(&["ERROR", "CLIENT_ERROR ", "SERVER_ERROR "]) => b"",
+        () if starts_with(&["NOAUTH ", "NOPERM ", "ERR Protocol error"]) => b"CLIENT_ERROR ",
+        () => b"SERVER_ERROR ",
+    };
+    let text = text.strip_prefix(b"ERR ").unwrap_or(text).iter();
+    let one_line = text.map(|byte| if matches!(byte, b'\r' | b'\n') { &b' ' } else { byte });
+    prefix.iter().chain(one_line).chain(b"\r\n").copied().collect()
+}
