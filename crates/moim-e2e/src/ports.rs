@@ -13,6 +13,8 @@ use crate::wait::eventually;
 pub const SERVERS_MAX: u16 = 19;
 /// Offsets from the base port, in the order of the fields of [`Addresses`].
 const OFFSETS: [u16; 4] = [0, 100, 1_000, 2_000];
+/// The distance of a server's Memcached port from its HTTP port.
+const MEMCACHED_DISTANCE: u16 = 100;
 /// Below 32768, where Linux starts to assign ports to outgoing connections.
 const FIRST_BASE: u16 = 30_000;
 const BLOCKS: u16 = 20;
@@ -31,6 +33,11 @@ pub struct Addresses {
 }
 
 impl Addresses {
+    /// For Memcached clients, once [`crate::Server::serve_memcached`] has turned that port on.
+    pub fn memcached(&self) -> SocketAddr {
+        SocketAddr::new(self.http.ip(), self.http.port() + MEMCACHED_DISTANCE)
+    }
+
     /// Each address with its name in flags and settings.
     pub(crate) fn named(&self) -> [(&'static str, SocketAddr); 4] {
         let Self { redis, cluster, http, peer } = *self;
@@ -80,7 +87,8 @@ fn base(block: u16) -> u16 {
 }
 
 fn ports(base: u16) -> impl Iterator<Item = u16> {
-    OFFSETS.into_iter().flat_map(move |offset| (1..=SERVERS_MAX).map(move |at| base + offset + at))
+    let offsets = OFFSETS.into_iter().chain([OFFSETS[2] + MEMCACHED_DISTANCE]);
+    offsets.flat_map(move |offset| (1..=SERVERS_MAX).map(move |at| base + offset + at))
 }
 
 fn loopback(port: u16) -> SocketAddr {

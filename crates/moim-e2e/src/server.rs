@@ -51,6 +51,11 @@ impl Server {
         self.environment.insert(name.to_owned(), value.to_string());
     }
 
+    /// Turns the Memcached port on.
+    pub fn serve_memcached(&mut self) {
+        self.flag("--listen-memcached", self.addresses.memcached());
+    }
+
     /// Raises the timeouts, so that a stall of the machine fails no request.
     ///
     /// Peers still notice a killed or cut-off server at once, because its connections close. They

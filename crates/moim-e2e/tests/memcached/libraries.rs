@@ -1,0 +1,147 @@
+//! Programs of others: memcached as the reference for replies, and the test suites of client libraries. Each suite runs
+//! on three servers, and again after one of them has been killed.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use moim_e2e::process::{Background, run};
+use moim_e2e::{Cluster, TIMEOUT, eventually, needs, step};
+
+use crate::client::Client;
+use crate::{ALL, SAME, connect, start, transcript};
+
+/// Runs the command that `make` returns for the addresses of the running servers. Its output must contain `success`.
+fn run_suite(success: &str, make: impl Fn(&Cluster, &[SocketAddr]) -> Command) -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    for killed in [&[][..], &[1]] {
+        cluster.kill(killed)?;
+        let running = cluster.running();
+        cluster.await_connected(&running, running.len() as u64)?;
+        let addresses: Vec<_> =
+            running.iter().map(|it| cluster.addresses(*it).memcached()).collect();
+        let output = run(&mut make(&cluster, &addresses), 10 * TIMEOUT)?.successful()?.output();
+        step!("killed servers: {killed:?}\n{output}");
+        ensure!(output.contains(success), "{output}");
+        connect(&cluster, running[0])?.expect(&["flush_all"], &["OK"])?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn memccapable_passes() -> Result<()> {
+    needs::program("memccapable")?;
+    run_suite("All tests passed", |cluster, addresses| {
+        let mut command = cluster.command("memccapable");
+        command.args(["-a", "-t", "60", "-h", "127.0.0.1", "-p", &addresses[0].port().to_string()]);
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn pymemcaches_integration_tests_pass() -> Result<()> {
+    let python = needs::python(&["pymemcache", "pytest", "django"])?;
+    run_suite(" passed", |cluster, addresses| {
+        let mut command = cluster.command(&python);
+        command.args([
+            "-m",
+            "pytest",
+            "-q",
+            "-p",
+            "no:cacheprovider",
+            "-p",
+            "pymemcache.test.conftest",
+        ]);
+        command.args([
+            "--noconftest",
+            "--pyargs",
+            "pymemcache.test.test_integration",
+            "-k",
+            "not tls",
+        ]);
+        command.args(["--server", "127.0.0.1", "--port", &addresses[0].port().to_string()]);
+        command
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn djangos_cache_and_sessions_work() -> Result<()> {
+    let python = needs::python(&["pymemcache", "pytest", "django"])?;
+    run_suite("passed", |cluster, addresses| {
+        let mut command = cluster.command(&python);
+        command.arg(needs::client_file("memcached/with_django.py"));
+        command.args(addresses.iter().map(SocketAddr::to_string));
+        command
+    })
+}
+
+/// Starts memcached on the Memcached port of a server that does not run.
+fn start_memcached(cluster: &Cluster, server: u16) -> Result<(Background, Client)> {
+    needs::program("memcached")?;
+    let address = cluster.addresses(server).memcached();
+    let mut command = cluster.command("memcached");
+    command.args(["-l", "127.0.0.1", "-U", "0", "-u", "nobody", "-p", &address.port().to_string()]);
+    let process = Background::start(&mut command)?;
+    Ok((process, eventually("memcached listens", || Client::open(address))?))
+}
+
+#[test]
+#[ignore = "long"]
+fn memcached_gives_the_replies_of_the_transcript() -> Result<()> {
+    let cluster = Cluster::new(1)?;
+    let (_process, client) = start_memcached(&cluster, 1)?;
+    transcript::play(SAME, &mut [client], None)
+}
+
+/// A command with random arguments, many of which are wrong, followed by its data. Its reply has no token or time.
+fn random_command(random: &mut fastrand::Rng) -> String {
+    const NUMBERS: [&str; 9] = ["0", "1", "7", "+3", "-1", "x", "", "1e3", "18446744073709551616"];
+    const FLAGS: [&str; 20] = [
+        "v", "f", "k", "q", "u", "Oab", "O", "T0", "T-1", "Tx", "F3", "C0", "D0", "D9", "J5", "MA",
+        "MP", "ME", "MR", "MD",
+    ];
+    let mut pick = |words: &[&'static str]| words[random.usize(..words.len())];
+    let (key, end) = (pick(&["a", "b", "c"]), pick(&["", "", "", "noreply", "x", "x y"]));
+    let (number, expiry) = (pick(&NUMBERS), pick(&["0", "0", "0", "9000", "-1", "2592001", "x"]));
+    let (flags, data) =
+        ([pick(&FLAGS), pick(&FLAGS)].join(" "), pick(&["1", "5", "9", "9", "x", "123"]));
+    match pick(&[
+        "set", "add", "replace", "append", "prepend", "cas", "get", "gat", "incr", "touch",
+        "delete", "mg", "ms", "md", "ma",
+    ]) {
+        "cas" => format!("cas {key} {number} {expiry} 1 0 {end}\r\n{data}"),
+        "get" => format!("get {key} {end}"),
+        "gat" => format!("gat {expiry} {key}"),
+        "incr" => format!("incr {key} {number} {end}"),
+        "touch" => format!("touch {key} {expiry} {end}"),
+        "delete" => format!("delete {key} {} {end}", pick(&["", "0", "1"])),
+        "ms" => format!("ms {key} 1 {flags}\r\n{}", &data[..1]),
+        // memcached pads a number that gets shorter, so the next command replaces it.
+        "ma" => format!("ma {key} {flags} {}\r\nset {key} 0 0 1\r\n{data:.1}", pick(&["", "N0"])),
+        verb @ ("mg" | "md") => format!("{verb} {key} {flags}"),
+        verb => format!("{verb} {key} {number} {expiry} 1 {end}\r\n{data}"),
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn random_pipelines_get_the_same_replies_as_from_memcached() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.await_all_up(&ALL)?;
+    let (_process, mut reference) = start_memcached(&cluster, 4)?;
+    let mut clients = crate::connect_all(&cluster)?;
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 0..1_000 {
+        let commands: Vec<_> = (0..8).map(|_| random_command(&mut random)).collect();
+        let (expected, replies) =
+            (reference.pipeline(&commands)?, clients[round % 3].pipeline(&commands)?);
+        ensure!(
+            replies == expected,
+            "round {round}: {commands:#?} got {replies:#?}, not {expected:#?}"
+        );
+    }
+    Ok(())
+}
