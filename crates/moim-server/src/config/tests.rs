@@ -247,6 +247,30 @@ fn namespaces_of_flags_are_those_of_files() {
 }
 
 #[test]
+fn the_memcached_port_needs_protection_and_a_namespace_without_siblings() {
+    let off = from_toml("[node]\nlisten_memcached = ''").unwrap();
+    assert_eq!(off.node.listen_memcached, OptionalAddress(None));
+    let local = "[node]\nlisten_memcached = '127.0.0.1:11211'\nmemcached_user = 'app'\n";
+    let config = from_toml(local).unwrap();
+    assert_eq!(from_toml(&config.print()).unwrap(), config);
+    let open = "[node]\nlisten_memcached = '10.0.0.1:11211'\n";
+    assert!(refused(open).starts_with("node.listen_memcached: 10.0.0.1:11211 can be reached"));
+    assert!(from_toml(&format!("{open}password = 'p'")).is_ok());
+    let without_login = format!("{open}password = 'p'\nmemcached_user = 'app'\n");
+    assert!(refused(&without_login).starts_with("node.memcached_user: clients on other machines"));
+    assert!(from_toml(&format!("{without_login}allow_insecure = true")).is_ok());
+    let mut siblings = config;
+    siblings.add_namespace("0:conflict=siblings").unwrap();
+    assert!(
+        siblings
+            .finish()
+            .unwrap_err()
+            .to_string()
+            .starts_with("node.memcached_namespace: '0' keeps")
+    );
+}
+
+#[test]
 fn nobody_listens_to_the_world_by_accident() {
     let open = "[node]\nlisten_redis = '10.0.0.1:6379'\n";
     assert_eq!(
