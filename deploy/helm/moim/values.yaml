@@ -59,6 +59,10 @@ tls:
   # node.tls_client_certs: "off", optional or required.
   clientCerts: "off"
 
+memcached:
+  # Serves Memcached clients on port 11211. See docs/memcached.md for settings.node.memcached_namespace and memcached_user.
+  enabled: false
+
 # The Service for clients. It has only the pods that are ready.
 service:
   type: ClusterIP

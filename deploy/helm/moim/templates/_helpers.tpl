@@ -93,7 +93,7 @@ scaleDown:
 {{- fail "autoscaling.minReplicas must be at least founders, and at most autoscaling.maxReplicas" }}
 {{- end }}
 {{- end }}
-{{- range list "data_dir" "found" "join" "advertise_client" "advertise_peer" "listen_redis" "listen_cluster" "listen_http" "listen_peer" "password" "password_file" "peer_secret_file" "tls" "tls_cert_file" "tls_key_file" "tls_ca_file" "tls_client_certs" }}
+{{- range list "data_dir" "found" "join" "advertise_client" "advertise_peer" "listen_redis" "listen_cluster" "listen_memcached" "listen_http" "listen_peer" "password" "password_file" "peer_secret_file" "tls" "tls_cert_file" "tls_key_file" "tls_ca_file" "tls_client_certs" }}
 {{- if hasKey ($.Values.settings.node | default dict) . }}
 {{- fail (printf "settings.node.%s cannot be set, because the chart sets it; see values.yaml" .) }}
 {{- end }}

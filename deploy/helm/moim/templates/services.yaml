@@ -13,6 +13,9 @@ spec:
   ports:
     - {name: redis, port: 6379}
     - {name: cluster, port: 6479}
+    {{- if .Values.memcached.enabled }}
+    - {name: memcached, port: 11211}
+    {{- end }}
     - {name: http, port: 7379}
     - {name: peer, port: 8379}
 ---
@@ -33,4 +36,7 @@ spec:
   ports:
     - {name: redis, port: 6379}
     - {name: cluster, port: 6479}
+    {{- if .Values.memcached.enabled }}
+    - {name: memcached, port: 11211}
+    {{- end }}
     - {name: http, port: 7379}

@@ -80,6 +80,9 @@ spec:
             - {name: MOIM_NODE_DATA_DIR, value: /data/moim}
             - {name: MOIM_NODE_LISTEN_REDIS, value: "0.0.0.0:6379"}
             - {name: MOIM_NODE_LISTEN_CLUSTER, value: "0.0.0.0:6479"}
+            {{- if .Values.memcached.enabled }}
+            - {name: MOIM_NODE_LISTEN_MEMCACHED, value: "0.0.0.0:11211"}
+            {{- end }}
             - {name: MOIM_NODE_LISTEN_HTTP, value: "0.0.0.0:7379"}
             - {name: MOIM_NODE_LISTEN_PEER, value: "0.0.0.0:8379"}
             - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
@@ -109,6 +112,9 @@ spec:
           ports:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 6479}
+            {{- if .Values.memcached.enabled }}
+            - {name: memcached, containerPort: 11211}
+            {{- end }}
             - {name: http, containerPort: 7379}
             - {name: peer, containerPort: 8379}
           resources:
