@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use moim_core::object::Draft;
+use moim_core::object::{Draft, ItemMeta};
 use moim_storage::heap::block_bytes;
 
 /// Smaller values cost an allocator less than they would here.
@@ -64,6 +64,11 @@ pub(crate) fn key(bytes: &[u8]) -> Bytes {
 /// A copy of a value, with room in front of it for its header.
 pub(crate) fn draft(value: &[u8]) -> Draft {
     Draft::new_in(buffer(Draft::bytes_for(value)), value)
+}
+
+/// Like [`draft`], for a value that may have Memcached flags. Such a value gets a new buffer.
+pub(crate) fn draft_with_item(value: &[u8], item: ItemMeta) -> Draft {
+    if item == ItemMeta::NONE { draft(value) } else { Draft::with_item(value, item) }
 }
 
 /// A copy of bytes that have a value in them.

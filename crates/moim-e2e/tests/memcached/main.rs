@@ -190,6 +190,38 @@ fn shards_serve_a_namespace_that_is_created_later() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn flags_survive_a_restore_and_an_export() -> Result<()> {
+    let cluster = start(3, |server| server.flag("--namespace", "carts:conflict=siblings"))?;
+    cluster.await_all_up(&ALL)?;
+    let mut client = connect(&cluster, 2)?;
+    let store = ["set put 4294967295 0 1", "a", "add revised 2 0 1", "b", "set plain 0 0 1", "c"];
+    client.expect(&store, &["STORED"; 3])?;
+    for (save, load) in [
+        ("backup create --to saved", "backup restore --from saved"),
+        ("export --to items.jsonl", "import --from items.jsonl"),
+        ("export --to items.csv", "import --from items.csv"),
+    ] {
+        cluster.shell(1, &format!("moim {save}"))?.successful()?;
+        client.expect(&["flush_all", "get put revised plain"], &["OK", "END"])?;
+        cluster.shell(3, &format!("moim {load}"))?.successful()?;
+        let items = [
+            "VALUE put 4294967295 1",
+            "a",
+            "VALUE revised 2 1",
+            "b",
+            "VALUE plain 0 1",
+            "c",
+            "END",
+        ];
+        eventually("the items are back", || client.expect(&["get put revised plain"], &items))?;
+    }
+    let rejected = cluster.shell(1, "moim import --from items.jsonl -n carts")?.exited_with(1)?;
+    ensure!(rejected.output().contains("Memcached flags"), "{}", rejected.output());
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn memcached_writes_cause_keyspace_notifications() -> Result<()> {
     let cluster = start(1, |_| {})?;
     cluster.call(1, &["CONFIG", "SET", "notify-keyspace-events", "KAm"])?;

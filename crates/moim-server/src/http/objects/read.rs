@@ -136,7 +136,7 @@ fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
         value: version.value().cloned().unwrap_or_default(),
         written_ms: version.written.millis(),
         expires_ms: version.expires_ms,
-        flags: 0,
+        flags: version.item.flags(),
     };
     let mut versions: Vec<_> = found.versions.iter().map(version).collect();
     let Some(collection) = found.collection else {

@@ -6,7 +6,7 @@ use moim_api::record::{Record, ValueType, Version};
 use moim_commands::payload::DumpError;
 use moim_commands::program::Code;
 use moim_commands::{OwnedArguments, split_array};
-use moim_core::object::{Context, SIBLINGS_MAX};
+use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
 use moim_node::api::{Action, Expiry, Failure, Intent};
 use moim_node::namespace::Conflict;
 use moim_node::program::Program;
@@ -81,7 +81,7 @@ impl KeyWriter<'_> {
     }
 
     async fn put(&self, version: &Version, context: Option<Context>) -> Result<(), NotWritten> {
-        let value = buffer_pool::draft(&version.value);
+        let value = buffer_pool::draft_with_item(&version.value, ItemMeta::of_flags(version.flags));
         let expiry = Expiry::of_deadline(version.expires_ms);
         self.send(Action::Put { value, expiry, context }).await.map(drop)
     }
@@ -93,6 +93,13 @@ impl KeyWriter<'_> {
             let why =
                 format!("the key has {} siblings, the limit is {SIBLINGS_MAX}", versions.len());
             return Err(NotWritten::Rejected(RejectionReason::Siblings, why));
+        }
+        if versions.iter().any(|version| version.flags != 0) {
+            let why = format!(
+                "the value has Memcached flags, which namespace '{}' cannot store; use a namespace with conflict = \"lww\"",
+                self.scope.name
+            );
+            return Err(NotWritten::Rejected(RejectionReason::Type, why));
         }
         let limit_bytes = self.site.context.handle.view(|node| {
             node.namespaces().get(self.scope.id).map_or(u64::MAX, |policy| policy.pair_bytes_max())

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use moim_commands::memcached::{Kind, Operation};
 use moim_commands::program::Access;
 use moim_commands::{Arguments, Expiry};
-use moim_core::object::{Draft, ItemMeta};
+use moim_core::object::ItemMeta;
 use moim_node::api::Action;
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, Namespaces};
@@ -166,10 +166,7 @@ fn job(
                 item = ItemMeta::with_random_nonce(operation.flags, connection.server.draw());
                 shape.cas_of_put = item.cas_token(data);
             }
-            let value = match item {
-                ItemMeta::NONE => buffer_pool::draft(data),
-                _ => Draft::with_item(data, item),
-            };
+            let value = buffer_pool::draft_with_item(data, item);
             let expiry = operation.expiry.unwrap_or(Expiry::Default);
             request.action = Action::Put { value, expiry, context: None };
         }
