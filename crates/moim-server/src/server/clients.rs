@@ -109,6 +109,10 @@ impl Clients {
         let mut listeners = Vec::new();
         for (protocol, serve) in services {
             let Some(socket) = ports.take(protocol) else { continue };
+            // The line that says that the node serves has only the addresses of the cluster record.
+            if let (Protocol::Memcached, Ok(address)) = (protocol, socket.local_addr()) {
+                tracing::info!(%address, "listening for Memcached clients");
+            }
             let started =
                 Listener::start(protocol, socket, rejoined(session.handle.clone()), serve);
             listeners.push(

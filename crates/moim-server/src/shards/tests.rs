@@ -181,13 +181,7 @@ fn what_cannot_be_handed_over_comes_back() {
     let mut nodes = server(2);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let connect = || std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    assert!(
-        nodes[0].shard.hand_over(1, crate::net::Protocol::Redis, connect()).is_err(),
-        "nobody receives"
-    );
+    assert!(nodes[0].shard.hand_over(1, Protocol::Redis, connect()).is_err(), "nobody receives");
     nodes[1].present = None;
-    assert!(
-        nodes[0].shard.hand_over(1, crate::net::Protocol::Redis, connect()).is_err(),
-        "it does not run"
-    );
+    assert!(nodes[0].shard.hand_over(1, Protocol::Redis, connect()).is_err(), "it does not run");
 }

@@ -48,7 +48,8 @@ macro_rules! verbs {
 verbs! {
     Get "get" Set "set" MetaGet "mg" MetaSet "ms" Gets "gets" Gat "gat" Gats "gats" Add "add" Replace "replace"
     Append "append" Prepend "prepend" Cas "cas" Incr "incr" Decr "decr" Touch "touch" Delete "delete" MetaDelete "md"
-    MetaArithmetic "ma" MetaNoop "mn" FlushAll "flush_all" Stats "stats" Version "version" Verbosity "verbosity" Quit "quit"
+    MetaArithmetic "ma" MetaNoop "mn" FlushAll "flush_all" Stats "stats" Version "version" Verbosity "verbosity"
+    MemoryLimit "cache_memlimit" Quit "quit"
 }
 
 impl Verb {
@@ -68,11 +69,12 @@ impl Verb {
 
     /// Whether it usually writes.
     pub(crate) fn writes(self) -> bool {
-        use Verb::{Get, Gets, MetaGet, MetaNoop, Quit, Stats, Unknown, Verbosity, Version};
-        !matches!(
-            self,
-            Unknown | Get | Gets | MetaGet | MetaNoop | Stats | Version | Verbosity | Quit
-        )
+        use Verb::{
+            Get, Gets, MemoryLimit, MetaGet, MetaNoop, Quit, Stats, Unknown, Verbosity, Version,
+        };
+        let has_no_key =
+            matches!(self, Unknown | MetaNoop | Stats | Version | Verbosity | MemoryLimit | Quit);
+        !has_no_key && !matches!(self, Get | Gets | MetaGet)
     }
 
     /// The length of the data that follows this line. As in memcached, no data is expected after a malformed line.

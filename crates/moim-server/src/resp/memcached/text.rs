@@ -20,7 +20,7 @@ fn token_counts(verb: Verb) -> RangeInclusive<usize> {
         Verb::Incr | Verb::Decr | Verb::Touch => 3..=4,
         Verb::Delete => 2..=4,
         Verb::FlushAll => 1..=3,
-        Verb::Verbosity => 2..=3,
+        Verb::Verbosity | Verb::MemoryLimit => 2..=3,
         _ if verb.has_many_keys() => 2..=usize::MAX,
         _ => 1..=usize::MAX,
     }
@@ -45,8 +45,10 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Requ
         Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => return retrieval(verb, line, now_ms),
         Verb::FlushAll => return flush(line),
         Verb::Stats => return stats(line).map(Request::Stats),
-        Verb::Verbosity => {
-            return number::<u32>(line.get(1)).map(|_| Request::Constant("OK")).ok_or(BAD_FORMAT);
+        // These have no effect, because Moim has its own log level and never evicts.
+        Verb::Verbosity | Verb::MemoryLimit => {
+            let error = if verb == Verb::Verbosity { BAD_FORMAT } else { ERROR };
+            return number::<u32>(line.get(1)).map(|_| Request::Constant("OK")).ok_or(error);
         }
         Verb::Version => return Ok(Request::Version),
         Verb::MetaNoop => return Ok(Request::Constant("MN")),
@@ -128,7 +130,7 @@ fn stats(line: Arguments<'_>) -> Parsed<StatsGroup> {
     match line.get(1) {
         b"" => Ok(StatsGroup::General),
         b"settings" => Ok(StatsGroup::Settings),
-        b"items" | b"slabs" | b"sizes" => Ok(StatsGroup::Empty),
+        b"items" | b"slabs" | b"sizes" | b"cachedump" => Ok(StatsGroup::Empty),
         b"reset" => Ok(StatsGroup::Reset),
         _ => Err(ERROR),
     }
