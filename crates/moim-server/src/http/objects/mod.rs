@@ -18,6 +18,7 @@ mod write;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Instant;
 
 use hyper::Method;
 use hyper::body::Incoming;
@@ -42,13 +43,15 @@ use super::value::bad_path;
 /// The timeout of each request to the node. A large collection takes seconds to load.
 const TIMEOUT_MS: u32 = 20_000;
 
-/// The state that all batches on one node share.
+/// The state that all pages and batches on one node share.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     /// The records that are being written.
     writing: Cell<usize>,
     /// Whether a batch above the usual size limit is in memory.
     has_large_batch: Cell<bool>,
+    /// When a page last saw clients at work.
+    clients_seen: Cell<Option<Instant>>,
 }
 
 /// The namespace that a request names.

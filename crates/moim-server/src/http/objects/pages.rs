@@ -34,6 +34,9 @@ const STEP_KEYS_MAX: u16 = 2_048;
 /// The most partitions that one step reads.
 const STEP_PARTITIONS_MAX: usize = 8;
 
+/// Steps stay small for this long after a client was seen.
+const BUSY_FOR: Duration = Duration::from_secs(5);
+
 /// The longest pause after a step.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -58,7 +61,6 @@ pub(super) struct Pages<'a> {
     ahead: VecDeque<Summary>,
     /// The keys that were read so far, and their bytes.
     read: (u64, u64),
-    has_clients: bool,
     /// The coverage of everything that was read or skipped so far.
     pub(super) coverage: Coverage,
 }
@@ -79,7 +81,6 @@ impl<'a> Pages<'a> {
             surveyed: cursor.partition,
             ahead: VecDeque::new(),
             read: (0, 0),
-            has_clients: false,
             coverage: Coverage::default(),
         }
     }
@@ -100,7 +101,7 @@ impl<'a> Pages<'a> {
         let next = self.ahead.front().map_or(self.surveyed, |summary| summary.partition.get());
         self.cursor = self.cursor.max(Cursor::start_of(next));
         if self.client_requests() != requests_before {
-            self.has_clients = true;
+            self.site.transfers.clients_seen.set(Some(Instant::now()));
             tokio::time::sleep((2 * began.elapsed()).min(PAUSE_MAX)).await;
         }
         Ok(entries)
@@ -126,7 +127,9 @@ impl<'a> Pages<'a> {
     }
 
     async fn read_next(&mut self, wanted_bytes: u64) -> Result<Vec<(Bytes, Found)>, Refusal> {
-        let step_bytes = if self.has_clients { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
+        let has_clients =
+            self.site.transfers.clients_seen.get().is_some_and(|at| at.elapsed() < BUSY_FOR);
+        let step_bytes = if has_clients { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
         let key_bytes = self.read.1.checked_div(self.read.0).unwrap_or(GUESSED_KEY_BYTES);
         let keys = wanted_bytes.min(step_bytes) / key_bytes.max(1);
         let limit = u16::try_from(keys).unwrap_or(u16::MAX).min(STEP_KEYS_MAX);

@@ -9,8 +9,8 @@ use moim_commands::payload::{self, DumpError};
 use moim_commands::{Content, OwnedArguments, Stream};
 use moim_core::object::stream::{Pending, StreamId};
 
-/// The size at which a transaction is full.
-const PART_ELEMENTS: usize = 4_096;
+/// The size at which a transaction is full. Unit tests split small collections.
+const PART_ELEMENTS: usize = if cfg!(test) { 128 } else { 4_096 };
 const PART_BYTES: usize = 1 << 20;
 
 /// A stream's first transaction has up to this many pending entries. Others are claimed after the entries are written.

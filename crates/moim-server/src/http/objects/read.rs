@@ -50,7 +50,12 @@ pub(super) async fn page(
     };
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
-    while pages.next().is_some() && out.len() < page_bytes && began.elapsed() < PAGE_TIME {
+    let start = pages.next();
+    // A page must move the cursor, however long that takes.
+    while pages.next().is_some()
+        && out.len() < page_bytes
+        && (began.elapsed() < PAGE_TIME || pages.next() == start)
+    {
         for entry in pages.step((page_bytes - out.len()) as u64).await? {
             // Leaving the key out would make a backup incomplete without anybody noticing.
             if scope.id != SCRIPTS {

@@ -108,7 +108,7 @@ fn content_of(record: &Record) -> (ValueType, u64, Content) {
 fn small_and_large_collections_replace_any_key_and_are_read_back_exactly() {
     with_server(|server| async move {
         post(&server, "0", &[string("list", "a string"), string("stream", "a string")]).await;
-        for count in [5, 4_500, 3] {
+        for count in [5, 500, 3] {
             let records = collections(count);
             let result = post(&server, "0", &records).await;
             assert_eq!((&result["written"], &result["rejected"]), (&json!(6), &json!([])));
@@ -156,7 +156,7 @@ fn a_batch_deletes_expires_and_rejects_record_by_record() {
         post(&server, "0", &[string("deleted", "v"), string("expired", "v")]).await;
         let value = |value: &'static str| Version { value: value.into(), ..Version::default() };
         let siblings = Record { versions: vec![value("a"), value("b")], ..string("two", "") };
-        let mut items = vec![Bytes::from("x"); 5_000];
+        let mut items = vec![Bytes::from("x"); 500];
         items.push(vec![b'x'; 20_000].into());
         let batch = [
             string("twice", "first"),
