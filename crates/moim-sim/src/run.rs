@@ -37,6 +37,9 @@ const PUBSUB_RUNS: u32 = 200;
 /// Runs of a thousand that end with expiring keys and fields, among those without another last act.
 const EXPIRY_RUNS: u32 = 200;
 
+/// Runs of a thousand that end with backups, among those without another last act.
+const BACKUP_RUNS: u32 = 300;
+
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -214,10 +217,11 @@ impl Stage {
     }
 
     /// Ends some of the runs that have passed so far with a forced recovery, and some with pub/sub. The other runs on
-    /// collections end with streams, blocking pops and a counter, and some of the rest with expiry.
+    /// collections end with streams, blocking pops and a counter, and some of the rest with expiry or with backups.
     fn play_last_act(&mut self, settings: &Settings) {
         let mut of_pubsub = Random::new(settings.seed).fork("pubsub");
         let mut of_expiry = Random::new(settings.seed).fork("expiry");
+        let mut of_backups = Random::new(settings.seed).fork("backups");
         let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
             Some(random) => self.world.play_disaster(random),
@@ -226,6 +230,7 @@ impl Stage {
                 self.world.play_queues(Random::new(settings.seed).fork("queues"))
             }
             None if of_expiry.chance(EXPIRY_RUNS) => self.world.play_expiry(of_expiry),
+            None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
             None => return,
         };
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));

@@ -193,7 +193,14 @@ const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
 ];
 
 /// Rules whose absence the scenarios in `src/world/scenarios` notice.
-const IN_SCENARIOS: [Mutation; 11] = [
+const IN_SCENARIOS: [Mutation; 18] = [
+    Mutation::PagesSkipHints,
+    Mutation::PagesReadHintsLast,
+    Mutation::PagesHoldNoWatermark,
+    Mutation::PagesTrustOneOwner,
+    Mutation::PagesIgnoreDeletions,
+    Mutation::PagesTolerateSilence,
+    Mutation::PagesKeepForgottenHints,
     Mutation::CompleteUnrecorded,
     Mutation::EpochAlwaysContinued,
     Mutation::SharesUndated,

@@ -133,6 +133,8 @@ pub enum Property {
     MessagesArriveInOrder,
     /// An expiry is never announced early. While nothing fails, it is announced once and within a second.
     ExpiriesAreAnnounced,
+    /// A backup has each write that was acknowledged before it began, or a later one, and no deleted or expired value.
+    BackupsAreComplete,
     /// A listing of keys has every live key, and no other.
     ListingsAreRight,
     /// A node starts with whatever its disk kept, and never panics.
@@ -183,6 +185,7 @@ impl Property {
             Self::AcknowledgedIsHeld => "acknowledged writes are durable",
             Self::MessagesArriveInOrder => "messages arrive once and in order",
             Self::ExpiriesAreAnnounced => "expiries are announced once and on time",
+            Self::BackupsAreComplete => "backups are complete",
             Self::ListingsAreRight => "listings are right",
             Self::NodesRun => "nodes run",
         }

@@ -347,11 +347,15 @@ impl World {
         action: Action,
         (r, w): (Option<Level>, Option<Level>),
     ) -> u64 {
-        self.looks += 1;
-        let look = LOOKS_FROM + self.looks;
         let namespace = namespace(&self.key_now(key));
         let key = Bytes::from(key.name.clone());
-        let request = Request { namespace, key, action, r, w, timeout_ms: None };
+        self.begin_request(coordinator, Request { namespace, key, action, r, w, timeout_ms: None })
+    }
+
+    /// The same for any request.
+    pub(super) fn begin_request(&mut self, coordinator: usize, request: Request) -> u64 {
+        self.looks += 1;
+        let look = LOOKS_FROM + self.looks;
         self.hand(coordinator, Input::Request(request_id(look), request));
         look
     }

@@ -19,6 +19,7 @@
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
+//! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
 //! | `holders` | checking that acknowledged writes are on enough disks |
 //! | `bundles` | looking up keys that were written together |
@@ -30,6 +31,7 @@
 //! | `watch` | checking that live members are not declared down |
 
 mod availability;
+mod backup;
 mod bundles;
 mod clients;
 mod clock;

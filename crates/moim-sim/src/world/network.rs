@@ -67,6 +67,8 @@ pub(crate) struct Network {
     busy_until_us: BTreeMap<Link, u64>,
     /// Microseconds that a link adds for now.
     slow_us: BTreeMap<Link, u64>,
+    /// The microseconds by which a scenario delays a message. Later messages overtake it.
+    scripted_us: fn(&Message) -> u64,
     /// Broken connections whose messages on the way vanished with them.
     vanished: BTreeSet<Connection>,
 }
@@ -85,6 +87,7 @@ impl Network {
             held: BTreeMap::new(),
             busy_until_us: BTreeMap::new(),
             slow_us: BTreeMap::new(),
+            scripted_us: |_| 0,
             vanished: BTreeSet::new(),
         }
     }
@@ -171,7 +174,7 @@ impl Network {
         self.spoilt[1] += u64::from(repeated);
         let copies = if repeated { 2 } else { 1 };
         let arrivals = (0..copies).map(|copy| {
-            let at_us = self.arrival_us(now_us, link, copy > 0);
+            let at_us = self.arrival_us(now_us, link, copy > 0) + (self.scripted_us)(&message);
             Delivery { at_us, connection, message: message.clone() }
         });
         arrivals.collect()
@@ -215,6 +218,12 @@ impl Network {
     /// Adds so much to the delay of a link; 0 for nothing.
     pub(crate) fn slow(&mut self, link: Link, slow_us: u64) {
         self.slow_us.insert(link, slow_us);
+    }
+
+    /// Delays each message that is sent from now on by as many microseconds as this function returns for it.
+    #[cfg(test)]
+    pub(crate) fn delay_by(&mut self, scripted_us: fn(&Message) -> u64) {
+        self.scripted_us = scripted_us;
     }
 
     /// When a message sent now arrives.

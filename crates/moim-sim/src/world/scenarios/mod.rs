@@ -1,6 +1,7 @@
 //! Tests that drive the simulated world through a fixed sequence of faults instead of random ones.
 
 mod away;
+mod backups;
 mod collections;
 mod commands;
 mod named;
