@@ -6,6 +6,7 @@
 pub mod backup;
 mod cluster;
 mod error;
+pub mod export;
 pub mod import;
 mod job;
 pub mod rows;

@@ -13,6 +13,7 @@ mod client;
 mod dev;
 mod doctor;
 mod ending;
+mod export;
 mod import;
 mod kubernetes;
 mod options;
@@ -109,6 +110,11 @@ enum Command {
     /// Existing keys with the same names are replaced. A file is checked before anything is written.
     /// If the command is interrupted, run it again to resume. It exits with 1 if keys were left out.
     Import(Box<import::Import>),
+    /// Write keys to a JSON Lines, CSV, RDB or Parquet file, or to standard output.
+    ///
+    /// If an export to a file is interrupted, run the command again to resume. It exits with 1 if an
+    /// RDB file cannot hold some keys.
+    Export(Box<export::Arguments>),
     /// Show the feature level, or raise it after every node has been upgraded.
     Upgrade(client::upgrade::Upgrade),
     /// Create TLS certificates for nodes and clients, from a private authority.
@@ -152,6 +158,7 @@ fn main() -> ExitCode {
         Command::Repair(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),
         Command::Import(arguments) => arguments.run(),
+        Command::Export(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
         Command::Certificate(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),

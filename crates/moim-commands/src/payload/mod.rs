@@ -12,6 +12,7 @@
 //! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
 //! | `stream` | the value of a stream |
 //! | `libraries` | the payload of `FUNCTION DUMP` |
+//! | [`snapshot`] | a key with its value, for the writer of snapshot files |
 //! | [`extent`] | where a value ends, for the reader of snapshot files |
 //! | `lzf` | the compression of strings |
 
@@ -20,6 +21,7 @@ mod libraries;
 mod lzf;
 mod packed;
 mod reader;
+pub mod snapshot;
 mod stream;
 
 use bytes::{BufMut, Bytes};

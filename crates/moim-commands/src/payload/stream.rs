@@ -25,7 +25,7 @@ const BLOCK_ENTRIES: usize = 100;
 
 const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
-/// Writes a stream as Redis 7.0 or 7.2 does. Only the second `kind` has the time at which each consumer was last active.
+/// Writes a stream as Redis 5, 7.0 or 7.2 does. `kind` tells which of its counters and times are present.
 pub(super) fn put(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
     put_length(out, stream.len().div_ceil(BLOCK_ENTRIES));
     for first in (0..stream.len()).step_by(BLOCK_ENTRIES) {
@@ -34,14 +34,18 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &Stream, kind: u8) {
     let (counters, first) = (stream.counters(), stream.iter().next());
     put_length(out, stream.len());
     put_id(out, counters.last_id);
-    put_id(out, first.map(Entry::id).unwrap_or_default());
-    put_id(out, counters.max_deleted_id);
-    put_number(out, counters.entries_added);
+    if kind >= kind::STREAM_WITH_COUNTERS {
+        put_id(out, first.map(Entry::id).unwrap_or_default());
+        put_id(out, counters.max_deleted_id);
+        put_number(out, counters.entries_added);
+    }
     put_length(out, stream.groups().len());
     for (group, cursor) in stream.groups() {
         put_string(out, &group);
         put_id(out, cursor.last_delivered_id);
-        put_number(out, cursor.entries_read.unwrap_or(u64::MAX));
+        if kind >= kind::STREAM_WITH_COUNTERS {
+            put_number(out, cursor.entries_read.unwrap_or(u64::MAX));
+        }
         put_length(out, stream.pending(&group, ALL).len());
         for pending in stream.pending(&group, ALL) {
             out.put_slice(&pending.id.to_bytes());

@@ -1,0 +1,229 @@
+//! Exports keys as JSON Lines, CSV, RDB or Parquet.
+//!
+//! An export reads the same pages as a backup, and encodes one page at a time. It writes them into a partial file that a
+//! later run can continue. The file gets its final name only when it is complete.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `output` | the partial file and its checkpoints, or standard output |
+//! | `rdb` | the entries, the version and the checksum of a Redis snapshot |
+//! | `parquet` | converting the collected rows to Parquet |
+
+mod output;
+#[cfg(feature = "full")]
+mod parquet;
+mod rdb;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use moim_api::client::PageRequest;
+use moim_api::record::{Cursor, Record};
+use serde::{Deserialize, Serialize};
+
+use self::output::Output;
+pub use self::rdb::{RDB_VERSIONS, readers_of_rdb};
+use crate::rows::{CSV_HEADER, Row, excerpt};
+use crate::{Cluster, Error, Job, Result};
+
+/// The format of an export.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Format {
+    /// One JSON object on each line.
+    #[default]
+    JsonLines,
+    /// Comma-separated values.
+    Csv,
+    /// A snapshot that Redis and Valkey load.
+    Rdb,
+    /// Apache Parquet.
+    Parquet,
+}
+
+impl Format {
+    /// The format with this name, which is also the extension of its files.
+    pub fn named(name: &str) -> Option<Self> {
+        match name.to_ascii_lowercase().as_str() {
+            "jsonl" | "ndjson" => Some(Self::JsonLines),
+            "csv" => Some(Self::Csv),
+            "rdb" => Some(Self::Rdb),
+            "parquet" => Some(Self::Parquet),
+            _ => None,
+        }
+    }
+
+    /// The format that a file's extension names.
+    pub fn of_path(path: &Path) -> Option<Self> {
+        Self::named(path.extension()?.to_str()?)
+    }
+
+    /// Whether the format is text that can be written line by line.
+    pub fn is_text(self) -> bool {
+        matches!(self, Self::JsonLines | Self::Csv)
+    }
+}
+
+/// What to export. An interrupted export continues only with the same request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The format.
+    pub format: Format,
+    /// The namespace, or `None` for all.
+    pub namespace: Option<String>,
+    /// Only keys that start with these bytes are exported.
+    pub prefix: Vec<u8>,
+    /// The version of an RDB file, or `None` for the lowest one that holds the data.
+    pub rdb_version: Option<u16>,
+}
+
+/// The result of an export, including the runs that it has continued.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The keys that were exported.
+    pub keys: u64,
+    /// The keys that were left out because the format cannot hold them, by reason.
+    pub left_out: BTreeMap<String, Tally>,
+    /// The keys that were exported without some of their metadata, by reason.
+    pub simplified: BTreeMap<String, Tally>,
+    /// Whether too few nodes answered for some page, so that acknowledged writes may be missing.
+    pub incomplete: bool,
+    /// The version of an RDB file.
+    pub rdb_version: Option<u16>,
+}
+
+/// The keys that one reason applies to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tally {
+    /// Their number.
+    pub count: u64,
+    /// The first of them, in quotes, escaped and shortened for a terminal.
+    pub example: String,
+}
+
+/// Counts a key under a reason.
+fn tally(tallies: &mut BTreeMap<String, Tally>, reason: &str, key: &[u8]) {
+    let first = || Tally { count: 0, example: excerpt(key) };
+    tallies.entry(reason.to_owned()).or_insert_with(first).count += 1;
+}
+
+/// How far an export has come. It describes the output up to the end of a page.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Position {
+    cluster: Option<String>,
+    request: Request,
+    /// The namespaces that are not finished, in order.
+    namespaces: Vec<String>,
+    /// The partition and the hash of the next page in the first of them.
+    cursor: (u16, u32),
+    report: Report,
+}
+
+/// Exports keys to a file, or to standard output.
+pub fn export(
+    cluster: &Cluster,
+    job: &Job,
+    request: &Request,
+    (to, allow_incomplete): (Option<PathBuf>, bool),
+) -> Result<Report> {
+    if request.format == Format::Parquet && !cfg!(feature = "full") {
+        return Err(Error::usage(
+            "this build of moim cannot write Parquet; build it with the default features (`make`), or export JSON Lines",
+        ));
+    }
+    let namespaces = match &request.namespace {
+        Some(name) => vec![name.clone()],
+        None => {
+            let all = cluster.retry(moim_api::client::Client::namespaces)?;
+            all.into_iter().map(|policy| policy.name).collect()
+        }
+    };
+    let (id, request) = (cluster.status().cluster.clone(), request.clone());
+    let start = Position { cluster: id, request, namespaces, ..Position::default() };
+    // A wrong namespace is reported before a file is created.
+    let values = count_values(cluster, &start.namespaces)?;
+    let mut output = Output::open(to, start, job)?;
+    let copied = copy(cluster, job, &mut output, (&values, allow_incomplete));
+    copied.map_err(|error| output.suspend(error))?;
+    output.finish(job)
+}
+
+/// The approximate number of values in each namespace. Fails for a namespace that is being restored.
+fn count_values(cluster: &Cluster, namespaces: &[String]) -> Result<BTreeMap<String, u64>> {
+    let count = |name: &String| {
+        if let Some(backup) = cluster.retry(|client| client.restoring(name))?.backup {
+            return Err(Error::failed(format!(
+                "backup {backup} is being restored into namespace '{name}'; export it when the restore has finished"
+            )));
+        }
+        Ok((name.clone(), cluster.retry(|client| client.fingerprint(name, None, None))?.values))
+    };
+    namespaces.iter().map(count).collect()
+}
+
+/// Reads and writes the pages that are left.
+fn copy(
+    cluster: &Cluster,
+    job: &Job,
+    output: &mut Output,
+    (values, allow_incomplete): (&BTreeMap<String, u64>, bool),
+) -> Result<()> {
+    job.progress.begin("exporting");
+    let partitions = u64::from(cluster.status().partitions.unwrap_or(1));
+    let total: u64 = values.values().sum();
+    while let Some(namespace) = output.position().namespaces.first().cloned()
+        && !output.has_lost_reader()
+    {
+        let mut next = output.position().clone();
+        let (partition, hash) = next.cursor;
+        let of = |name: &String| values.get(name).copied().unwrap_or(0);
+        let passed = of(&namespace) * u64::from(partition) / partitions;
+        let left = next.namespaces.iter().map(of).sum::<u64>() - passed;
+        job.progress.set_position(total.saturating_sub(left), total);
+
+        let (from, prefix) = (Cursor { partition, hash }, &next.request.prefix);
+        let request = PageRequest { from, prefix, allow_incomplete, ..PageRequest::default() };
+        let page = cluster.retry(|client| client.read_page(&namespace, &request))?;
+        let encoded = encode(&next.request, &namespace, &page.records, &mut next.report)?;
+        next.report.incomplete |= page.is_incomplete;
+        next.cursor = page.next.map_or((0, 0), |cursor| (cursor.partition, cursor.hash));
+        if page.next.is_none() {
+            next.namespaces.remove(0);
+        }
+        output.append(&encoded, next)?;
+        let bytes: usize = page.records.iter().map(Record::bytes).sum();
+        job.advance(page.records.len() as u64, bytes as u64)?;
+    }
+    Ok(())
+}
+
+/// The bytes with which a partial file begins.
+fn header(format: Format) -> &'static [u8] {
+    match format {
+        Format::JsonLines | Format::Parquet => b"",
+        Format::Csv => CSV_HEADER.as_bytes(),
+        Format::Rdb => rdb::UNFINISHED_HEADER,
+    }
+}
+
+/// Encodes a page. The rows of a Parquet file are first collected as JSON Lines.
+fn encode(
+    request: &Request,
+    namespace: &str,
+    records: &[Record],
+    report: &mut Report,
+) -> Result<Vec<u8>> {
+    if request.format == Format::Rdb {
+        return rdb::encode(request, namespace, records, report);
+    }
+    let write = if request.format == Format::Csv { Row::write_csv } else { Row::write_json };
+    let mut out = Vec::new();
+    for record in records {
+        for row in Row::of(namespace, record)? {
+            write(&row, &mut out);
+        }
+        report.keys += 1;
+    }
+    Ok(out)
+}

@@ -1,0 +1,227 @@
+//! Where an export writes its pages.
+//!
+//! An export to `FILE` appends to `FILE.partial`. Every few seconds it syncs that file, and then records its length and
+//! the position in `FILE.partial.json`. A later run cuts the file to that length and continues there.
+//!
+//! An export to standard output or to a pipe cannot be continued. It writes text at once, and collects the other formats
+//! in a temporary file.
+
+use std::fs::{self, File};
+use std::io::{self, Seek as _, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Format, Position, Report, header, rdb};
+use crate::text::counted;
+use crate::{Error, Job, Result};
+
+/// The time between two checkpoints.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The position that the first bytes of a partial file correspond to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Checkpoint {
+    bytes: u64,
+    position: Position,
+}
+
+type Stream = Box<dyn Write + Send>;
+
+enum Target {
+    /// The final file, and the partial one.
+    File(PathBuf, File),
+    /// A stream, and the temporary file that holds its bytes until the end.
+    Stream(Stream, Option<File>),
+}
+
+/// The output of an export, with its position.
+pub(super) struct Output {
+    target: Target,
+    /// The name of the target in messages.
+    name: String,
+    written: Checkpoint,
+    saved_at: Instant,
+    has_lost_reader: bool,
+}
+
+impl Output {
+    /// Opens the output. It continues an earlier run that has the same cluster and request as `start`.
+    pub(super) fn open(to: Option<PathBuf>, start: Position, job: &Job) -> Result<Self> {
+        let name = to.as_ref().map_or("standard output".into(), |it| it.display().to_string());
+        let failed = |error: io::Error| Error::failed(format!("cannot write {name}: {error}"));
+        let format = start.request.format;
+        let stream = |stream: Stream| -> io::Result<Target> {
+            Ok(Target::Stream(stream, (!format.is_text()).then(tempfile::tempfile).transpose()?))
+        };
+        let mut written = Checkpoint { bytes: 0, position: start };
+        let target = match to {
+            None => stream(Box::new(io::stdout())),
+            // A device or a pipe must not be replaced by a file.
+            Some(path) if fs::metadata(&path).is_ok_and(|it| !it.is_file()) => {
+                File::create(path).and_then(|file| stream(Box::new(file)))
+            }
+            // If the path is a link, the file that it leads to is replaced.
+            Some(path) => open_partial(fs::canonicalize(&path).unwrap_or(path), &mut written, job),
+        };
+        let target = target.map_err(failed)?;
+        let saved_at = Instant::now();
+        let mut output = Self { target, name, written, saved_at, has_lost_reader: false };
+        if output.written.bytes == 0 {
+            output.append(header(format), output.written.position.clone())?;
+        }
+        Ok(output)
+    }
+
+    /// The position after the last page that was appended.
+    pub(super) fn position(&self) -> &Position {
+        &self.written.position
+    }
+
+    /// Whether the reader of a pipe has stopped, as `head` does.
+    pub(super) fn has_lost_reader(&self) -> bool {
+        self.has_lost_reader
+    }
+
+    /// Appends a page, which ends at this position.
+    pub(super) fn append(&mut self, page: &[u8], position: Position) -> Result<()> {
+        let appended = match &mut self.target {
+            Target::File(_, file) | Target::Stream(_, Some(file)) => file.write_all(page),
+            Target::Stream(stream, None) => stream.write_all(page).and_then(|()| stream.flush()),
+        };
+        self.check(appended)?;
+        self.written = Checkpoint { bytes: self.written.bytes + page.len() as u64, position };
+        if self.saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+            let saved = self.save();
+            self.check(saved)?;
+        }
+        Ok(())
+    }
+
+    /// Records the position after an error, and adds to the error how to continue.
+    pub(super) fn suspend(&mut self, error: Error) -> Error {
+        let Target::File(path, _) = &self.target else { return error };
+        let has_checkpoint = checkpoint_path(path).exists();
+        if self.save().is_ok() || has_checkpoint {
+            return error.with_remedy("run the same command again to continue");
+        }
+        error
+    }
+
+    /// Completes the output.
+    pub(super) fn finish(mut self, job: &Job) -> Result<Report> {
+        let completed = self.save().and_then(|()| self.complete(job));
+        self.check(completed).map_err(|error| self.suspend(error))?;
+        Ok(self.written.position.report)
+    }
+
+    fn complete(&mut self, job: &Job) -> io::Result<()> {
+        let Position { request, report, .. } = &mut self.written.position;
+        if request.format == Format::Rdb
+            && let Target::File(_, file) | Target::Stream(_, Some(file)) = &mut self.target
+        {
+            report.rdb_version = Some(rdb::seal(file, (request, report), job)?);
+        }
+        match (&mut self.target, request.format) {
+            (Target::Stream(_, None), _) => Ok(()),
+            #[cfg(feature = "full")]
+            (Target::Stream(stream, Some(rows)), Format::Parquet) => {
+                super::parquet::convert(rows, stream, job)
+            }
+            (Target::Stream(stream, Some(file)), _) => {
+                file.rewind()?;
+                io::copy(file, stream)?;
+                stream.flush()
+            }
+            #[cfg(feature = "full")]
+            (Target::File(path, rows), Format::Parquet) => {
+                let converted = with_suffix(path, ".partial.tmp");
+                let file = File::create(&converted)?;
+                super::parquet::convert(rows, &file, job)?;
+                publish(&file, &converted, path)?;
+                fs::remove_file(partial_path(path))
+            }
+            (Target::File(path, file), _) => publish(file, &partial_path(path), path),
+        }
+    }
+
+    fn save(&mut self) -> io::Result<()> {
+        self.saved_at = Instant::now();
+        let Target::File(path, file) = &self.target else { return Ok(()) };
+        file.sync_data()?;
+        let temporary = with_suffix(path, ".partial.tmp");
+        let mut checkpoint = File::create(&temporary)?;
+        checkpoint.write_all(&serde_json::to_vec(&self.written)?)?;
+        checkpoint.sync_data()?;
+        fs::rename(temporary, checkpoint_path(path))
+    }
+
+    /// Turns a failure to write into an error. A pipe without a reader ends the export quietly.
+    fn check(&mut self, result: io::Result<()>) -> Result<()> {
+        match result.map_err(io::Error::downcast::<Error>) {
+            Ok(()) => Ok(()),
+            Err(Ok(interrupted)) => Err(interrupted),
+            Err(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+                self.has_lost_reader = true;
+                Ok(())
+            }
+            Err(Err(error)) => Err(Error::failed(format!("cannot write {}: {error}", self.name))),
+        }
+    }
+}
+
+/// Opens and locks the partial file. If it continues an earlier run, `written` becomes that run's checkpoint.
+fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Result<Target> {
+    let partial = partial_path(&path);
+    let mut file =
+        File::options().read(true).write(true).create(true).truncate(false).open(&partial)?;
+    // Some network file systems have no locks. Only a lock that is held stops the export.
+    if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+        return Err(io::Error::other("another export is writing it"));
+    }
+    let (length, start) = (file.metadata()?.len(), &written.position);
+    let is_continued = |it: &Checkpoint| {
+        (&it.position.cluster, &it.position.request) == (&start.cluster, &start.request)
+            && it.bytes <= length
+    };
+    let text = fs::read(checkpoint_path(&path)).ok();
+    let earlier = text.as_ref().and_then(|text| serde_json::from_slice(text).ok());
+    if let Some(earlier) = earlier.filter(is_continued) {
+        *written = earlier;
+        job.progress.note(&format!(
+            "continuing an interrupted export after {}; to start again, delete {}",
+            counted(written.position.report.keys, "key"),
+            partial.display()
+        ));
+    } else if text.is_some() {
+        // The old checkpoint must not be applied to the new bytes after a crash.
+        fs::remove_file(checkpoint_path(&path))?;
+    }
+    file.set_len(written.bytes)?;
+    file.seek(io::SeekFrom::End(0))?;
+    Ok(Target::File(path, file))
+}
+
+/// Gives a complete file its final name, and removes the checkpoint.
+fn publish(file: &File, from: &Path, to: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    fs::rename(from, to)?;
+    fs::remove_file(checkpoint_path(to))?;
+    let directory = to.parent().filter(|it| !it.as_os_str().is_empty());
+    File::open(directory.unwrap_or_else(|| Path::new(".")))?.sync_all()
+}
+
+fn partial_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".partial")
+}
+
+fn checkpoint_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".partial.json")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}

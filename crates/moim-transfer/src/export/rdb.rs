@@ -1,0 +1,137 @@
+//! Writes a snapshot that Redis and Valkey load.
+//!
+//! A server rejects a file whose version is above its own, and Redis and Valkey reject each other's newest versions. The
+//! file therefore gets the lowest version that holds its values, which is known only at the end.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, Write as _};
+
+use moim_api::record::{Record, Version};
+use moim_commands::Content;
+use moim_commands::payload::{Checksum, FIRST_VALKEY_VERSION, snapshot};
+
+use super::{Report, Request, tally};
+use crate::rows::excerpt;
+use crate::{Error, Job, Result, value};
+
+/// The versions that can be written, each with the servers that load it.
+pub const RDB_VERSIONS: [(u16, &str); 5] = [
+    (9, "Redis 5 and later, and Valkey"),
+    (10, "Redis 7.0 and later, and Valkey"),
+    (11, "Redis 7.2 and later, and Valkey"),
+    (12, "Redis 7.4 and later"),
+    (FIRST_VALKEY_VERSION, "Valkey 9 and later"),
+];
+
+/// Takes the place of the header until the file is finished. No server loads a file that begins with it.
+pub(super) const UNFINISHED_HEADER: &[u8; 9] = b"PARTIAL..";
+
+const EXPIRES_MS: u8 = 0xfc;
+const SELECT_DATABASE: u8 = 0xfe;
+const END: u8 = 0xff;
+
+/// The number of Redis's databases. They correspond to the numbered namespaces.
+const DATABASES: u8 = 16;
+
+const NAMED_NAMESPACE: &str =
+    "Redis has no database for a named namespace; export it into a file of its own with -n";
+const SIBLINGS: &str = "RDB has no siblings; resolve them, or export JSON Lines";
+const FIELD_DEADLINES: &str =
+    "this RDB version has no deadlines of fields; use --rdb-version 12 for Redis, or 80 for Valkey";
+const FLAGS: &str = "RDB has no Memcached flags";
+const STREAM_COUNTERS: &str =
+    "RDB version 9 has no counters of a stream, so XINFO may show another lag";
+
+/// The servers that load a file of this version.
+pub fn readers_of_rdb(version: u16) -> Option<&'static str> {
+    RDB_VERSIONS.iter().find(|(known, _)| *known == version).map(|(_, readers)| *readers)
+}
+
+/// Encodes the entries of a page.
+pub(super) fn encode(
+    request: &Request,
+    namespace: &str,
+    records: &[Record],
+    report: &mut Report,
+) -> Result<Vec<u8>> {
+    let number = (0..DATABASES).find(|number| number.to_string() == namespace);
+    // A named namespace that is exported alone becomes database 0.
+    let database = number.or_else(|| request.namespace.is_some().then_some(0));
+    let mut out = Vec::new();
+    for record in records {
+        match (database, &record.versions[..]) {
+            (None, _) => tally(&mut report.left_out, NAMED_NAMESPACE, &record.key),
+            (Some(database), [version]) => {
+                if out.is_empty() {
+                    out.extend([SELECT_DATABASE, database]);
+                }
+                put(&mut out, (record, version), request.rdb_version, report)?;
+            }
+            (Some(_), _) => tally(&mut report.left_out, SIBLINGS, &record.key),
+        }
+    }
+    Ok(out)
+}
+
+fn put(
+    out: &mut Vec<u8>,
+    (record, value): (&Record, &Version),
+    rdb_version: Option<u16>,
+    report: &mut Report,
+) -> Result<()> {
+    let content = value::content(record.value_type, &value.value).map_err(|error| {
+        let key = excerpt(&record.key);
+        Error::failed(format!("cannot decode the value of the key {key}: {error:?}"))
+    })?;
+    let needed = snapshot::version_for(&content);
+    let rdb_version = rdb_version.unwrap_or(needed);
+    match content {
+        Content::Stream(_) if rdb_version < needed => {
+            tally(&mut report.simplified, STREAM_COUNTERS, &record.key);
+        }
+        _ if rdb_version < needed => {
+            tally(&mut report.left_out, FIELD_DEADLINES, &record.key);
+            return Ok(());
+        }
+        _ if value.flags != 0 => tally(&mut report.simplified, FLAGS, &record.key),
+        _ => {}
+    }
+    if value.expires_ms != 0 {
+        out.push(EXPIRES_MS);
+        out.extend(i64::try_from(value.expires_ms).unwrap_or(i64::MAX).to_le_bytes());
+    }
+    snapshot::put_entry(out, &record.key, &content, rdb_version);
+    report.keys += 1;
+    report.rdb_version = report.rdb_version.max(Some(rdb_version));
+    Ok(())
+}
+
+/// Writes the header and appends the end of the file with its checksum. Returns the version.
+pub(super) fn seal(
+    file: &mut File,
+    (request, report): (&Request, &Report),
+    job: &Job,
+) -> io::Result<u16> {
+    let version = request.rdb_version.or(report.rdb_version).unwrap_or(RDB_VERSIONS[0].0);
+    let header = match version {
+        FIRST_VALKEY_VERSION.. => format!("VALKEY{version:03}"),
+        _ => format!("REDIS{version:04}"),
+    };
+    let (mut checksum, mut buffer) = (Checksum::default(), vec![0; 1 << 20]);
+    checksum.update(header.as_bytes());
+    let (mut done, total) = (0, file.metadata()?.len());
+    file.seek(io::SeekFrom::Start(UNFINISHED_HEADER.len() as u64))?;
+    job.progress.begin("computing the checksum");
+    while let read @ 1.. = file.read(&mut buffer)? {
+        job.interrupt.check().map_err(io::Error::other)?;
+        checksum.update(&buffer[..read]);
+        done += read as u64;
+        job.progress.set_position(done, total);
+    }
+    checksum.update(&[END]);
+    file.write_all(&[END])?;
+    file.write_all(&checksum.value().to_le_bytes())?;
+    file.rewind()?;
+    file.write_all(header.as_bytes())?;
+    Ok(version)
+}
