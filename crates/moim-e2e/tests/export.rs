@@ -1,6 +1,5 @@
 //! `moim export`: real readers load its files, and an export survives failures of the cluster and of itself.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -235,7 +234,7 @@ fn an_export_has_the_writes_that_only_fallbacks_hold_or_says_that_it_may_not() -
     let page = cluster.get(fallbacks[0], "/v1/objects/0")?;
     ensure!(page.status == 503, "three silent servers are too many: {}", page.text());
     let path = export(&cluster, "keys.jsonl", &["--allow-incomplete"])?;
-    ensure!(BTreeSet::from_iter(keys_of(&path)?) == BTreeSet::from(["k".to_owned()]));
+    ensure!(keys_of(&path)? == ["k"]);
 
     step!("a namespace that is being restored rejects clients on every server");
     cluster.restart(&owners)?;

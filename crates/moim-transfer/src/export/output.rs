@@ -49,7 +49,8 @@ pub(super) struct Output {
 impl Output {
     /// Opens the output. It continues an earlier run that has the same cluster and request as `start`.
     pub(super) fn open(to: Option<PathBuf>, start: Position, job: &Job) -> Result<Self> {
-        let name = to.as_ref().map_or("standard output".into(), |it| it.display().to_string());
+        let name =
+            to.as_ref().map_or_else(|| "standard output".into(), |it| it.display().to_string());
         let failed = |error: io::Error| Error::failed(format!("cannot write {name}: {error}"));
         let format = start.request.format;
         let stream = |stream: Stream| -> io::Result<Target> {

@@ -145,7 +145,8 @@ fn a_parquet_file_has_the_columns_and_values_of_the_rows() {
     let binary = Record { versions: vec![version], ..string("b", "") };
     let (file, _) = exported(&request(Format::Parquet), "0", &[string("é\n", "v"), binary]);
     let reader = SerializedFileReader::new(bytes::Bytes::from(file)).unwrap();
-    let rows: Vec<_> = reader.get_row_iter(None).unwrap().map(|row| row.unwrap()).collect();
+    let rows: Vec<_> =
+        reader.get_row_iter(None).unwrap().map(std::result::Result::unwrap).collect();
     assert!(rows[0].get_column_iter().map(|(name, _)| name).eq(crate::rows::COLUMNS));
     let values = rows.iter().map(|row| {
         row.get_column_iter().map(|(_, field)| field.to_string()).collect::<Vec<_>>().join(" ")

@@ -125,7 +125,7 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
 /// The cursor and the end partition in a query.
 fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
     let count = scope.partitions.get();
-    let from = query.text("from")?.map_or(Ok(Cursor::default()), str::parse).ok();
+    let from = query.text("from")?.unwrap_or("0").parse::<Cursor>().ok();
     let to = query.text("to")?.map_or(Ok(count), str::parse).ok();
     from.zip(to).filter(|(from, to)| from.partition <= *to && *to <= count).ok_or_else(|| {
         Kind::BadRequest.because(format!(

@@ -8,7 +8,7 @@ use moim_commands::program::Code;
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
 use moim_node::api::{Action, Expiry, Failure, Intent};
-use moim_node::namespace::Conflict;
+use moim_node::namespace::{Conflict, Namespace};
 use moim_node::program::Program;
 use moim_node::{Outcome, Request};
 
@@ -102,7 +102,7 @@ impl KeyWriter<'_> {
             return Err(NotWritten::Rejected(RejectionReason::Type, why));
         }
         let limit_bytes = self.site.context.handle.view(|node| {
-            node.namespaces().get(self.scope.id).map_or(u64::MAX, |policy| policy.pair_bytes_max())
+            node.namespaces().get(self.scope.id).map_or(u64::MAX, Namespace::pair_bytes_max)
         });
         let sizes = versions.iter().map(|version| (key.len() + version.value.len()) as u64);
         if let Some(pair_bytes) = sizes.max().filter(|bytes| *bytes > limit_bytes) {
@@ -125,7 +125,9 @@ impl KeyWriter<'_> {
         let transactions = if is_small {
             split()
         } else {
-            tokio::task::spawn_blocking(split).await.or(Err(NotWritten::Failed(unexpected())))?
+            tokio::task::spawn_blocking(split)
+                .await
+                .map_err(|_panicked| NotWritten::Failed(unexpected()))?
         };
         let transactions = transactions.map_err(|error| bad_payload(error, bytes_max))?;
         for (index, commands) in transactions.into_iter().enumerate() {

@@ -151,6 +151,23 @@ fn pages_return_each_key_once_for_any_size_range_and_prefix() {
 }
 
 #[test]
+fn a_page_does_not_end_between_large_keys_with_the_same_hash() {
+    let mut by_hash = BTreeMap::new();
+    let mut keys = (0_u32..).map(|number| format!("{{a}}{number}"));
+    let pair = keys.find_map(|key| {
+        let hash = moim_node::keyspace::key_hash(key.as_bytes());
+        Some([by_hash.insert(hash, key.clone())?, key])
+    });
+    // One read from disk ends after 4 MiB. Only the namespace of scripts takes such values here.
+    let records = pair.unwrap().map(|key| string(&key, &"x".repeat(4 << 20)));
+    with_server(|server| async move {
+        assert_eq!(post(&server, "@scripts", &records).await["written"], 2);
+        let found = read(&server, "@scripts", "").await;
+        assert!(found.keys().eq(by_key(&records).keys()), "{:?}", found.keys());
+    });
+}
+
+#[test]
 fn a_batch_deletes_expires_and_rejects_record_by_record() {
     with_server(|server| async move {
         post(&server, "0", &[string("deleted", "v"), string("expired", "v")]).await;

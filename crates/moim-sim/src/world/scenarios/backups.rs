@@ -95,7 +95,7 @@ impl Scene {
         let query = |partition| Query::Page { partition, from_hash: 0, limit: 16 };
         let Some(Objects::Page(page)) = self.ask(query) else { return "failed".to_owned() };
         let value = page.entries.first().and_then(|(_, found)| found.versions[0].value());
-        value.map_or("missing".into(), |value| String::from_utf8_lossy(value)).into_owned()
+        String::from_utf8_lossy(value.map_or(&b"missing"[..], |value| &value[..])).into_owned()
     }
 
     /// Whether a survey says that the key's partition has a fingerprint, or `None` if it fails.
