@@ -113,9 +113,8 @@ fn a_user_without_rules_gets_only_the_static_pages() {
 fn only_admins_change_the_cluster() {
     with_password(|server| async move {
         let app = create_app(&server, &["~*", "+@all", "-@admin"]).await;
-        // As in Redis, writing keys and loading functions are not in the category `@admin`.
-        let of_data = ["/v1/kv/{namespace}/{key}", "/v1/objects/{namespace}", "/v1/functions"];
-        for route in ROUTES.iter().filter(|route| !of_data.contains(&route.template)) {
+        let of_keys = ["/v1/kv/{namespace}/{key}", "/v1/objects/{namespace}"];
+        for route in ROUTES.iter().filter(|route| !of_keys.contains(&route.template)) {
             let changes = route.methods.iter().filter(|method| !method.is_safe());
             for method in changes.filter(|_| route.template != "/v1/batch") {
                 let line = format!("{method} {}", route.template.replace(['{', '}'], ""));
