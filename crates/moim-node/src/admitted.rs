@@ -55,6 +55,8 @@ pub(crate) struct AdmittedRequest {
     /// together, only the first counts. Otherwise one request with a short timeout would get
     /// healthy peers skipped.
     pub(crate) counts_misses: bool,
+    /// How often the read has started again because its result was replaced during the write-back.
+    pub(crate) rereads: u8,
 }
 
 /// Identifies the writes of one step.

@@ -331,3 +331,11 @@ fn a_removed_node_hands_over_its_large_collections() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+/// A read failed because a write had replaced the large collection that it was writing back.
+#[test]
+fn a_read_starts_again_if_its_write_back_loses_its_elements() {
+    let workload = Some(Workload::Collections);
+    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(411_115) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

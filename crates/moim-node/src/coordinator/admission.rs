@@ -90,6 +90,7 @@ impl Coordinator {
             group: None,
             frees_room: false,
             counts_misses: true,
+            rereads: 0,
         })
     }
 

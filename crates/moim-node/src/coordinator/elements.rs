@@ -2,17 +2,25 @@
 //!
 //! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if its result goes to
 //! a step or to an [`Action::Fetch`](crate::api::Action::Fetch). The replica's `catch_up` gets them.
+//!
+//! A write-back also sends only the stub. If a write replaces that state before the stale owners have fetched its
+//! elements, the read starts again.
 
 use moim_core::NodeId;
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 
 use super::holders::{DigestedObject, HolderReply, ReadOp};
-use super::{Coordinator, Operation, Origin};
+use super::write::WriteOp;
+use super::{Coordinator, Job, Operation, Origin};
+use crate::admitted::AdmittedRequest;
 use crate::api::ReplicaError;
 use crate::message::{OpId, ReadPart};
 use crate::program::COPIED_BYTES_MAX;
 use crate::stored::StoredObject;
 use crate::turn::{Task, Turn};
+
+/// How often a read starts again because the owners could not get the elements of its write-back.
+const REREADS_MAX: u8 = 4;
 
 impl ReadOp {
     /// Starts to fetch the next stub whose elements the read needs. Returns whether there is one.
@@ -58,7 +66,31 @@ impl ReadOp {
     }
 }
 
+/// Returns the request with which a read can start again if the write-back of `stored` fails.
+pub(super) fn reread_of(read: &Job, stored: &StoredObject) -> Option<Box<AdmittedRequest>> {
+    let (admitted, is_awaited) = (&read.admitted, !matches!(read.origin, Origin::Nobody));
+    (is_awaited && stored.header.large().is_some() && admitted.rereads < REREADS_MAX)
+        .then(|| Box::new(AdmittedRequest { rereads: admitted.rereads + 1, ..admitted.clone() }))
+}
+
+impl WriteOp {
+    /// Whether this is a write-back that a read still waits for, and whose elements an owner could not get.
+    pub(super) fn needs_reread(&self) -> bool {
+        self.reread.is_some()
+            && self.origin.is_some()
+            && self.slots.missing().any(|(_, why)| why == ReplicaError::CatchUp)
+    }
+}
+
 impl Coordinator {
+    /// Drops a write-back, and repeats its read within the original deadline.
+    pub(super) fn repeat_read(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Write(op)) = self.operations.remove(id) else { return };
+        if let (Some(origin), Some(admitted)) = (op.origin, op.reread) {
+            self.begin_read(Job { origin, admitted: *admitted }, turn);
+        }
+    }
+
     /// Continues a read with the elements of the stub that `holder` has returned, or with a later state of that holder.
     pub(crate) fn on_fetched(
         &mut self,

@@ -44,6 +44,8 @@ pub(crate) struct WriteOp {
     pub(super) asked_again: bool,
     /// Whether this write may use the margins of full disks (`full_disks`).
     pub(super) uses_margin: bool,
+    /// The read to repeat if the owners cannot get the elements of this write-back (`elements`).
+    pub(super) reread: Option<Box<AdmittedRequest>>,
 }
 
 /// The outcome of a write, ready to be delivered to its origin.
@@ -70,6 +72,7 @@ impl WriteOp {
             asked_mono_ms,
             asked_again,
             uses_margin,
+            reread: None,
         }
     }
 
@@ -267,10 +270,12 @@ impl Coordinator {
         (stale, slots): (Owners, Slots),
         turn: &mut Turn,
     ) {
+        let reread = super::elements::reread_of(&job, &stored);
         (job.admitted.owners, job.admitted.centres) = (stale, Centres::new());
         job.admitted.sloppy = false;
         let context = stored.header.context();
-        let op = WriteOp { intent: Intent::Read, ..WriteOp::new(job, stored, context, slots) };
+        let op =
+            WriteOp { intent: Intent::Read, reread, ..WriteOp::new(job, stored, context, slots) };
         self.send_round(Box::new(op), None, turn);
     }
 
@@ -440,6 +445,7 @@ impl Coordinator {
             Verdict::Impossible if op.needs_margin(turn) => {
                 return self.write_back_into_margin(id, turn);
             }
+            Verdict::Impossible if op.needs_reread() => return self.repeat_read(id, turn),
             // Wait for the remaining votes, so that the error can say how many replicas hold the
             // write.
             Verdict::Impossible if !complete => None,
