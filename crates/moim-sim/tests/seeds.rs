@@ -325,7 +325,7 @@ fn waiting_clients_are_woken_within_their_data_centre() {
 /// A removed node handed over the stub of a large collection, and the new owner did not ask it for the elements.
 #[test]
 fn a_removed_node_hands_over_its_large_collections() {
-    for seed in [410_318, 410_842] {
+    for seed in [410_318, 410_842, 411_904, 412_215] {
         let workload = Some(Workload::Collections);
         let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
         assert_eq!(report.violations, [], "{}", report.reproduce());

@@ -33,6 +33,7 @@ pub(super) enum Pattern {
 }
 
 /// The pattern of a command that writes.
+#[expect(clippy::match_same_arms, reason = "a table with related commands on each line")]
 pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option<Pattern> {
     use Pattern::{Changes, Stores};
     let by_word = |at, word, then, otherwise| if arguments.is(at, word) { then } else { otherwise };
@@ -87,22 +88,10 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
         "xgroup|setid" => Changes("xgroup-setid"),
         "xgroup|destroy" => Changes("xgroup-destroy"),
         "xgroup|delconsumer" => Changes("xgroup-delconsumer"),
-        "bitfield"
-        | "zadd"
-        | "zincrby"
-        | "geoadd"
-        | "xgroup|createconsumer"
-        | "xreadgroup"
-        | "xclaim"
-        | "xautoclaim"
-        | "hexpire"
-        | "hpexpire"
-        | "hexpireat"
-        | "hpexpireat"
-        | "hpersist"
-        | "hgetex"
-        | "hsetex"
-        | "hgetdel" => Pattern::Own,
+        "bitfield" | "zadd" | "zincrby" | "geoadd" => Pattern::Own,
+        "xgroup|createconsumer" | "xreadgroup" | "xclaim" | "xautoclaim" => Pattern::Own,
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => Pattern::Own,
+        "hgetex" | "hsetex" | "hgetdel" => Pattern::Own,
         "xack" | "flushdb" => Pattern::Silent,
         _ => return None,
     })

@@ -155,9 +155,13 @@ impl Act<'_> {
         self.wait(1_000_000);
         let one = [*self.random.pick(&self.members)];
         let crashed = if self.random.chance(500) { one.to_vec() } else { self.members.clone() };
-        crashed.iter().for_each(|&node| self.world.crash_now(node, false));
+        for &node in &crashed {
+            self.world.crash_now(node, false);
+        }
         self.wait(300_000);
-        crashed.iter().for_each(|&node| self.world.start(node));
+        for node in crashed {
+            self.world.start(node);
+        }
         self.await_ready()
     }
 
