@@ -3,6 +3,8 @@
 
 use std::rc::Rc;
 
+use moim_node::api::Action;
+
 use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
 use super::super::dispatch::Job;
@@ -10,6 +12,9 @@ use super::super::encode::Reply;
 use super::super::number;
 use super::super::store::WINDOW;
 use super::{Call, Step, Task, reply_too_large};
+
+/// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
+const COPYING_WINDOW: usize = 64;
 
 /// How the replies to several requests become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,15 +107,18 @@ pub(crate) fn job_for_each(
 /// Runs many jobs, a window at a time, and stops when the reply gets too large to be sent.
 pub(crate) fn in_windows(
     connection: &Rc<Connection>,
-    mut jobs: impl ExactSizeIterator<Item = Job> + 'static,
+    jobs: impl ExactSizeIterator<Item = Job> + 'static,
     together: Together,
 ) -> Task {
-    let connection = Rc::clone(connection);
+    let (connection, mut jobs) = (Rc::clone(connection), jobs.peekable());
+    let is_program = |job: &Job| matches!(job.request.action, Action::Run(_));
+    let copies_values = together == Together::List && jobs.peek().is_some_and(is_program);
+    let window_jobs = if copies_values { COPYING_WINDOW } else { WINDOW };
     Box::pin(async move {
         let (server, mut replies, mut bytes) = (&connection.server, Vec::new(), 0);
         while jobs.len() > 0 {
             let (requests, window): (Vec<_>, Vec<_>) =
-                jobs.by_ref().take(WINDOW).map(Job::split).unzip();
+                jobs.by_ref().take(window_jobs).map(Job::split).unzip();
             for (outcome, job) in server.store.all(requests).await.into_iter().zip(window) {
                 let reply = job.reply(&connection, outcome).await;
                 bytes += if together == Together::List { reply.weight() } else { 0 };
