@@ -78,6 +78,31 @@ fn djangos_cache_and_sessions_work() -> Result<()> {
     })
 }
 
+#[test]
+#[ignore = "long"]
+fn a_client_with_a_certificate_needs_no_login_and_a_plain_one_is_rejected() -> Result<()> {
+    let python = needs::python(&["pymemcache", "pytest", "django"])?;
+    let cluster = Cluster::new(1)?;
+    cluster.shell(1, "moim certificate --dir tls --host 127.0.0.1 --client app")?.successful()?;
+    cluster.configure(1, |server| {
+        server.long_timeouts();
+        server.serve_memcached();
+        server.password = Some("not sent by the client".to_owned());
+        server.set("node.memcached_user", "default");
+        server.set("node.tls_cert_file", "tls/node.pem");
+        server.set("node.tls_key_file", "tls/node.key");
+        server.set("node.tls_ca_file", "tls/ca.pem");
+        server.set("node.tls_client_certs", "required");
+    });
+    cluster.restart(&[1])?;
+    let mut command = cluster.command(&python);
+    command.arg(needs::client_file("memcached/with_tls.py"));
+    run(command.arg(cluster.addresses(1).memcached().port().to_string()), TIMEOUT)?.successful()?;
+    let reply = connect(&cluster, 1)?.call(&["get k"])?;
+    ensure!(reply.starts_with("SERVER_ERROR this node requires TLS"), "{reply}");
+    Ok(())
+}
+
 /// Starts memcached on the Memcached port of a server that does not run.
 fn start_memcached(cluster: &Cluster, server: u16) -> Result<(Background, Client)> {
     needs::program("memcached")?;

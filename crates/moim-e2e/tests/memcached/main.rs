@@ -52,7 +52,7 @@ fn three_nodes_reply_like_memcached_and_keep_items_when_one_is_killed() -> Resul
 
     // More keys than one batch of requests takes.
     let keys: Vec<_> = (0..1_100).map(|number| format!("key{number}")).collect();
-    let store = |(at, key)| format!("{} {key} {at} 0 1 noreply\r\nv", ["set", "add"][at % 2]);
+    let store = |(at, key)| format!("{} {key} {at} 0 1 noreply\r\nv", ["set", "add"][at / 1_000]);
     let mut lines: Vec<_> = keys.iter().enumerate().map(store).collect();
     let gets = format!("gets {}", keys.join(" "));
     lines.push(gets.clone());
@@ -72,6 +72,8 @@ fn three_nodes_reply_like_memcached_and_keep_items_when_one_is_killed() -> Resul
     cluster.start_founders()?;
     cluster.await_all_up(&ALL)?;
     ensure!(connect(&cluster, 1)?.pipeline(&[&gets])? == items, "a restart changed items");
+    let gats = format!("gats 100000 {}", keys.join(" "));
+    ensure!(connect(&cluster, 3)?.pipeline(&[gats])? == items, "touching changed items");
     Ok(())
 }
 

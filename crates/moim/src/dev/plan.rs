@@ -346,6 +346,17 @@ mod tests {
     }
 
     #[test]
+    fn the_memcached_port_is_on_from_its_flag_until_it_is_turned_off() {
+        let listens =
+            |plan: &Plan| plan.arguments(2, Path::new("/d")).contains(&"127.0.0.1:7902".into());
+        assert!(!listens(&Plan::default()));
+        let wish = |memcached| Wishes { memcached, ..Wishes::default() };
+        let on = Plan::settle(None, &wish(Some(true))).unwrap();
+        assert!(listens(&on) && listens(&Plan::settle(Some(&on), &wish(None)).unwrap()));
+        assert!(!listens(&Plan::settle(Some(&on), &wish(Some(false))).unwrap()));
+    }
+
+    #[test]
     fn data_centres_have_nodes_in_turn_and_copies_each() {
         let wishes = Wishes { dcs: Some(2), delay: Some(40), ..Wishes::default() };
         let plan = Plan::settle(None, &wishes).unwrap();
