@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
+use moim_e2e::checkout;
 
 use crate::SCENARIOS;
 use crate::page::{LANGUAGES, Page, directory};
@@ -54,7 +55,10 @@ fn every_page_has_a_diagram_a_scenario_and_a_place_in_the_index() -> Result<()> 
 fn both_languages_have_the_same_commands_output_sections_and_links() -> Result<()> {
     let headings = |page: &Page| page.prose.iter().filter(|line| line.starts_with('#')).count();
     let targets = |page: &Page| -> BTreeSet<String> {
-        let neutral = |target: &str| target.replace("../ko/", "../en/").replace("=ko", "=en");
+        let neutral = |target: &str| {
+            let target = target.replace("README.ko.md#시작하기", "README.md#try-it");
+            target.replace("../ko/", "../en/").replace("=ko", "=en")
+        };
         page.links().into_iter().map(|(_, target)| neutral(target)).collect()
     };
     for name in pages() {
@@ -96,6 +100,26 @@ fn check_link(language: &str, text: &str, target: &str) -> Result<()> {
         let words: Vec<_> = content.split(|it: char| !it.is_alphanumeric() && it != '_').collect();
         let defines = |it: &[&str]| ["fn", "struct", "enum"].contains(&it[0]) && it[1] == item;
         ensure!(words.windows(2).any(defines), "the file does not define {item}");
+    }
+    Ok(())
+}
+
+/// The section on the dashboard cites its panels in bold.
+#[test]
+fn the_dashboard_has_the_names_that_the_pages_cite() -> Result<()> {
+    let directory = checkout().join("crates/moim-server/src/http/assets/dashboard/text");
+    for (language, heading) in [("en", "## In the dashboard"), ("ko", "## 대시보드에서 보기")]
+    {
+        let texts = fs::read_to_string(directory.join(format!("{language}.js")))?;
+        for name in concepts() {
+            let prose = Page::open(language, &name)?.prose.join("\n");
+            let (_, rest) = prose.split_once(heading).context("no section on the dashboard")?;
+            let section = rest.split("\n## ").next().unwrap_or(rest);
+            for cited in section.split("**").skip(1).step_by(2) {
+                let exists = texts.contains(&format!("\"{cited}\""));
+                ensure!(exists, "{language}/{name}.md cites {cited:?}, which {language}.js lacks");
+            }
+        }
     }
     Ok(())
 }
