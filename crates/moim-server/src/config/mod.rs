@@ -97,6 +97,7 @@ pub struct ClusterConfig {
 /// `[node]`. `keys` has a comment for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the list of keys documents them, and prints it")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent setting")]
 pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub shards: u32,
