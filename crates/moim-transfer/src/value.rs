@@ -19,7 +19,7 @@ pub fn content(value_type: ValueType, value: &Bytes) -> Result<Content, DumpErro
 pub fn encode(content: &Content) -> Bytes {
     match content {
         Content::String(string) => string.clone(),
-        _ => payload::encode(content),
+        _ => payload::encode_exactly(content),
     }
 }
 

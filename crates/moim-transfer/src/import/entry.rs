@@ -46,21 +46,13 @@ impl fmt::Display for Place {
 }
 
 impl Item {
-    /// A key with one value, without the parts that have expired. `payload` is the value's payload, if the source
-    /// has one. It is preferred because it keeps the times of a stream's consumers.
-    pub(super) fn of(
-        key: Bytes,
-        content: Content,
-        payload: Option<Bytes>,
-        expires_ms: u64,
-        now_ms: u64,
-    ) -> Self {
+    /// A key with one value, without the parts that have expired.
+    pub(super) fn of(key: Bytes, content: Content, expires_ms: u64, now_ms: u64) -> Self {
         let content = value::without_expired_fields(content, now_ms);
         let Some(content) = content.filter(|_| !value::has_expired(expires_ms, now_ms)) else {
             return Self::Expired(key);
         };
-        let payload = payload.filter(|_| matches!(content, Content::Stream(_)));
-        let bytes = payload.unwrap_or_else(|| value::encode(&content));
+        let bytes = value::encode(&content);
         Self::of_record(Record::new(key, value::type_of(&content), bytes, expires_ms))
     }
 

@@ -41,6 +41,7 @@ struct Group {
 struct Consumer {
     name: String,
     seen_ms: u64,
+    active_ms: Option<u64>,
     #[serde(default)]
     pending: Vec<Pending>,
 }
@@ -87,7 +88,12 @@ fn consumers(stream: &Stream, group: &[u8], spelling: Spelling) -> Option<Vec<Co
                 deliveries: it.deliveries,
             });
         let pending = pending.collect();
-        Some(Consumer { name: spelling.write(&name)?, seen_ms: times.seen_ms, pending })
+        Some(Consumer {
+            name: spelling.write(&name)?,
+            seen_ms: times.seen_ms,
+            active_ms: times.active_ms,
+            pending,
+        })
     };
     stream.consumers(group).map(consumer).collect()
 }
@@ -124,12 +130,12 @@ fn read_group(stream: &mut Stream, document: Group, spelling: Spelling) -> Resul
     }
     let last_delivered_id = id(&document.last_delivered_id)?;
     stream.start_group(&group, Cursor { last_delivered_id, entries_read: document.entries_read });
-    for Consumer { name, seen_ms, pending } in document.consumers {
+    for Consumer { name, seen_ms, active_ms, pending } in document.consumers {
         let name = spelling.read(name)?;
         if stream.consumer(&group, &name).is_some() {
             return Err(format!("the consumer {} occurs twice", excerpt(&name)));
         }
-        stream.put_consumer(&group, &name, stream::Consumer { seen_ms, active_ms: Some(seen_ms) });
+        stream.put_consumer(&group, &name, stream::Consumer { seen_ms, active_ms });
         for Pending { id: text, delivered_ms, deliveries } in pending {
             let (id, consumer) = (id(&text)?, name.clone());
             if stream.pending(&group, id..=id).len() > 0 {

@@ -22,7 +22,7 @@ fn stream(words: &[Bytes]) -> Stream {
     for name in words.iter().take(1) {
         let id = StreamId::new(1, 7);
         stream.start_group(name, Cursor { last_delivered_id: id, entries_read: Some(1) });
-        stream.put_consumer(name, name, Consumer { seen_ms: 5, active_ms: Some(5) });
+        stream.put_consumer(name, name, Consumer { seen_ms: 5, active_ms: Some(4) });
         let consumer = name.clone();
         stream.put_pending(name, &Pending { id, consumer, delivered_ms: 4, deliveries: 3 });
     }

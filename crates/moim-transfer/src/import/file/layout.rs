@@ -129,7 +129,7 @@ impl<'a, R: Rows> Layout<'a, R> {
         }
         let namespace = std::mem::take(&mut row.namespace);
         let (key, content) = row.into_content()?;
-        let mut item = Item::of(key, content, None, expires_ms, self.now_ms);
+        let mut item = Item::of(key, content, expires_ms, self.now_ms);
         if let Item::Record(record) = &mut item {
             record.versions[0].flags = flags;
         }
@@ -169,7 +169,7 @@ impl<'a, R: Rows> Layout<'a, R> {
                 )
             }
         };
-        Ok(Item::of(key.into(), content, None, 0, self.now_ms))
+        Ok(Item::of(key.into(), content, 0, self.now_ms))
     }
 
     fn warn(&mut self, line: u64, warning: String) {
@@ -199,10 +199,14 @@ fn with_sibling(first: Item, second: Item) -> Item {
             let detail = format!("the key has more than {ROWS_OF_KEY_MAX} rows");
             Item::Unsupported { key: record.key, reason: "too many siblings", detail }
         }
-        (Item::Expired(_), item)
-        | (item, Item::Expired(_))
-        | (Item::Record(_), item)
-        | (item, _) => item,
+        (first, Item::Expired(_)) => first,
+        (first, second) => {
+            if matches!(first, Item::Unsupported { .. }) {
+                first
+            } else {
+                second
+            }
+        }
     }
 }
 

@@ -161,7 +161,10 @@ fn a_namespace_takes_the_keys_of_only_one_database() {
     assert_eq!(error.kind(), ErrorKind::Usage, "{error}");
     run(&import, &path, text, &Options { only: Some("3".to_owned()), ..Options::default() })
         .unwrap();
-    assert_eq!(Vec::from_iter(memory.keys.lock().keys().cloned()), [("carts".into(), "b".into())]);
+    assert_eq!(
+        memory.keys.lock().keys().cloned().collect::<Vec<_>>(),
+        [("carts".into(), "b".into())]
+    );
 }
 
 #[test]

@@ -44,8 +44,8 @@ impl Url {
                  use --source-password-file or MOIM_SOURCE_PASSWORD",
             ));
         }
-        let user =
-            percent::decode_text(user, Plus::Literal).or(Err(invalid("has an invalid user")))?;
+        let user = percent::decode_text(user, Plus::Literal)
+            .map_err(|_invalid| invalid("has an invalid user"))?;
         let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
         let database = (!database.is_empty()).then(|| database.parse()).transpose();
         let (host, port) = match address.rsplit_once(':') {

@@ -77,7 +77,7 @@ impl Comparison {
             if sides.differ(self.tolerance_ms) { differing.push(sides.id) } else { Ok(()) }
         };
         self.sorter.drain(|item| {
-            let (id, [side, digest @ .., a, b, c, d, e, f, g, h]) =
+            let (id, [side, summary @ ..]) =
                 item.split_last_chunk::<SUMMARY_BYTES>().expect("a summary follows the id");
             if id != sides.id {
                 judge(std::mem::replace(
@@ -85,10 +85,9 @@ impl Comparison {
                     Sides { id: id.to_vec(), ..Sides::default() },
                 ))?;
             }
-            let summary = (
-                u128::from_be_bytes(*digest),
-                u64::from_be_bytes([*a, *b, *c, *d, *e, *f, *g, *h]),
-            );
+            let digest = u128::from_be_bytes(*summary.first_chunk().expect("the digest is first"));
+            let summary =
+                (digest, u64::from_be_bytes(*summary.last_chunk().expect("the deadline is last")));
             sides.has_changed |= sides.summaries[usize::from(*side)].replace(summary).is_some();
             Ok(())
         })?;

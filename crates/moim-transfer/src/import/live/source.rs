@@ -275,13 +275,13 @@ impl Source {
                     }
                 }
                 (Reply::Null, _) | (_, Reply::Integer(-2)) => {
-                    emit(Item::Record(Record::deletion(key)))?
+                    emit(Item::Record(Record::deletion(key)))?;
                 }
                 (Reply::TooLong, _) => emit(Item::too_large(key))?,
                 (Reply::Text(dump), Reply::Integer(time)) => {
                     let start_ms = if is_exact { 0 } else { sent_ms };
                     let expires_ms = u64::try_from(time).map_or(0, |ms| (start_ms + ms).max(1));
-                    emit(decode(key, dump, expires_ms))?;
+                    emit(decode(key, &dump, expires_ms))?;
                 }
                 _ => return Err(connection.unexpected("DUMP")),
             }
@@ -290,11 +290,11 @@ impl Source {
     }
 }
 
-fn decode(key: Bytes, dump: Bytes, expires_ms: u64) -> Item {
-    match payload::decode(&dump, BATCH_BYTES_MAX).content {
-        Ok(content) => Item::of(key, content, Some(dump), expires_ms, now_ms()),
+fn decode(key: Bytes, dump: &[u8], expires_ms: u64) -> Item {
+    match payload::decode(dump, BATCH_BYTES_MAX).content {
+        Ok(content) => Item::of(key, content, expires_ms, now_ms()),
         Err(DumpError::TooLong) => Item::too_large(key),
-        Err(DumpError::Type) => Item::of_unsupported_type(key, describe_type(&dump)),
+        Err(DumpError::Type) => Item::of_unsupported_type(key, describe_type(dump)),
         Err(DumpError::Checksum | DumpError::Content) => {
             let detail = "the reply to DUMP is not in a format of Redis or Valkey".to_owned();
             Item::Unsupported { key, reason: "malformed value", detail }

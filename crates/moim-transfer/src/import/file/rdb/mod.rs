@@ -150,18 +150,13 @@ impl<R: Read> Snapshot<R> {
         let (version, expires_ms) = (self.version, std::mem::take(&mut self.expires_ms));
         let (body, is_whole) =
             self.scanner.capture(kind, |scanner| extent::skip_value(scanner, kind, version))?;
-        let content = match kind {
-            _ if is_whole || kind == MODULE_TYPE => {
-                payload::decode_value(&body, version, VALUE_BYTES_MAX)
-            }
-            _ => Err(DumpError::TooLong),
+        let content = if is_whole || kind == MODULE_TYPE {
+            payload::decode_value(&body, version, VALUE_BYTES_MAX)
+        } else {
+            Err(DumpError::TooLong)
         };
         Ok(match content {
-            Ok(content) => {
-                let is_stream = matches!(content, Content::Stream(_));
-                let payload = is_stream.then(|| payload::seal(body, version));
-                Item::of(key, content, payload, expires_ms, self.now_ms)
-            }
+            Ok(content) => Item::of(key, content, expires_ms, self.now_ms),
             Err(DumpError::Content | DumpError::Checksum) => return Err(DumpError::Content),
             Err(_) if crate::value::has_expired(expires_ms, self.now_ms) => Item::Expired(key),
             Err(DumpError::TooLong) => Item::too_large(key),

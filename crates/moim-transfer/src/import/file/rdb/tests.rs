@@ -28,7 +28,7 @@ fn file(header: &str, items: &[u8]) -> Vec<u8> {
 
 /// The item for a key.
 fn item(key: &[u8], content: &Content) -> Vec<u8> {
-    let payload = payload::encode(content);
+    let payload = payload::encode_exactly(content);
     let (kind, value) = payload[..payload.len() - 10].split_at(1);
     [kind, &[u8::try_from(key.len()).unwrap()], key, value].concat()
 }
