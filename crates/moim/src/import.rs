@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use moim_server::config::read_password;
@@ -146,6 +147,11 @@ impl Import {
         // The first Ctrl-C starts the cut-over, so it must not interrupt the work.
         let mut work = job.clone();
         work.interrupt = Interrupt::default();
+        let watched = job.clone();
+        std::thread::spawn(move || {
+            while watched.interrupt.sleep(Duration::from_hours(1)).is_ok() {}
+            watched.progress.note("cutting over once all is copied; a second Ctrl-C would abort");
+        });
         Ok(live::import(&self.prepare(&work)?, &access, Some(&job.interrupt))?)
     }
 

@@ -32,7 +32,7 @@ impl Copier<'_> {
             self.copy_changes(&feeds)?;
             if checked.elapsed() >= CHECK_INTERVAL {
                 self.show_lag(&feeds)?;
-                checked = Instant::now();
+                (checked, self.retries) = (Instant::now(), 0);
             }
         }
         self.cut_over(&feeds)
@@ -78,7 +78,7 @@ impl Copier<'_> {
 
     fn cut_over(&mut self, feeds: &Feeds) -> Result<()> {
         let job = &self.import.job;
-        job.progress.note("cutting over; a second Ctrl-C would abort");
+
         let ends = self.offsets(feeds)?;
         while feeds.iter().zip(&ends).any(|(feed, end)| end.is_some_and(|end| feed.copied() < end))
         {

@@ -23,7 +23,7 @@ mod replication;
 mod source;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use moim_api::record::{Bytes, Cursor, Record};
 
@@ -39,8 +39,9 @@ use super::{Import, Report, check_exists};
 use crate::text::counted;
 use crate::{Error, ErrorKind, Interrupt, Result};
 
-/// The import ends if the source or the cluster keeps failing for this long.
-const FAILING_MAX: Duration = Duration::from_mins(5);
+/// The most retries in a row. Their waits add up to half a minute, or to five minutes while the import follows.
+const RETRIES_MAX: u32 = 5;
+const FOLLOWING_RETRIES_MAX: u32 = 14;
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The error of a deadline that is computed from `PTTL`.
@@ -58,7 +59,7 @@ pub fn import(import: &Import, access: &Access, cut_over: Option<&Interrupt>) ->
     let state = State::open(import, &format!("{:?}", (&access.url.address, access.url.database)))?;
     let mut writer = Writer::new(import);
     writer.ledger = Some(Ledger::open(state.directory())?);
-    let mut copier = Copier { import, source, databases, writer, failing: None };
+    let mut copier = Copier { import, source, databases, writer, retries: 0 };
     copier
         .run(cut_over)
         .map_err(|error| error.with_remedy("run the same command again to resume"))?;
@@ -130,8 +131,8 @@ struct Copier<'a> {
     source: Source,
     databases: Databases,
     writer: Writer,
-    /// When the current series of failures began.
-    failing: Option<Instant>,
+    /// The number of retries since the import last caught up with the source.
+    retries: u32,
 }
 
 impl Copier<'_> {
@@ -141,12 +142,14 @@ impl Copier<'_> {
         let mut result = self.attempt(cut_over);
         while let Err(error) = result {
             self.writer.abandon();
-            let failing = self.failing.get_or_insert_with(Instant::now).elapsed();
-            if error.kind() != ErrorKind::Unavailable || failing > FAILING_MAX {
+            let is_following = cut_over.is_some_and(|flag| !flag.is_raised());
+            let retries_max = if is_following { FOLLOWING_RETRIES_MAX } else { RETRIES_MAX };
+            if error.kind() != ErrorKind::Unavailable || self.retries >= retries_max {
                 return Err(error);
             }
             job.progress.note(&format!("{error}; retrying"));
-            job.interrupt.sleep((failing / 2 + Duration::from_secs(1)).min(RETRY_WAIT_MAX))?;
+            job.interrupt.sleep(Duration::from_secs(1 << self.retries).min(RETRY_WAIT_MAX))?;
+            self.retries += 1;
             result = self.source.reconnect().and_then(|()| self.attempt(cut_over));
         }
         Ok(())
@@ -186,7 +189,7 @@ impl Copier<'_> {
             self.compare()?;
         }
         self.writer.is_updating = true;
-        self.failing = None;
+
         self.copy_libraries()
     }
 
