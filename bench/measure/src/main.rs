@@ -7,6 +7,7 @@
 #![expect(clippy::print_stdout, reason = "a command line tool")]
 
 mod cpu;
+mod import;
 mod latencies;
 mod many_sessions;
 mod more_than_memory;
@@ -34,6 +35,15 @@ enum Measurement {
     Resize,
     /// Request latency while a wiped server is refilled, and the speed of the refill
     Refill,
+    /// Speed of `moim import` and of `redis-cli --pipe`, for the same keys
+    Import {
+        /// The number of keys
+        #[arg(long, default_value_t = 500_000)]
+        keys: u32,
+        /// The size of each value, in bytes
+        #[arg(long, default_value_t = 200)]
+        value_bytes: u32,
+    },
     /// Latency of reads from memory while all disks are slow
     SlowDisk,
     /// Latency and memory with eight times as much data as memory
@@ -69,6 +79,7 @@ fn main() -> Result<()> {
         Measurement::DataCentres => outages::data_centres(),
         Measurement::Resize => outages::resize(),
         Measurement::Refill => refill::measure(),
+        Measurement::Import { keys, value_bytes } => import::measure(keys, value_bytes),
         Measurement::SlowDisk => slow_disk::measure(),
         Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
         Measurement::ManySessions { sessions, minutes, memory } => {
