@@ -10,8 +10,9 @@ pub mod export;
 pub mod import;
 mod job;
 pub mod rows;
-pub mod text;
 pub mod value;
+
+pub use moim_api::words as text;
 
 pub use self::cluster::Cluster;
 pub use self::error::{Error, ErrorKind, Result};
