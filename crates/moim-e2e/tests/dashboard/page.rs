@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Workload, Writer, eventually, step, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::browser::{Browser, ENTER, HOME};
 
@@ -64,6 +64,47 @@ fn a_restricted_user_sees_the_cluster_but_no_keys() -> Result<()> {
     show(&browser, "key/0/secret")?;
     browser.await_text("main > .empty", &["Your user may not see this."])?;
     browser.ensure_no_errors()
+}
+
+/// The inspector's verdicts on replicas that differ. A real cluster repairs them too soon to look.
+#[test]
+#[ignore = "long"]
+fn the_inspector_tells_stale_replicas_from_concurrent_ones() -> Result<()> {
+    let held = |clock: Value, dots: &[&str]| {
+        let version = |dot| json!({ "dot": dot, "version": "1", "state": "value" });
+        let versions: Vec<_> = dots.iter().map(version).collect();
+        json!({ "state": "held", "clock": clock, "versions": versions })
+    };
+    let (first, second) =
+        (held(json!({ "a": "9" }), &["a-9"]), held(json!({ "a": "10" }), &["a-10"]));
+    let other = held(json!({ "a": "9", "b": "1" }), &["b-1"]);
+    let merged = held(json!({ "a": "10", "b": "1" }), &["a-10", "b-1"]);
+    let deleted = held(json!({ "a": "10" }), &[]);
+    // These timestamps differ by less than the precision of JavaScript's numbers.
+    let older = held(json!({ "time": "117857000000000001" }), &["a-1"]);
+    let newer = held(json!({ "time": "117857000000000002" }), &["b-1"]);
+    let (missing, silent) = (json!({ "state": "missing" }), json!({ "state": "unknown" }));
+    let cases = [
+        (json!([first, second, missing]), "behind current behind: a-10"),
+        (json!([second, other, silent]), "concurrent concurrent unknown: a-10 b-1"),
+        (json!([second, other, merged]), "behind behind current: a-10 b-1"),
+        (json!([first, deleted]), "behind current: "),
+        (json!([deleted, missing]), "current current: "),
+        (json!([older, newer]), "behind current: "),
+    ];
+
+    let cluster = Cluster::start(1)?;
+    let browser = Browser::start(&cluster)?;
+    browser.open(&format!("http://{}/", cluster.addresses(1).http))?;
+    let script = "const all = JSON.parse(arguments[0]);
+        return import('/dashboard/core/versions.js').then(({ standingOf, siblingsOf }) =>
+            all.map((it) => standingOf(it, all)).join(' ') + ': ' +
+            siblingsOf(all).map((it) => it.version.dot).join(' '))";
+    for (replicas, expected) in cases {
+        let verdict = browser.run(script, &[&replicas.to_string()])?;
+        ensure!(verdict == expected, "{replicas} gives {verdict}, not {expected}");
+    }
+    Ok(())
 }
 
 fn show(browser: &Browser, view: &str) -> Result<()> {

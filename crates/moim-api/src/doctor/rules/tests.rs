@@ -259,6 +259,16 @@ fn a_server_with_another_password_is_reported_as_such() {
 }
 
 #[test]
+fn servers_that_were_not_sent_the_password_count_as_running() {
+    let mut survey = healthy(3);
+    for server in [1, 2] {
+        disconnect(&mut survey, server);
+        survey.servers[server].answer = Err(Silence::PasswordWithheld);
+    }
+    assert_findings(&survey, &[(Warning, Check::Address, "not sent the password"); 2]);
+}
+
+#[test]
 fn a_halted_server_is_not_reported_as_a_network_fault() {
     let mut survey = healthy(3);
     disconnect(&mut survey, 1);
