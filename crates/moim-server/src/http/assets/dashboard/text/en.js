@@ -70,7 +70,7 @@ export const en = {
     hints: "Hints",
     hintsNote: "kept for nodes that are away",
     retries: "Write retries",
-    retriesNote: "for nodes that missed a write",
+    retriesNote: "for missed writes",
     partial: template("The totals leave out {0:node} that did not report."),
   },
   charts: {
