@@ -262,6 +262,22 @@ tests:
             exp_annotations:
               summary: "a has set damaged data aside."
               runbook_url: docs/runbooks/alerts.md#moimdamageddatasetaside
+  # Cluster "moim" had its last backup after one hour. In the other cluster, only server b heard of the backup after 25 hours,
+  # and then it stopped.
+  - interval: 5m
+    input_series:
+      - {series: 'moim_backup_last_success_timestamp_seconds{job="moim", instance="a"}', values: 0x12 3600x400}
+      - {series: 'moim_backup_last_success_timestamp_seconds{job="moim-2", instance="b"}', values: 0x12 3600x290 90000x5}
+      - {series: 'moim_backup_last_success_timestamp_seconds{job="moim-2", instance="c"}', values: 0x12 3600x400}
+    alert_rule_test:
+      - {alertname: MoimBackupTooOld, eval_time: 31h50m, exp_alerts: []}
+      - alertname: MoimBackupTooOld
+        eval_time: 32h10m
+        exp_alerts:
+          - exp_labels: {job: moim, severity: warning}
+            exp_annotations:
+              summary: "moim has no backup from the last 30 hours."
+              runbook_url: docs/runbooks/alerts.md#moimbackuptooold
   - interval: 1m
     input_series:
       - {series: 'moim_tls_certificate_expiry_timestamp_seconds{job="moim", instance="a"}', values: 1209900x30}

@@ -143,6 +143,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has set damaged data aside."
           runbook_url: docs/runbooks/alerts.md#moimdamageddatasetaside
+  - name: moim-backups
+    rules:
+      # The limit suits daily backups that take less than six hours. The timestamp is the start of the last backup, or 0.
+      # Remove this rule for a cluster that needs no backups.
+      - alert: MoimBackupTooOld
+        expr: time() - max by (job) (max_over_time(moim_backup_last_success_timestamp_seconds[30h])) > 30 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no backup from the last 30 hours."
+          runbook_url: docs/runbooks/alerts.md#moimbackuptooold
   - name: moim-certificates
     rules:
       # Lower both limits if your certificates are renewed later than that.

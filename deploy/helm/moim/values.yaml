@@ -87,6 +87,27 @@ autoscaling:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
 
+# A CronJob that runs `moim backup create` and then `moim backup prune`. See docs/operations/backups.md.
+backup:
+  # A place such as s3://BUCKET/moim, or /backups together with `claim`. If empty, there is no CronJob.
+  place: ""
+  schedule: "15 2 * * *"
+  # If empty, there is no limit.
+  bytesPerSecond: 50MB
+  keep: {last: 3, daily: 7, weekly: 4}
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  envSecret: ""
+  # A service account that has a role in the cloud.
+  serviceAccountName: ""
+  # Allows getting credentials from the metadata service of the node or the pod.
+  instanceCredentials: false
+  # An existing PersistentVolumeClaim, which is mounted at /backups.
+  claim: ""
+  # Give it three times the size of the largest key on top of this.
+  resources:
+    requests: {cpu: 200m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
 # A PodMonitor for the Prometheus Operator.
 podMonitor:
   enabled: false

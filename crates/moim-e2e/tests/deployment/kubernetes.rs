@@ -262,6 +262,7 @@ fn the_manifests_match_the_chart_which_rejects_contradictions() -> Result<()> {
         ("autoscaling.driver=hpa,autoscaling.minReplicas=2", "at least founders"),
         ("settings.node.join=a:1", "the chart sets it"),
         ("podMonitor.enabled=true", "userSecret"),
+        ("backup.place=/tmp/backups", "backup.claim"),
         ("replicaCount=5", "replicaCount"),
     ] {
         let output = host.step(&format!("! helm template deploy/helm/moim --set {values} 2>&1"))?;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `image` | the image and the Compose file |
 //! | `systemd` | the unit, and the server's notifications |
+//! | `backups` | the timer and the `CronJob` |
 //! | `monitoring` | the alerts and the dashboard |
 //! | `kubernetes` | the chart and the generated manifests |
 //! | `control_plane` | a real Kubernetes control plane |
@@ -12,6 +13,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod backups;
 mod control_plane;
 mod host;
 mod image;

@@ -9,7 +9,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- if and (kindIs "float64" .) (eq (floor .) .) }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
 {{- end }}
 
-{{/* The fields that the pods of the servers and of the autoscaler share. */}}
+{{/* The fields that all pods share. */}}
 {{- define "moim.pod" -}}
 enableServiceLinks: false
 securityContext:
@@ -64,6 +64,19 @@ securityContext:
 {{- define "moim.passwordVolume" -}}
 - name: secret
   secret: {secretName: {{ .Values.passwordSecret | default .Release.Name | quote }}}
+{{- end }}
+
+{{/* The volumes of a pod that runs the `moim` command. It gets the TLS key only if it needs it. */}}
+{{- define "moim.clientVolumes" -}}
+{{ include "moim.passwordVolume" . }}
+{{- with .Values.tls.secret }}
+- name: tls
+  secret:
+    secretName: {{ . | quote }}
+    {{- if ne $.Values.tls.clientCerts "required" }}
+    items: [{key: ca.crt, path: ca.crt}]
+    {{- end }}
+{{- end }}
 {{- end }}
 
 {{/* An autoscaler removes one server at a time. */}}

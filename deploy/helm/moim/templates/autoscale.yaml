@@ -57,15 +57,7 @@ spec:
       volumes:
         - name: policy
           configMap: {name: {{ $name }}}
-        {{- include "moim.passwordVolume" . | nindent 8 }}
-        {{- with .Values.tls.secret }}
-        - name: tls
-          secret:
-            secretName: {{ . | quote }}
-            {{- if ne $.Values.tls.clientCerts "required" }}
-            items: [{key: ca.crt, path: ca.crt}]
-            {{- end }}
-        {{- end }}
+        {{- include "moim.clientVolumes" . | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,0 +1,75 @@
+//! The systemd timer and the `CronJob` that make backups.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, eventually, moim_binary, needs};
+use serde_json::Value;
+
+use crate::host::Host;
+use crate::{control_plane, items, read, text};
+
+/// Starts one server with a password and a key.
+fn start_server() -> Result<Cluster> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.password = Some("sesame".to_owned());
+    })?;
+    cluster.call(1, &["SET", "key", "value"])?;
+    Ok(cluster)
+}
+
+/// Runs a script that makes a backup in the directory `backups`.
+fn ensure_backs_up(cluster: &Cluster, script: &str) -> Result<()> {
+    cluster.shell(1, script)?.successful()?;
+    let backup = cluster.moim(&["backup", "verify", "--from", "backups", "--json"])?.json()?;
+    ensure!(backup["keys"] == 1, "{backup}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_backup_timer_is_valid_and_its_commands_work() -> Result<()> {
+    needs::program("systemd-analyze")?;
+    let (cluster, program) = (start_server()?, moim_binary()?.display().to_string());
+    let unit = read("deploy/systemd/moim-backup.service")?.replace("/usr/local/bin/moim", &program);
+    cluster.write_file("moim-backup.service", &unit)?;
+    cluster.write_file("moim-backup.timer", read("deploy/systemd/moim-backup.timer")?)?;
+    let check =
+        "systemd-analyze verify --recursive-errors=no ./moim-backup.service ./moim-backup.timer
+                 systemd-analyze security --offline=true --threshold=16 ./moim-backup.service";
+    cluster.shell(1, check)?.successful()?;
+
+    let variables = read("deploy/systemd/backup.env")?
+        .replace("10.0.0.1:7379", &cluster.addresses(1).http.to_string())
+        .replace("/etc/moim/password", "server-1.password")
+        .replace("/mnt/backups/moim", "backups");
+    ensure!(!variables.contains("10.0.0."), "the example has another address");
+    let commands: Vec<_> =
+        unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).collect();
+    ensure_backs_up(&cluster, &format!("set -a\n{variables}\n{}", commands.join("\n")))
+}
+
+#[test]
+#[ignore = "long"]
+fn the_backup_cron_job_is_accepted_and_its_commands_work() -> Result<()> {
+    let host = Host::enter()?;
+    control_plane::start(&host)?;
+    host.step(
+        "helm template moim deploy/helm/moim --set backup.place=/backups,backup.claim=backups \\
+           --show-only templates/backup.yaml | kubectl apply -f -
+         kubectl apply --dry-run=server -f deploy/kubernetes/backup.yaml",
+    )?;
+    let spec = host.shell(
+        "kubectl get cronjob moim-backup -o jsonpath={.spec.jobTemplate.spec.template.spec}",
+    )?;
+    let spec: Value = serde_json::from_str(&spec)?;
+    let pod = serde_json::json!({ "metadata": { "name": "backup" }, "spec": spec });
+    let pods = control_plane::path("pods?dryRun=All");
+    eventually("the pod meets the restricted standard", || {
+        control_plane::call("POST", &pods, &pod)
+    })?;
+
+    let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
+    let line = |it: &Value| items(&it["command"]).iter().map(text).collect::<Vec<_>>().join(" ");
+    let script = containers.map(line).collect::<Vec<_>>().join("\n");
+    ensure_backs_up(&start_server()?, &script.replace("/backups", "backups"))
+}
