@@ -10,6 +10,9 @@ use crate::options::{Connection, Output};
 use crate::print;
 use crate::transfer::{self, Bandwidth};
 
+const PLACE_HELP: &str = "The place of the backups: a directory, s3://BUCKET/PREFIX, \
+                          gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+
 /// `moim backup`.
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
@@ -50,9 +53,7 @@ struct Credentials {
 
 #[derive(Debug, Args)]
 struct Source {
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
-    /// az://CONTAINER/PREFIX.
-    #[arg(long, value_name = "PLACE")]
+    #[arg(long, value_name = "PLACE", help = PLACE_HELP)]
     from: String,
     #[command(flatten)]
     credentials: Credentials,
@@ -66,9 +67,7 @@ impl Source {
 
 #[derive(Debug, Args)]
 struct Create {
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
-    /// az://CONTAINER/PREFIX.
-    #[arg(long, value_name = "PLACE")]
+    #[arg(long, value_name = "PLACE", help = PLACE_HELP)]
     to: String,
     /// Back up only this namespace, without users, scripts and functions.
     #[arg(short, long, value_name = "NAMESPACE")]

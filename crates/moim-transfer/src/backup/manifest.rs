@@ -51,7 +51,7 @@ pub(super) struct Segment {
     pub(super) from: u16,
     /// The first partition after the range.
     pub(super) to: u16,
-    /// The range's fingerprint, if it was the same before and after the range was read.
+    /// The range's fingerprint, if the range did not change while it was read.
     pub(super) fingerprint: Option<String>,
     /// The segment has every write that at least this many nodes acknowledged.
     pub(super) complete_for_w: u8,

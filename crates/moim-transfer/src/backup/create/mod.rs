@@ -1,6 +1,7 @@
 //! Creates a backup, or continues one that was interrupted.
 
 mod segments;
+mod unchanged;
 
 use std::collections::BTreeMap;
 

@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_api::client::PageRequest;
 use moim_api::record::{Cursor, Record, SCRIPTS};
 
+use super::unchanged::Observation;
 use super::{CreateOptions, stored_sizes};
 use crate::backup::data_file::{self, Builder, DataFile};
 use crate::backup::database::Database;
+use crate::backup::id;
 use crate::backup::journal::Entry;
 use crate::backup::manifest::{Manifest, Segment};
 use crate::backup::place::{Folder, Place};
@@ -88,6 +90,11 @@ impl<'a> Copier<'a> {
     fn copy_segments(&mut self, namespace: &str) -> Result<Vec<Segment>> {
         let whole = self.database.fingerprint(namespace, None)?;
         self.partitions = whole.partitions;
+        // All owners agree that the namespace is empty, and no node has a hint for it.
+        if whole.values == 0 && whole.fingerprint.is_some() {
+            let (to, complete_for_w) = (whole.partitions, whole.complete_for_w);
+            return Ok(vec![Segment { to, complete_for_w, ..Segment::default() }]);
+        }
         // Widths are powers of two, so the borders of successive backups mostly coincide.
         let count = (whole.values / self.options.segment_keys).max(1).next_power_of_two();
         let width = u16::try_from(u64::from(whole.partitions) / count).unwrap_or(1).max(1);
@@ -121,10 +128,12 @@ impl<'a> Copier<'a> {
             }
             return Ok(entry.segment);
         }
-        let before = self.database.fingerprint(namespace, Some(from..to))?.fingerprint;
+        let began_ms = id::now_ms();
+        let before = self.database.fingerprint(namespace, Some(from..to))?;
         let segment = Segment { from, to, ..Segment::default() };
         let next = Some(Cursor::start_of(from).to_string());
-        self.read(Entry { namespace: namespace.to_owned(), segment, next }, before.as_deref())
+        let entry = Entry { namespace: namespace.to_owned(), segment, next };
+        self.read(entry, Some(Observation::new(before, began_ms)))
     }
 
     /// Returns the previous backup's segment at this partition, if its range has not changed and its
@@ -147,15 +156,18 @@ impl<'a> Copier<'a> {
         Ok(Some(Segment { complete_for_w: now.complete_for_w, ..old.clone() }))
     }
 
-    /// Reads the rest of a segment from the cluster. `before` is the range's fingerprint from before
-    /// its first page was read.
-    fn read(&self, mut entry: Entry, before: Option<&str>) -> Result<Segment> {
+    /// Reads the rest of a segment from the cluster. A segment that an earlier run has begun has no
+    /// observation, and gets no fingerprint.
+    fn read(&self, mut entry: Entry, mut observation: Option<Observation>) -> Result<Segment> {
         entry.segment.fingerprint = None;
         while let Some(from) = entry.next.take() {
-            let cursor =
-                from.parse().or(Err(Error::failed("the journal has an invalid cursor")))?;
-            let (builder, next) = self.read_file(&entry.namespace, &mut entry.segment, cursor)?;
+            let cursor = from
+                .parse()
+                .ok()
+                .ok_or_else(|| Error::failed("the journal has an invalid cursor"))?;
+            let (builder, next) = self.read_file(&mut entry, cursor, &mut observation)?;
             entry.next = next.map(|cursor| cursor.to_string());
+            let before = observation.as_ref().and_then(Observation::fingerprint);
             if next.is_none() && before.is_some() && !entry.segment.incomplete {
                 let range = entry.segment.from..entry.segment.to;
                 let after = self.database.fingerprint(&entry.namespace, Some(range))?.fingerprint;
@@ -171,9 +183,9 @@ impl<'a> Copier<'a> {
     /// Reads pages until they fill a file or the segment ends. Returns them with the next cursor.
     fn read_file(
         &self,
-        namespace: &str,
-        segment: &mut Segment,
+        Entry { namespace, segment, .. }: &mut Entry,
         from: Cursor,
+        observation: &mut Option<Observation>,
     ) -> Result<(Builder, Option<Cursor>)> {
         let (mut builder, mut next) = (Builder::default(), Some(from));
         while let Some(from) = next.filter(|_| builder.record_bytes < self.options.file_bytes) {
@@ -189,6 +201,9 @@ impl<'a> Copier<'a> {
             segment.incomplete |= page.is_incomplete;
             for record in &page.records {
                 builder.add(record);
+                if let Some(observation) = observation {
+                    observation.add(record);
+                }
             }
             let bytes: usize = page.records.iter().map(Record::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;

@@ -149,8 +149,9 @@ impl Writer<'_> {
             self.job.progress.begin("restoring the scripts");
             files_of(&shared.scripts).try_for_each(|file| self.write_file(SCRIPTS, file))?;
             let functions = STANDARD.decode(&shared.functions);
-            let functions =
-                functions.or(Err(Error::failed("the manifest's functions are invalid")))?;
+            let functions = functions
+                .ok()
+                .ok_or_else(|| Error::failed("the manifest's functions are invalid"))?;
             if functions.len() > NO_FUNCTIONS_BYTES {
                 let restored = self.database.restore_functions(&functions);
                 restored.map_err(|error| error.context("cannot restore the functions"))?;

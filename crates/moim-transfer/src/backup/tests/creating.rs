@@ -74,6 +74,25 @@ fn a_change_during_a_backup_never_leaves_a_stale_segment_in_the_next() {
 }
 
 #[test]
+fn a_key_that_existed_only_during_a_backup_is_not_in_the_next() {
+    // Without an expired value, the number of values reveals the key even if its clock is behind.
+    for (expired_values, written_ms) in [(0, 0), (1, u64::MAX)] {
+        at_every_operation(|world, operations| {
+            let (source, before) = (Rc::clone(&world.source), world.source.snapshot());
+            source.expired_values.set(expired_values);
+            world.gate.after(operations, move || source.set_briefly(800, written_ms, 5));
+            world.create().unwrap();
+            if !world.gate.reset() {
+                return false;
+            }
+            world.create().unwrap();
+            assert_eq!(world.contents_of_backup(), before);
+            true
+        });
+    }
+}
+
+#[test]
 fn a_new_backup_does_not_inherit_damage() {
     let world = World::new();
     world.create().unwrap();

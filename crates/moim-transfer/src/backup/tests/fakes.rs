@@ -139,6 +139,8 @@ pub(super) struct MemoryCluster {
     gate: Rc<Gate>,
     pub(super) contents: RefCell<Contents>,
     pub(super) lacks_quorum: Cell<bool>,
+    /// The expired values that each fingerprint still counts.
+    pub(super) expired_values: Cell<u64>,
     pub(super) records_read: Cell<usize>,
     pub(super) records_written: Cell<usize>,
     pub(super) reported_ms: Cell<Option<u64>>,
@@ -170,6 +172,17 @@ impl MemoryCluster {
             Record::new(key.to_string().into(), ValueType::String, value.to_owned().into(), 0);
         let at = (namespace.to_owned(), position(&record.key));
         self.contents.borrow_mut().records.insert(at, record);
+    }
+
+    /// Creates a key in namespace 0 with this write time, and deletes it after some operations.
+    pub(super) fn set_briefly(self: &Rc<Self>, key: u16, written_ms: u64, operations: usize) {
+        self.set("0", key, "brief");
+        let at = ("0".to_owned(), position(key.to_string().as_bytes()));
+        self.contents.borrow_mut().records.get_mut(&at).unwrap().versions[0].written_ms =
+            written_ms;
+        let cluster = Rc::clone(self);
+        self.gate
+            .after(operations, move || drop(cluster.contents.borrow_mut().records.remove(&at)));
     }
 
     pub(super) fn snapshot(&self) -> Contents {
@@ -224,7 +237,7 @@ impl Database for MemoryCluster {
         let records = self.records(namespace, Cursor::start_of(range.start), range.end);
         Ok(Fingerprint {
             fingerprint: (!self.lacks_quorum.get()).then(|| sha256(&Record::encode_all(&records))),
-            values: records.len() as u64,
+            values: records.len() as u64 + self.expired_values.get(),
             partitions: PARTITIONS,
             complete_for_w: 1,
         })
