@@ -6,6 +6,7 @@
 
 #![expect(clippy::print_stdout, reason = "a command line tool")]
 
+mod backup;
 mod cpu;
 mod import;
 mod latencies;
@@ -44,6 +45,15 @@ enum Measurement {
         #[arg(long, default_value_t = 200)]
         value_bytes: u32,
     },
+    /// Request latency during a backup, and the memory of the backup commands at two data sizes
+    Backup {
+        /// Keys of 2 KB
+        #[arg(long, default_value_t = 500_000)]
+        keys: u64,
+        /// Pairs of windows with and without a backup
+        #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
+        pairs: u32,
+    },
     /// Latency of reads from memory while all disks are slow
     SlowDisk,
     /// Latency and memory with eight times as much data as memory
@@ -80,6 +90,7 @@ fn main() -> Result<()> {
         Measurement::Resize => outages::resize(),
         Measurement::Refill => refill::measure(),
         Measurement::Import { keys, value_bytes } => import::measure(keys, value_bytes),
+        Measurement::Backup { keys, pairs } => backup::measure(keys, pairs),
         Measurement::SlowDisk => slow_disk::measure(),
         Measurement::MoreThanMemory { keys, memory } => more_than_memory::measure(keys, memory),
         Measurement::ManySessions { sessions, minutes, memory } => {
