@@ -103,7 +103,7 @@ backup:
   instanceCredentials: false
   # An existing PersistentVolumeClaim, which is mounted at /backups.
   claim: ""
-  # Give it three times the size of the largest key on top of this.
+  # Add several times the size of the largest key, if that has over 8 MiB.
   resources:
     requests: {cpu: 200m, memory: 128Mi}
     limits: {memory: 512Mi}
