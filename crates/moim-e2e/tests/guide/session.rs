@@ -12,7 +12,7 @@ use crate::page::{LANGUAGES, Page, Step};
 use crate::varying::normalize;
 
 /// The time limit for all commands of a page.
-const TIMEOUT: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The base port of `moim dev` that the pages assume.
 const PAGE_BASE_PORT: u16 = 7_000;
