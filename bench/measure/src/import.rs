@@ -39,7 +39,7 @@ pub(crate) fn measure(keys: u32, value_bytes: u32) -> Result<()> {
             rates[index].push(rate);
         }
     }
-    let [pipe, rdb, json] = rates.map(|rates| quartiles(rates.into_iter())[1]);
+    let [pipe, rdb, json] = rates.map(|rates| quartiles(rates)[1]);
     println!("medians in keys/s: pipe {pipe:.0}, RDB {rdb:.0}, JSON Lines {json:.0}");
     ensure!(rdb >= pipe, "the import has only {:.2} times the speed of the pipe", rdb / pipe);
     Ok(())

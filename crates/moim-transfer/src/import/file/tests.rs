@@ -201,6 +201,9 @@ fn exported(records: &[Record], is_csv: bool) -> Vec<u8> {
 }
 
 proptest! {
+    // Each case creates files and directories.
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn an_export_is_imported_exactly(records in rows::tests::records(), is_csv: bool) {
         let (import, memory, directory) = testing::import();
