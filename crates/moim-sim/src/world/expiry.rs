@@ -75,8 +75,11 @@ impl World {
             && self.plan.by_centre.iter().all(|&it| it == 0);
         // The founders' disks stay full until the end of such a run.
         let has_room = self.plan.profile != Profile::FullDisks;
+        // Switching notifications on needs a majority, and a node that has lost its disk has no vote.
+        let voters = self.nodes().filter(|it| !it.has_left() && it.has_vote()).count();
         if !is_strong
             || !has_room
+            || 2 * voters <= self.members().len()
             || self.nodes().any(|it| it.feature_level() < FeatureLevel::STEPS)
         {
             return Ok(());
