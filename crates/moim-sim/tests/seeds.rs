@@ -273,6 +273,7 @@ fn rescues_of_full_disks_that_once_stalled_finish() {
 /// Runs that once failed, with everything drawn from the seed.
 const FOUND_AS_DRAWN: &[(u64, &str)] = &[
     (27, "half of the disks were lost, and the check expected the members to agree on a setting"),
+    (438, "the check did not retry a request that an overloaded node had rejected"),
     (300_414, "half of the disks were lost before the disaster, and the check expected a majority"),
     (
         300_509,

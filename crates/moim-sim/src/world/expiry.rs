@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moim_commands::OwnedArguments;
 use moim_commands::events::Classes;
 use moim_commands::program::Code;
-use moim_node::api::{Action, Expiry};
+use moim_node::api::{Action, Expiry, Failure};
 use moim_node::membership::{Change, FeatureLevel};
 use moim_node::program::Program;
 use moim_node::pubsub::{ChannelEvent, Kind, SubscriberId};
@@ -28,6 +28,9 @@ use crate::run::{NOTICE_US, SETTLING_US_MAX};
 
 /// The stories of one round.
 const STORIES: usize = 12;
+
+/// The pause before a request that an overloaded node has rejected is sent again, in microseconds.
+const RETRY_US: u64 = 50_000;
 
 /// How long after a deadline its event may arrive, in milliseconds.
 const LATENESS_MS_MAX: u64 = 1_000;
@@ -190,8 +193,16 @@ impl Act<'_> {
 
     /// Sends a request to a node. Returns whether it has succeeded, which it must while nothing fails.
     fn send(&mut self, node: usize, key: &Key, action: Action) -> Result<bool, String> {
-        let is_up = self.world.servers[node].is_up();
-        let outcome = is_up.then(|| self.world.look_at(node, key, action, (None, None))).flatten();
+        let send = |world: &mut World, action| {
+            world.servers[node].is_up().then(|| world.look_at(node, key, action, (None, None)))?
+        };
+        let mut outcome = send(self.world, action.clone());
+        // Some runs allow so few unsynced bytes that writing the cluster record overloads a node for a moment.
+        if !self.has_faults && matches!(outcome, Some(Outcome::Failed(Failure::Overloaded { .. })))
+        {
+            self.wait(RETRY_US);
+            outcome = send(self.world, action);
+        }
         self.wait(0);
         let is_done = match &outcome {
             Some(Outcome::Ran(Some(reply))) => {
