@@ -21,9 +21,8 @@ impl Operation {
     fn apply(&self, keys: &mut Keys, key: &[u8], data: &[u8]) -> Result<Answer, Reply> {
         let store = |keys: &mut Keys| self.create_item(keys, key, data, self.expiry);
         match (self.kind, self.cas) {
-            (Kind::Set, None) => return store(keys),
             (Kind::Add, _) if keys.exists(key)? => return Ok(Answer::NotStored),
-            (Kind::Add, _) => return store(keys),
+            (Kind::Set, None) | (Kind::Add, _) => return store(keys),
             (Kind::Delete, None) => return delete(keys, key),
             _ => {}
         }

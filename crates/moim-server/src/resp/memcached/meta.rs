@@ -76,7 +76,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Item
     let operation = Operation { wants_value, wants_cas: flags.has(b'c'), ..operation };
     let fields = flags.fields(verb, line.get(1), tokens)?;
     let style = Style::Meta { fields, is_quiet: flags.has(b'q') };
-    let key = flags.decoded_key.map_or(Cow::Borrowed(line.get(1)), Cow::Owned);
+    let key = flags.decoded_key.map_or_else(|| line.get(1).into(), Cow::Owned);
     Ok(ItemRequest { key, operation, style })
 }
 
