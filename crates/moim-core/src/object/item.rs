@@ -100,7 +100,7 @@ mod tests {
             prop_assert_eq!((item.flags(), item.nonce()), (flags, nonce));
             let plain = version(1, &value);
             let base = is_revision.then(|| Box::new(Stamp { written: Hlc::ZERO, dot: plain.dot }));
-            let version = Version { item, base, ..plain };
+            let version = Version { base, item, ..plain };
             let encoded = Object::Lww(version.clone()).encode();
             prop_assert!(is_plain_value(&encoded));
             prop_assert_eq!(Header::of(Header::front(&encoded).unwrap()), Some(Header::Lww(version.header())));

@@ -25,7 +25,7 @@ impl Node {
         let turn = &mut self.turn;
         match input {
             Input::Request(id, request) if turn.awaits_restore(&request) => {
-                turn.reject_as_restoring(id)
+                turn.reject_as_restoring(id);
             }
             Input::SilentRequest(id, request) if turn.awaits_restore(&request) => {
                 turn.reject_as_restoring(id);
@@ -160,8 +160,7 @@ impl Node {
             Message::Relay { op, write } => self.on_relay(op, *write),
             Message::Hint { op, namespace, key, owner, object, budget_ms } => {
                 let asker = turn.asker(from, op, budget_ms);
-                let request = HintRequest { namespace, key, owner, object };
-                self.replica.on_hint(asker, request, turn);
+                self.replica.on_hint(asker, HintRequest { namespace, key, owner, object }, turn);
             }
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
             Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),

@@ -129,15 +129,14 @@ pub fn export(
 ) -> Result<Report> {
     if request.format == Format::Parquet && !cfg!(feature = "full") {
         return Err(Error::usage(
-            "this build of moim cannot write Parquet; build it with the default features (`make`), or export JSON Lines",
+            "this build of moim cannot write Parquet; build it with `cargo build --release -p moim`, or export JSON Lines",
         ));
     }
-    let namespaces = match &request.namespace {
-        Some(name) => vec![name.clone()],
-        None => {
-            let all = cluster.retry(moim_api::client::Client::namespaces)?;
-            all.into_iter().map(|policy| policy.name).collect()
-        }
+    let namespaces = if let Some(name) = &request.namespace {
+        vec![name.clone()]
+    } else {
+        let all = cluster.retry(moim_api::client::Client::namespaces)?;
+        all.into_iter().map(|policy| policy.name).collect()
     };
     let (id, request) = (cluster.status().cluster.clone(), request.clone());
     let start = Position { cluster: id, request, namespaces, ..Position::default() };

@@ -40,6 +40,7 @@ pub(super) const NUMBER_MAX: u16 = 99;
 
 /// A cluster on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent flag of `moim dev`")]
 pub(super) struct Plan {
     /// The highest number of a node.
     pub(super) nodes: u16,

@@ -27,7 +27,8 @@ struct Flags {
     /// One bit for each letter that is present.
     letters: u128,
     mode: Option<u8>,
-    client_flags: u32,
+    /// The value of `F`: the flags that are stored with the item.
+    stored: u32,
     cas: Option<u64>,
     delta: Option<u64>,
     initial: u64,
@@ -113,7 +114,7 @@ impl Flags {
                     self.last_expiry;
             }
             (b'R', _) if expiry(value, now_ms).is_none() => return Err(BAD_TOKEN),
-            (b'F', _) => self.client_flags = number(value).ok_or(BAD_FORMAT)?,
+            (b'F', _) => self.stored = number(value).ok_or(BAD_FORMAT)?,
             (b'C', _) => self.cas = Some(number(value).ok_or(BAD_TOKEN)?),
             (b'M', [mode]) => self.mode = Some(*mode),
             (b'M', _) => return Err("CLIENT_ERROR incorrect length for M token"),
@@ -148,7 +149,7 @@ impl Flags {
     }
 
     fn storage(&self) -> Parsed<Operation> {
-        let storing = |kind| Operation { flags: self.client_flags, ..Operation::new(kind) };
+        let storing = |kind| Operation { flags: self.stored, ..Operation::new(kind) };
         let (expiry, cas) = (self.expiry, self.cas);
         let extending =
             |kind| Operation { cas: self.cas_unless_zero(), create: self.create, ..storing(kind) };

@@ -190,7 +190,7 @@ impl ItemShape {
                     match expires_ms {
                         0 => put_field(&mut line, "t", -1),
                         at_ms => {
-                            put_field(&mut line, "t", at_ms.saturating_sub(now_ms).div_ceil(1_000))
+                            put_field(&mut line, "t", at_ms.saturating_sub(now_ms).div_ceil(1_000));
                         }
                     }
                 }

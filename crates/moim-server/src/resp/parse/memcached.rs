@@ -99,7 +99,7 @@ impl Parser {
                 return Err(ProtocolError::StrangerBulkLength);
             }
             Some(bytes) if bytes > limits.bulk_bytes_max => {
-                self.skipped_bytes = bytes + LINE_END.len()
+                self.skipped_bytes = bytes + LINE_END.len();
             }
             bytes => self.bulk = bytes.map(|bytes| bytes + LINE_END.len()),
         }
