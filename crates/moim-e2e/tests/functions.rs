@@ -47,7 +47,6 @@ fn every_node_runs_the_functions_that_any_node_has_loaded() -> Result<()> {
     ensure_error(&mut client, &["EVAL", COUNTERS, "1", "k", "1", "add"], "shebang option")?;
     ensure_error(&mut client, &["FUNCTION", "LOAD", COUNTERS], "already exists")?;
     ensure_error(&mut client, &["FUNCTION", "LOAD", &library("add")], "Function add already")?;
-    ensure_error(&mut client, &["FUNCTION", "LOAD", "#!lua name=a\nwhile 1 do end"], "script")?;
     ensure!(client.expect(&["FCALL_RO", "peek", "1", "k"])?.text().as_deref() == Some("15"));
 
     step!("a function is part of its transaction's step");

@@ -402,3 +402,22 @@ fn error_and_status_replies_keep_their_bytes() {
         assert!(reply.starts_with(expected), "{script}: {:?}", ran.reply);
     }
 }
+
+#[test]
+fn a_library_has_the_limits_of_a_script_and_no_other_globals() {
+    let scripts = programs();
+    let load = |body: &str| scripts.load_library(format!("#!lua name=a\n{body}").into(), 100);
+    let register = "redis.register_function";
+    for (body, part) in [
+        ("while 1 do end".to_owned(), "script_steps_max"),
+        ("math.random()".to_owned(), "nonexistent global variable 'math'"),
+        ("redis.call('ping')".to_owned(), "nonexistent global variable 'call'"),
+        (format!("{register}(('f'):rep(101), function() end)"), "may take 100 bytes"),
+    ] {
+        let error = load(&body).unwrap_err();
+        let text = String::from_utf8_lossy(error.error_text().unwrap());
+        assert!(text.contains(part), "{body}: {text}");
+    }
+    let library = load(&format!("{register}('f', function() end)")).unwrap();
+    assert_eq!(library.functions[0].name, "f");
+}

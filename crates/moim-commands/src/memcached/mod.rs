@@ -3,7 +3,7 @@
 //! An *item* is a string with its flags. A counter is an item too. A key of another type is not an item: reads miss it,
 //! and only an unconditional `set` or `delete` changes it.
 //!
-//! An [`Operation`] travels in a program as one command with the name [`NAME`]. That name is in no table, so Redis
+//! An [`Operation`] travels in a program as one command with the name `NAME`. That name is in no table, so Redis
 //! clients and scripts cannot call it.
 //!
 //! | file | contents |

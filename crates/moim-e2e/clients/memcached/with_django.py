@@ -7,8 +7,8 @@ import asyncio
 import sys
 import time
 
-import django
-from django.conf import settings
+import django  # type: ignore[import-not-found]
+from django.conf import settings  # type: ignore[import-not-found]
 
 BACKEND = "django.core.cache.backends.memcached.PyMemcacheCache"
 settings.configure(
@@ -21,12 +21,12 @@ settings.configure(
 )
 django.setup()
 
-from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import cache, caches
-from django.http import HttpRequest, HttpResponse
-from django.test import RequestFactory
-from django.views.decorators.cache import cache_page
-from pymemcache.exceptions import MemcacheServerError
+from django.contrib.sessions.backends.cache import SessionStore  # type: ignore[import-not-found]
+from django.core.cache import cache, caches  # type: ignore[import-not-found]
+from django.http import HttpRequest, HttpResponse  # type: ignore[import-not-found]
+from django.test import RequestFactory  # type: ignore[import-not-found]
+from django.views.decorators.cache import cache_page  # type: ignore[import-not-found]
+from pymemcache.exceptions import MemcacheServerError  # type: ignore[import-not-found]
 
 DAY = 24 * 60 * 60
 

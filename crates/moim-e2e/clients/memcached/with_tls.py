@@ -3,7 +3,7 @@
 import ssl
 import sys
 
-from pymemcache.client.base import Client
+from pymemcache.client.base import Client  # type: ignore[import-not-found]
 
 context = ssl.create_default_context(cafile="tls/ca.pem")
 context.load_cert_chain("tls/app.pem", "tls/app.key")
