@@ -117,7 +117,7 @@ pub enum Action {
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
     /// writes the result must contain. Returns [`Outcome::Objects`]. Requires [`crate::membership::FeatureLevel::STEPS`].
     Objects {
-        /// What to read.
+        /// The page or survey to read.
         query: Query,
         /// Whether to return a result even if too few nodes answer.
         allow_incomplete: bool,

@@ -9,7 +9,7 @@ use moim_core::ring::Partition;
 
 use crate::api::Found;
 
-/// What an [`Action::Objects`](crate::api::Action::Objects) reads.
+/// The page or survey that an [`Action::Objects`](crate::api::Action::Objects) reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
     /// A page of one partition. It contains only keys that start with the request's key.
@@ -110,13 +110,13 @@ pub struct Question {
     pub first: Partition,
     /// The last partition. A listing reads only the first.
     pub last: Partition,
-    /// What the node is to return.
+    /// The data that the node must return.
     pub part: Part,
     /// The time left until the sender's deadline, in milliseconds.
     pub budget_ms: u32,
 }
 
-/// What a [`Question`] asks for.
+/// The data that a [`Question`] asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The objects for which the node has hints. The answer is [`Answer::Listing`].

@@ -4,7 +4,7 @@ use moim_commands::Reply;
 
 use super::library::FLAGS;
 
-/// What a script's first line says about writes.
+/// Whether a script's first line allows writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Writes {
     /// The script has no shebang.

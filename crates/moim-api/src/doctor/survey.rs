@@ -39,7 +39,7 @@ pub struct Server {
     pub closed: Vec<ClosedAddress>,
 }
 
-/// What a server says about itself and the cluster.
+/// A server's report about itself and the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     /// Its status.

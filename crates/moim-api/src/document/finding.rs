@@ -51,7 +51,7 @@ pub struct Finding {
     pub server: Option<String>,
     /// The problem, in English.
     pub problem: String,
-    /// What to do about it, in English.
+    /// The steps that solve the problem, in English.
     pub remedy: String,
 }
 

@@ -67,7 +67,7 @@ pub struct Point {
 pub struct Event {
     /// When the node observed it, in Unix milliseconds.
     pub time_ms: u64,
-    /// What happened. Later releases may add kinds.
+    /// The type of the event. Later releases may add types.
     #[cfg_attr(test, schemars(extend("examples" = [
         "node-suspect", "node-down", "node-stopping", "node-up", "node-joining", "node-joined",
         "node-leaving", "node-left", "change-started", "change-ended", "namespace-created",

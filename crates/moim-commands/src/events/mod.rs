@@ -58,7 +58,7 @@ impl Notifier {
     }
 }
 
-/// What the running command has done. It stays empty while notifications are off.
+/// The changes of the running command. The record stays empty while notifications are off.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// The key of each write, and whether it had a value before.

@@ -202,7 +202,7 @@ fn hgetdel(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     changes.save(keys, arguments.get(1)).map(|()| reply)
 }
 
-/// What `HGETEX` or `HSETEX` does to the deadlines of its fields.
+/// The change that `HGETEX` or `HSETEX` makes to the deadlines of its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NewDeadline {
     At(u64),

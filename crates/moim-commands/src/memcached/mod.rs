@@ -27,7 +27,7 @@ use crate::{Arguments, Expiry, OwnedArguments, Value};
 /// The first argument of an encoded operation. The key, the operation and the data follow.
 const NAME: &[u8] = b"memcached";
 
-/// What an operation does.
+/// The type of a Memcached operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Returns the item. With an expiry, it also changes the item's deadline.
@@ -53,7 +53,7 @@ pub enum Kind {
 /// One operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What it does.
+    /// The type of the operation.
     pub kind: Kind,
     /// The flags of an item that it stores.
     pub flags: u32,

@@ -31,7 +31,7 @@ const TYPES: [(&[&str], &str, &str); 9] = [
     ),
 ];
 
-/// What happens to a key after it is written.
+/// The change that a key gets after it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Stays,

@@ -15,7 +15,7 @@ use crate::program::{Program, detach_publications};
 use crate::pubsub::Publication;
 use crate::turn::{Task, Turn};
 
-/// What follows when a request has ended.
+/// The next action after a request has ended.
 #[derive(Debug)]
 pub(crate) enum Notifying {
     /// The request is the probe for this write. A silent write has no notifier.

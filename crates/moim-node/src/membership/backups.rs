@@ -1,4 +1,4 @@
-//! What the cluster record knows about backups.
+//! The state of backups and restores in the cluster record.
 
 use std::collections::BTreeMap;
 

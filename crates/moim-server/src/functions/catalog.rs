@@ -20,7 +20,7 @@ pub(crate) struct Entry {
     pub(crate) sha: String,
 }
 
-/// What happens to a library that has the name of a new one.
+/// The rule for an existing library that has the name of a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existing {
     /// It stays, and the new one is rejected.

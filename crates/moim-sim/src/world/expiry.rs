@@ -41,7 +41,7 @@ const LEAD_MS: u64 = 2_000;
 /// The same for keys that are written before nodes restart.
 const RESTART_LEAD_MS: u64 = 20_000;
 
-/// What a key's story makes subscribers expect.
+/// The notifications that subscribers expect for a key.
 #[derive(Debug)]
 struct Story {
     key: Key,

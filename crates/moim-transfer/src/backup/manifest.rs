@@ -11,7 +11,7 @@ use crate::{Error, Result, text};
 /// The version of the manifest and of the data files.
 pub(super) const FORMAT: u32 = 1;
 
-/// What a backup covers. Only backups of one scope share files or replace each other.
+/// The scope of a backup. Only backups of one scope share files or replace each other.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Scope {
     pub(super) cluster: String,

@@ -16,7 +16,7 @@ const RETRY_AFTER_S_MAX: u32 = 60;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What a failure means for the next attempt.
+/// The effect of a failure on the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Permanent,

@@ -65,7 +65,7 @@ impl Format {
     }
 }
 
-/// What to export. An interrupted export continues only with the same request.
+/// The options of an export. An interrupted export continues only with the same request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// The format.

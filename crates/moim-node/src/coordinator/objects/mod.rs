@@ -63,7 +63,7 @@ enum Reading {
     Survey(SurveyRead),
 }
 
-/// What follows when a round has ended.
+/// The next action after a round has ended.
 enum Step {
     /// Ask these nodes.
     Ask(Vec<(NodeId, Part)>),

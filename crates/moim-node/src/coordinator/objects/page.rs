@@ -290,7 +290,7 @@ fn unless_forgotten(hinted: &Object, owned: Option<&Object>, complete: Hlc) -> O
     }
 }
 
-/// What a read would return for a live object.
+/// Returns the result of reading a live object.
 fn found(object: &Object, wall_ms: u64) -> Found {
     let (versions, collection) = match object.collection(wall_ms) {
         None => (object.live(wall_ms).cloned().collect(), None),

@@ -161,7 +161,7 @@ impl Drop for Places {
     }
 }
 
-/// What a record does to its key.
+/// The effect of a record on its key.
 #[derive(Clone, Copy)]
 enum Effect {
     Written,

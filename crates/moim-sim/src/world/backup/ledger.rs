@@ -21,7 +21,7 @@ use super::{Entries, PREFIX, TAGS};
 use crate::history::{Key, Use};
 use crate::random::Random;
 
-/// What a write does. The value of a put, and the member that is added, is the write's number.
+/// The type of a write. The value of a put, and the member that is added, is the write's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     /// Puts a string or a sibling with this deadline.
@@ -50,7 +50,7 @@ pub(super) struct Ledger {
     open: BTreeMap<u64, usize>,
 }
 
-/// What a backup has read.
+/// The data that a backup has read.
 #[derive(Debug)]
 pub(super) struct Backup {
     /// The writes that were acknowledged before it began.
