@@ -418,6 +418,8 @@ pub enum Mutation {
     IdsShareLane,
     /// An owner does not tell waiting nodes that their key has received an element.
     WakeUpsDropped,
+    /// Consistent namespaces break this rule.
+    Without(crate::rule::Rule),
 }
 
 /// Every mutation, for the simulator's sweep.

@@ -82,6 +82,7 @@ pub struct Keys {
     written_bytes: u64,
     has_edits: bool,
     id_lane: IdLane,
+    fencing_number: Option<u64>,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
@@ -122,6 +123,16 @@ impl Keys {
     /// Changes the limit of a pair for the programs that follow.
     pub fn limit_pairs(&mut self, pair_bytes_max: u64) {
         self.rules.pair_bytes_max = pair_bytes_max;
+    }
+
+    /// Sets the fencing number of the programs that follow. Only a consistent namespace has one.
+    pub fn set_fencing_number(&mut self, number: u64) {
+        self.fencing_number = Some(number);
+    }
+
+    /// A number that is higher than that of every earlier write in the slot, if the namespace is consistent.
+    pub fn fencing_number(&self) -> Option<u64> {
+        self.fencing_number
     }
 
     /// Supplies what a key holds. A key that is loaded or written already keeps its value.

@@ -266,6 +266,7 @@ fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Res
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Consistent(_)
         | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
@@ -298,6 +299,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Consistent(_)
         | Action::Heat => 0,
     };
     check_pair(limit_bytes, &request.key, value_bytes)

@@ -317,6 +317,9 @@ impl Coordinator {
                 self.begin_objects(job, query, allow_incomplete, turn);
             }
             Action::Heat => self.begin_heat(job.origin, None, turn),
+            Action::Consistent(_) => {
+                self.finish(job.origin, Outcome::Failed(Failure::NotConsistent), turn);
+            }
         }
     }
 

@@ -37,6 +37,7 @@ impl Node {
             Input::SilentRequest(id, request) | Input::TransferRequest(id, request) => {
                 self.coordinator.on_silent_request(id, *request, turn);
             }
+            Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
             Input::Channels(request) => self.channels.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),

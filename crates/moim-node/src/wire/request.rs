@@ -65,6 +65,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Consistent(_)
         | Action::Heat => {
             unreachable!("reads are coordinated where they arrive")
         }
