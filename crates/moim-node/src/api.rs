@@ -14,7 +14,7 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Batch, Family};
 
-use crate::consistent::{Changes, Operation, Token};
+use crate::consistent::{Changes, Operation, Token, Watch};
 use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
@@ -150,6 +150,21 @@ impl Action {
             Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
             Self::Consistent(operation) => matches!(**operation, Operation::Changes(_)),
             _ => self.programs().iter().all(|program| program.access() == Access::Read),
+        }
+    }
+
+    /// The watch, if the action is one.
+    pub(crate) fn watch(&self) -> Option<Watch> {
+        let Self::Consistent(operation) = self else { return None };
+        if let Operation::Changes(watch) = **operation { Some(watch) } else { None }
+    }
+
+    /// Whether the action goes to the leader of its group in a consistent namespace.
+    pub(crate) fn needs_leader(&self) -> bool {
+        match self {
+            Self::Keys { .. } | Self::Objects { query: Query::Page { .. }, .. } => true,
+            Self::Idle => false,
+            _ => self.is_of_key(),
         }
     }
 

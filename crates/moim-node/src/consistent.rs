@@ -103,6 +103,13 @@ pub struct Watch {
     pub wait_ms: u32,
 }
 
+impl Watch {
+    /// The time to wait, within its limit.
+    pub(crate) fn bounded_wait_ms(self) -> u32 {
+        self.wait_ms.min(WAIT_MS_MAX)
+    }
+}
+
 /// The result of an [`Operation::Changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {

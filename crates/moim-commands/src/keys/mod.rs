@@ -145,6 +145,12 @@ impl Keys {
         self.entries.get(key).is_some_and(|entry| entry.changed)
     }
 
+    /// The keys that finished runs have written although they were not loaded.
+    pub fn unloaded(&self) -> Vec<Bytes> {
+        let overwritten = self.entries.iter().filter(|(_, entry)| !entry.loaded);
+        overwritten.map(|(key, _)| key.clone()).collect()
+    }
+
     /// Whether programs may use this key.
     pub fn allows(&self, key: &[u8]) -> bool {
         self.rules.slot.is_none_or(|slot| slot == Slot::of_key(key))

@@ -183,7 +183,7 @@ impl Node {
 
     /// The state of the consistent groups that this node owns.
     pub fn groups(&self) -> crate::consistent::GroupsView {
-        crate::consistent::GroupsView::default()
+        self.consensus.view(&self.turn)
     }
 
     /// The time that [`crate::keyspace::reclaim`] should use to expire data on this node's disk, in

@@ -119,7 +119,7 @@ fn optional(reader: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
     Ok(present.then_some(value))
 }
 
-fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
+pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
     match failure {
         Failure::Unavailable { intent, level, needed, got, missing } => {
             out.put_u8(1);
@@ -223,7 +223,7 @@ fn queue_code(queue: Queue) -> u8 {
     }
 }
 
-fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
+pub(super) fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
     Ok(match reader.u8("failure")? {
         1 => unavailable(reader)?,
         2 => timeout(reader)?,
