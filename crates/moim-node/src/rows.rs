@@ -85,26 +85,40 @@ impl Rows {
         (old, new): (Option<&StoredRows>, &Collection),
         writes: &mut Vec<Write>,
     ) -> u128 {
-        let staged = self.staged.get(key).filter(|it| it.is_complete() && new.has_seen(&it.state));
         let stored = old.and_then(|old| Some((old.id, old.state.as_ref()?)));
-        let start = staged.map(|staged| (staged.id, &staged.state)).or(stored);
-        let changed = start.and_then(|(id, state)| Some((id, new.rows_after(state)?)));
+        let staged = self.take_staged(key, new);
+        // The stored rows are closer to `new` if they already include the staged state.
+        let is_ahead = |it: &&Staged| stored.is_none_or(|(_, state)| !state.has_seen(&it.state));
+        let ahead = staged.as_ref().filter(is_ahead).map(|it| (it.id, &it.state));
+        let mut starts = ahead.into_iter().chain(stored);
+        let changed = starts.find_map(|(id, state)| Some((id, new.rows_after(state)?)));
+        if let Some(staged) = staged {
+            let prefix = keyspace::rows_prefix(key, staged.id);
+            if changed.as_ref().is_some_and(|(id, _)| *id == staged.id) {
+                writes.push(delete_marker(&prefix));
+            } else {
+                writes.extend(unstage(&prefix));
+            }
+        }
         let Some((id, mut changes)) = changed else {
             self.last += 1;
             put_all(&keyspace::rows_prefix(key, self.last), new.rows(0, u64::MAX), writes);
             return self.last;
         };
         let prefix = keyspace::rows_prefix(key, id);
-        if staged.is_some() {
-            self.staged.remove(key);
-            writes.push(Write::Delete { family: Family::Meta, key: keyspace::staged_key(&prefix) });
-        }
         if self.mutation == Some(Mutation::RowsLeftBehind) {
             changes.removed.clear();
         }
         writes.extend(changes.removed.iter().map(|name| delete(&prefix, name)));
         put_all(&prefix, changes.added, writes);
         id
+    }
+
+    /// Takes the staged rows of a key if they are complete and `new` has seen their state. The caller must use or delete
+    /// them. They may share nothing with `new`, for example if they belong to a collection that has expired.
+    fn take_staged(&mut self, key: &Bytes, new: &Collection) -> Option<Staged> {
+        self.staged.get(key).filter(|it| it.is_complete() && new.has_seen(&it.state))?;
+        self.staged.remove(key)
     }
 
     /// Starts to stage the rows of a state, in place of any that are staged for its key.
@@ -177,6 +191,96 @@ fn delete_all(prefix: &[u8]) -> Write {
     Write::DeleteRange { family: Family::Data, from, to }
 }
 
+fn delete_marker(prefix: &[u8]) -> Write {
+    Write::Delete { family: Family::Meta, key: keyspace::staged_key(prefix) }
+}
+
 fn unstage(prefix: &[u8]) -> [Write; 2] {
-    [delete_all(prefix), Write::Delete { family: Family::Meta, key: keyspace::staged_key(prefix) }]
+    [delete_all(prefix), delete_marker(prefix)]
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::clock::{Actor, Dot, Epoch, Hlc};
+    use moim_core::object::{Author, Contents, Header, Kind, Stamp};
+    use moim_core::ring::{PartitionCount, Slot};
+    use moim_core::{NamespaceId, NodeId};
+
+    use super::*;
+
+    /// The ids of the staged rows and of the stored rows.
+    const STAGED: u128 = 1;
+    const STORED: u128 = 77;
+
+    fn key() -> Bytes {
+        keyspace::data_key(PartitionCount::DEFAULT.of(Slot::of_key(b"k")), NamespaceId(0), b"k")
+    }
+
+    /// Sets one field for each byte of `names`. The hash expires 100 ms after each write.
+    fn hset(held: Option<&Collection>, names: &[u8], wall_ms: u64) -> Collection {
+        let live = held.filter(|held| held.is_live(wall_ms));
+        let mut contents = live.map_or_else(|| Contents::new(Kind::Hash), Collection::contents);
+        for &name in names {
+            contents.put_field(vec![name].into(), "value".into(), None);
+        }
+        contents.set_expires_ms(wall_ms + 100);
+        let author = Author {
+            time: Hlc::from_millis(wall_ms),
+            wall_ms,
+            complete: held.map_or(Hlc::ZERO, Collection::written),
+            floor: Stamp { written: Hlc::ZERO, dot: Dot::LAST },
+            independent: false,
+            kept: None,
+            fresh: Actor { node: NodeId(1), epoch: Epoch { run: wall_ms, serial: 0 } },
+        };
+        let held = held.cloned().map(Header::Collection);
+        Collection::revise(held.as_ref(), &contents, &author).to_large(NodeId(1))
+    }
+
+    /// Writes `new` while the rows of `staged` wait. Returns the id of its rows and the writes.
+    fn write(
+        staged: &Collection,
+        old: Option<&Collection>,
+        new: &Collection,
+    ) -> (u128, Vec<Write>) {
+        let (mut rows, mut writes) = (Rows::new(0, None), Vec::new());
+        rows.begin_staging(&key(), staged.clone(), &mut Vec::new());
+        assert!(rows.stage(&key(), (u64::MAX, 0), &mut Vec::new()));
+        let old = old.map(|old| StoredRows { id: STORED, state: Some(old.clone()) });
+        let id = rows.replace(&key(), (old, Some(new)), &mut writes).unwrap();
+        assert!(rows.staged.is_empty(), "the staged rows were neither used nor deleted");
+        (id, writes)
+    }
+
+    /// Asserts that a write of one field and the deadline changes the stored rows, and deletes the staged ones.
+    fn assert_updates_stored_rows(staged: &Collection, old: &Collection, new: &Collection) {
+        let (id, writes) = write(staged, Some(old), new);
+        let puts = writes.iter().filter(|it| matches!(it, Write::Put { .. })).count();
+        assert_eq!((id, puts), (STORED, 2));
+        assert!(writes.starts_with(&unstage(&keyspace::rows_prefix(&key(), STAGED))));
+    }
+
+    #[test]
+    fn staged_rows_of_an_expired_hash_do_not_cause_a_rewrite() {
+        let expired = hset(None, b"abcdef", 1_000);
+        let created = hset(Some(&expired), b"ghijkl", 2_000);
+        assert_updates_stored_rows(&expired, &created, &hset(Some(&created), b"m", 2_001));
+        let (id, writes) = write(&expired, None, &created);
+        assert_ne!(id, STAGED);
+        assert!(writes.starts_with(&unstage(&keyspace::rows_prefix(&key(), STAGED))));
+    }
+
+    #[test]
+    fn staged_rows_that_are_older_than_the_stored_ones_are_not_used() {
+        let first = hset(None, b"abcdef", 1_000);
+        let second = hset(Some(&first), b"ghijklmnop", 1_001);
+        assert_updates_stored_rows(&first, &second, &hset(Some(&second), b"q", 1_002));
+    }
+
+    #[test]
+    fn a_write_of_the_staged_state_only_deletes_the_marker() {
+        let fetched = hset(None, b"abcdef", 1_000);
+        let marker = delete_marker(&keyspace::rows_prefix(&key(), STAGED));
+        assert_eq!(write(&fetched, None, &fetched), (STAGED, vec![marker]));
+    }
 }

@@ -341,3 +341,13 @@ fn a_read_starts_again_if_its_write_back_loses_its_elements() {
     let report = run(Settings { workload, operations: 500, ..Settings::of_seed(411_115) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
+
+/// A read staged the rows of an expired hash. While they waited, each write of the new hash stored all its rows again.
+#[test]
+fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
+    for seed in [421_243, 421_543] {
+        let workload = Some(Workload::Collections);
+        let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
+    }
+}
