@@ -25,7 +25,11 @@ fn code(failure: &Failure) -> &'static str {
     match failure {
         Failure::Unavailable { .. } if failure.is_for_want_of_room() => "OOM",
         Failure::Unavailable { .. } => "UNAVAILABLE",
-        Failure::Timeout { .. } | Failure::Outranked { .. } => "TIMEOUT",
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
+            "TIMEOUT"
+        }
+        Failure::NoQuorum { .. } => "NOQUORUM",
+        Failure::HistoryGone => "GONE",
         Failure::Overloaded { .. } => "OVERLOADED",
         Failure::TooLarge { .. } => "TOOLARGE",
         Failure::Conflict { .. } => "CONFLICT",
@@ -33,7 +37,11 @@ fn code(failure: &Failure) -> &'static str {
         Failure::NotReady(NotReady::Restoring) => "LOADING",
         Failure::NotReady(_) | Failure::Stopped(_) => "NOTREADY",
         Failure::DiskFull { .. } => "OOM",
-        Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) => "ERR",
+        Failure::NoSuchNamespace
+        | Failure::BadContext
+        | Failure::Update(_)
+        | Failure::ConditionFailed
+        | Failure::NotConsistent => "ERR",
     }
 }
 
@@ -52,7 +60,7 @@ pub(crate) fn known_word(text: &[u8], port: Port, store: &Store) -> Option<&'sta
         )
     };
     match (port, text.split(|byte| *byte == b' ').next()?) {
-        (Port::Cluster, b"NOTREADY") => Some("CLUSTERDOWN"),
+        (Port::Cluster, b"NOTREADY" | b"NOQUORUM") => Some("CLUSTERDOWN"),
         (Port::Cluster, b"OVERLOADED") => Some("TRYAGAIN"),
         (Port::Plain, b"NOTREADY") if starts() => Some("LOADING"),
         _ => None,
