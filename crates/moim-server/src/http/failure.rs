@@ -65,7 +65,11 @@ fn build(failure: &Failure, intent: Intent, context: Context<'_>) -> Refusal {
             problem.maybe_applied = Some(false);
             problem.siblings = Some(*siblings);
         }
-        Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) | Failure::HistoryGone | Failure::NotConsistent => {}
+        Failure::NoSuchNamespace
+        | Failure::BadContext
+        | Failure::Update(_)
+        | Failure::HistoryGone
+        | Failure::NotConsistent => {}
     }
     problem
 }
@@ -74,7 +78,9 @@ fn kind(failure: &Failure) -> Kind {
     match failure {
         Failure::Unavailable { .. } if failure.is_for_want_of_room() => Kind::DiskFull,
         Failure::Unavailable { .. } => Kind::Unavailable,
-        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => Kind::Timeout,
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
+            Kind::Timeout
+        }
         Failure::NoQuorum { .. } => Kind::NoQuorum,
         Failure::ConditionFailed => Kind::ConditionFailed,
         Failure::HistoryGone => Kind::Gone,
