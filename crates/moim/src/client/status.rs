@@ -10,7 +10,7 @@ use moim_api::duration::{parse_ms, print_ms};
 use serde::Serialize;
 
 use super::node::Node;
-use super::{copies, hot, members, parallel, watch};
+use super::{copies, groups, hot, members, parallel, watch};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
@@ -170,6 +170,9 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
     let mut rows = vec![("state", state_in_words(status)), ("nodes", nodes_in_words(status))];
     rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
     rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
+    if !status.consistent_namespaces.is_empty() {
+        rows.push(("consistent", groups::describe(&status.consistent_namespaces, total)));
+    }
     rows.push(("ring", ring));
     rows.extend(status.ring_change.iter().map(|change| ("change", members::bar(change))));
     rows.extend([
