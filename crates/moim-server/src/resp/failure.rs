@@ -100,3 +100,18 @@ pub(crate) fn namespace_name(id: NamespaceId, store: &Store) -> String {
         namespaces.get(id).map_or_else(|| id.0.to_string(), |namespace| namespace.name.clone())
     })
 }
+
+/// Whether an error leaves open if a write was done.
+pub(crate) fn is_in_doubt(error: &Reply) -> bool {
+    let code = error.error_text().and_then(|text| text.split(|byte| *byte == b' ').next());
+    matches!(code, Some(b"TIMEOUT" | b"UNAVAILABLE"))
+}
+
+/// The error for a write of several requests, of which one has failed with `cause` while others may have been done.
+pub(crate) fn done_in_part(cause: &Reply) -> Reply {
+    let cause = String::from_utf8_lossy(cause.error_text().unwrap_or_default().trim_ascii_end());
+    Reply::error(format!(
+        "TIMEOUT the command may have been done for some of its keys; read them, or repeat it if that is safe. One \
+         part failed with: {cause}"
+    ))
+}
