@@ -50,6 +50,11 @@ fn a_removal_that_takes_away_a_majority_is_refused() -> Result<()> {
     let lost = cluster.node_id(5)?;
     cluster.kill(&[4, 5])?;
     cluster.await_connected(&[1, 2, 3], 3)?;
+    eventually("the servers are considered down", || {
+        let plan = cluster.moim(&["node", "remove", &lost, "--dry-run"])?.output();
+        ensure!(!plan.contains("is not down"), "{plan}");
+        Ok(())
+    })?;
     let refusal = cluster.moim(&["node", "remove", &lost, "--detach"])?.exited_with(1)?.output();
     ensure!(refusal.contains("majority") && refusal.contains("consistent"), "{refusal}");
     ensure!(cluster.ring_change(1)?["members_after"] == 5, "the ring has changed");
