@@ -6,6 +6,7 @@
 mod commands;
 mod coordination;
 mod data_loss;
+mod examples;
 mod failover;
 mod faults;
 mod histories;
