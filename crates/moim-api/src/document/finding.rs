@@ -31,7 +31,6 @@ pub enum Check {
     Address,
     Majority,
     NotReady,
-    Consensus,
     Copies,
     RingChange,
     Transfer,

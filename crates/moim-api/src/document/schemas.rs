@@ -33,7 +33,6 @@ fn generate() -> Map<String, Value> {
             KeyOwners,
             KeysPage,
             LastBackup,
-            Lock,
             Namespace,
             Namespaces,
             Nodes,
@@ -52,8 +51,7 @@ fn generate() -> Map<String, Value> {
             Tasks,
             Upgrade,
             Usage,
-            Users,
-            WatchEvent
+            Users
         ]
     ));
     schemas

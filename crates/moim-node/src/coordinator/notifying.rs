@@ -28,12 +28,7 @@ pub(crate) enum Notifying {
 
 impl Notifying {
     pub(super) fn is_of_client(&self) -> bool {
-        self.client().is_some()
-    }
-
-    /// The client's request that gets the outcome.
-    pub(super) fn client(&self) -> Option<RequestId> {
-        if let Self::Reply(id, _) = self { Some(*id) } else { None }
+        matches!(self, Self::Reply(..))
     }
 }
 

@@ -4,9 +4,7 @@
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
-use super::{
-    counting, heat, holders, idle, listing, objects, staleness, submission, update, write,
-};
+use super::{counting, heat, holders, idle, listing, objects, staleness, update, write};
 use crate::message::OpId;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -25,7 +23,6 @@ pub(crate) enum Operation {
     Idle(Box<idle::IdleOp>),
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
-    Submission(Box<submission::SubmissionOp>),
 }
 
 impl Operation {
@@ -66,7 +63,6 @@ impl Operation {
             | Self::Counting(_)
             | Self::Idle(_)
             | Self::Heat(_)
-            | Self::Submission(_)
             | Self::Staleness(_) => None,
         }
     }

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::merkle::Place;
 use moim_core::object::Object;
 use moim_core::ring::Partition;
 
@@ -38,9 +37,7 @@ impl Replica {
         }
         let refusal = match () {
             () if turn.halted.is_some() => Some(ReplicaError::Disk),
-            () if turn.placement.record().is_none()
-                || !turn.is_filled(Place { partition, namespace }) =>
-            {
+            () if turn.placement.record().is_none() || !turn.copies.is_filled(partition) => {
                 Some(ReplicaError::NotReady)
             }
             () if !turn.may_list() => Some(ReplicaError::Overloaded),

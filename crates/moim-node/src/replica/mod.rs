@@ -46,7 +46,6 @@ pub(crate) use handoff::HintRequest;
 use crate::admitted::OwnWrite;
 use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
-use crate::keyspace;
 use crate::message::{Message, OpId, PageRequest, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::CacheLookup;
@@ -418,11 +417,6 @@ impl Replica {
         );
         let (id, key) = (turn.store.next_read(), work.data_key().clone());
         self.loads.begin(id, work, turn.clock.last());
-        if keyspace::place_of(&key)
-            .is_some_and(|(place, ..)| turn.placement.is_consistent(place.namespace))
-        {
-            turn.store.watch_read(key.clone());
-        }
         turn.effects.push(Effect::Load(id, Family::Data, key));
     }
 
@@ -445,8 +439,7 @@ impl Replica {
     ) -> Option<(Bytes, WaitingWork)> {
         let is_outdated = self.loads.is_outdated(id);
         let (key, waiting) = self.loads.end(id)?;
-        // If an entry has changed the key meanwhile, the work looks it up again.
-        if let (LoadResult::Read(stored), false) = (found, turn.store.was_overwritten(&key)) {
+        if let LoadResult::Read(stored) = found {
             let is_wanted = waiting.iter().any(|work| !work.takes_header());
             turn.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
         }
@@ -696,8 +689,7 @@ impl Replica {
         header: &Header,
         turn: &Turn,
     ) -> Result<(), ReplicaError> {
-        let conflict =
-            turn.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
+        let conflict = turn.placement.policy(namespace).map(|policy| policy.conflict);
         match (conflict, header) {
             (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),

@@ -125,7 +125,6 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
                 | Action::Keys { .. }
                 | Action::Count { .. }
                 | Action::Objects { .. }
-                | Action::Consistent(_)
                 | Action::Heat => {
                     return None;
                 }

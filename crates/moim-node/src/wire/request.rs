@@ -65,7 +65,6 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
-        | Action::Consistent(_)
         | Action::Heat => {
             unreachable!("reads are coordinated where they arrive")
         }
@@ -188,7 +187,7 @@ pub(super) fn level(reader: &mut Reader) -> Result<Option<Level>, DecodeError> {
     }))
 }
 
-pub(super) fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
+fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
     let (code, at_ms) = match expiry {
         Expiry::Default => (0, 0),
         Expiry::Never => (1, 0),
@@ -198,7 +197,7 @@ pub(super) fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
     out.put_u64(at_ms);
 }
 
-pub(super) fn expiry(reader: &mut Reader) -> Result<Expiry, DecodeError> {
+fn expiry(reader: &mut Reader) -> Result<Expiry, DecodeError> {
     let code = reader.u8("expiry")?;
     let at_ms = reader.u64("expiry")?;
     match code {

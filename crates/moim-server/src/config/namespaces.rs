@@ -3,7 +3,6 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_node::membership::FeatureLevel;
-pub use moim_node::namespace::Mode;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use toml::{Table, Value};
 
@@ -20,7 +19,7 @@ const NAME_BYTES_MAX: usize = 64;
 #[expect(missing_docs, reason = "the list of keys documents them")]
 pub struct NamespaceConfig {
     pub name: String,
-    pub conflict: Option<Conflict>,
+    pub conflict: Conflict,
     pub slots: Option<Slots>,
     pub n: Option<Copies>,
     pub r: Option<Level>,
@@ -32,16 +31,23 @@ pub struct NamespaceConfig {
     pub mode: Mode,
 }
 
+/// What a part of the cluster without a majority does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It goes on, and what was written on both sides is reconciled later.
+    Available,
+}
+
 impl Setting for Mode {
     fn show(&self) -> Value {
-        Value::String(self.to_string())
+        Value::String("available".to_owned())
     }
 
     fn read(value: &Value) -> Result<Self, String> {
         match String::read(value)?.as_str() {
             "available" => Ok(Self::Available),
-            "consistent" => Ok(Self::Consistent),
-            _ => Err("one of 'available', 'consistent' is expected".to_owned()),
+            "consistent" => Err("'consistent' is not supported yet; use 'available'".to_owned()),
+            _ => Err("'available' is expected".to_owned()),
         }
     }
 }
@@ -50,7 +56,7 @@ impl NamespaceConfig {
     pub(super) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            conflict: None,
+            conflict: Conflict::Lww,
             slots: None,
             n: None,
             r: None,
@@ -66,7 +72,6 @@ impl NamespaceConfig {
     /// With the cluster's defaults where nothing else is said.
     pub(super) fn filled(self, cluster: &ClusterConfig) -> Self {
         Self {
-            conflict: self.conflict.or(Some(Conflict::Lww)),
             slots: self.slots.or(Some(Slots::ByKey)),
             n: self.n.or_else(|| Some(cluster.n.clone())),
             r: self.r.or(Some(cluster.r)),
@@ -81,9 +86,9 @@ impl NamespaceConfig {
     fn policy(&self, cluster: &ClusterConfig) -> Namespace {
         let limit = |limit: u64| (limit > 0).then_some(limit);
         let usual = Namespace::new(&self.name);
-        let policy = Namespace {
+        Namespace {
             sloppy: self.sloppy.unwrap_or(usual.sloppy),
-            conflict: self.conflict.unwrap_or(usual.conflict),
+            conflict: self.conflict,
             slots: self.slots.unwrap_or(usual.slots),
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
             r: self.r.unwrap_or(cluster.r),
@@ -95,41 +100,23 @@ impl NamespaceConfig {
                 .and_then(limit)
                 .or_else(|| limit(cluster.max_pair_bytes)),
             ..usual
-        };
-        if self.mode == Mode::Consistent { policy.consistent() } else { policy }
-    }
-
-    /// Rejects the settings that the namespace's mode does not have.
-    pub(super) fn check_mode(&self) -> Result<(), String> {
-        let given = [
-            ("r", self.r.is_some(), "every read needs a majority"),
-            ("w", self.w.is_some(), "every write needs a majority"),
-            ("sloppy", self.sloppy.is_some(), "only the owners of a key vote"),
-            ("conflict", self.conflict.is_some(), "writes never conflict"),
-        ];
-        match given.into_iter().find(|(_, is_given, _)| *is_given) {
-            Some((name, _, why)) if self.mode == Mode::Consistent => Err(format!(
-                "{name} does not apply with mode = 'consistent', where {why}: remove {name}"
-            )),
-            _ => Ok(()),
         }
     }
 
-    /// The configuration of this policy.
+    /// What says this policy.
     pub(super) fn of(policy: &Namespace) -> Self {
-        let available = Some(policy).filter(|policy| !policy.is_consistent());
         Self {
             name: policy.name.clone(),
-            conflict: available.map(|policy| policy.conflict),
+            conflict: policy.conflict,
             slots: Some(policy.slots),
             n: Some(policy.n.clone()),
-            r: available.map(|policy| policy.r),
-            w: available.map(|policy| policy.w),
+            r: Some(policy.r),
+            w: Some(policy.w),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
             max_pair_bytes: policy.max_pair_bytes,
-            sloppy: available.map(|policy| policy.sloppy),
-            mode: policy.mode,
+            sloppy: Some(policy.sloppy),
+            mode: Mode::Available,
         }
     }
 }
@@ -141,13 +128,9 @@ pub(crate) fn with_settings(
     settings: &Table,
 ) -> Result<Namespace, String> {
     let mut config = NamespaceConfig::of(policy);
-    let mut given = NamespaceConfig { mode: policy.mode, ..NamespaceConfig::new(&policy.name) };
     for (name, value) in settings {
-        let key = find(name)?;
-        key.set(&mut config, value)?;
-        key.set(&mut given, value)?;
+        find(name)?.set(&mut config, value)?;
     }
-    given.check_mode()?;
     // What is not said stays as it is, and 0 means what is usual.
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);

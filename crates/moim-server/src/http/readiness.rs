@@ -55,11 +55,7 @@ pub(super) fn check(site: &Site) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     let mut refusal = match (handle.readiness(), handle.view(Node::outage)) {
         (Ok(()), None) => return Ok(()),
-        // Missing members are the cause if the node cannot catch up.
-        (
-            Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })),
-            Some(outage @ Outage::TooFewMembers { .. }),
-        ) => {
+        (Ok(()), Some(outage @ Outage::TooFewMembers { .. })) => {
             let remedy = "start them or check the network, or if they have moved, put their new \
                           addresses into node.found";
             Kind::Unavailable.because(format!("{outage}; {remedy}"))

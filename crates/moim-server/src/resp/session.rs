@@ -9,7 +9,6 @@ use moim_node::program;
 
 use super::arguments::{Arguments, OwnedArguments};
 use super::encode::Protocol;
-use super::tokens::Tokens;
 use crate::identity::User;
 
 /// Keys that one connection may watch.
@@ -30,8 +29,6 @@ pub(crate) struct Session {
     pub(crate) read: Option<Level>,
     /// Its write level, if not the namespace's.
     pub(crate) write: Option<Level>,
-    /// Its tokens of consistent namespaces.
-    pub(crate) tokens: Tokens,
     /// Its name (`CLIENT SETNAME`).
     pub(crate) name: String,
     /// Name and version of its library (`CLIENT SETINFO`).
@@ -127,7 +124,6 @@ impl Session {
             namespace: NamespaceId(0),
             read: None,
             write: None,
-            tokens: Tokens::default(),
             name: String::new(),
             library: (String::new(), String::new()),
             replies: Replies::default(),

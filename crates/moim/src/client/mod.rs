@@ -2,7 +2,6 @@
 
 pub(crate) mod advise;
 pub(crate) mod copies;
-mod groups;
 mod hot;
 pub(crate) mod keys;
 pub(crate) mod members;

@@ -3,7 +3,6 @@
 mod abuse;
 mod cluster;
 mod collections;
-mod consistent;
 mod dashboard;
 mod harness;
 mod objects;

@@ -37,9 +37,7 @@ pub(super) fn echo(call: &Call<'_>) -> Decided {
 
 pub(super) fn select(call: &Call<'_>) -> Decided {
     let namespace = namespace(call, 1)?;
-    let mut session = call.connection.session.borrow_mut();
-    (session.namespace, session.tokens.after) = (namespace, None);
-    drop(session);
+    call.connection.session.borrow_mut().namespace = namespace;
     call.connection.expect_replies();
     Ok(Step::Done(Reply::OK))
 }

@@ -3,7 +3,6 @@
 mod abuse;
 mod atomicity;
 mod blocking;
-mod consistent;
 mod conversation;
 pub(super) mod fake;
 mod harness;
