@@ -351,3 +351,11 @@ fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+/// A write waited for the disk while its namespace was deleted. It was then stored with a hint that no owner would take.
+#[test]
+fn a_write_to_a_deleted_namespace_leaves_no_hint() {
+    let workload = Some(Workload::Collections);
+    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(701_786) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

@@ -67,6 +67,10 @@ impl Replica {
         turn: &mut Turn,
     ) -> BatchId {
         if !turn.placement.owns(&target) {
+            // The namespace was deleted while the write waited. No owner would ever take the hint.
+            if turn.placement.is_abandoned(target.place()) {
+                return turn.store.last_batch();
+            }
             self.add_hint(&target, &stored, fallback_for, turn);
             let has_hint = self.hints.record(&target.data_key).is_some();
             assert!(has_hint, "a fallback stored an object without a hint");
