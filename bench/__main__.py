@@ -16,12 +16,13 @@ about 10 %, while throughput can vary by a factor of two.
     make bench ARGS="--misses"                     instead: GETs of more data than the object cache holds
     make bench ARGS="--steps"                      instead: counters and scripts, as a multiple of simpler commands
     make bench ARGS="--data-types"                 instead: hashes, large collections and BullMQ: about six minutes
+    make bench ARGS="--consistent"                 instead: consistent namespaces beside etcd: about three minutes
 
 Each round is saved in a file. An interrupted run continues from that file, unless the program has changed.
 """
 import argparse, hashlib, os, shlex, sys
 
-import alternatives, data_types, document, engine, machine, report, steps
+import alternatives, consistent, data_types, document, engine, machine, report, steps
 from packages import provide
 from plan import CLIENTS, SIZE, SWEEPS, Planner
 from processes import Trouble, leave_on_signals
@@ -66,6 +67,7 @@ def parse(arguments):
     add("--stages", type=listed(), default=[], metavar="NAME,…", help="run only these stages, such as alternatives or figures")
     add("--steps", action="store_true", help="compare INCR with SET, and EVALSHA with INCR")
     add("--data-types", action="store_true", help="compare hashes, large collections and BullMQ with Valkey and Kvrocks")
+    add("--consistent", action="store_true", help="compare consistent namespaces with etcd")
     add("--elements", type=int, default=1_000_000, metavar="COUNT", help="of the large collections of --data-types")
     add("--beside", type=program, metavar="PROGRAM", help="compare with this program of Moim, not with other servers")
     add("--misses", action="store_true", help="compare GETs that miss the object cache with those that hit it")
@@ -85,6 +87,9 @@ def parse(arguments):
         parser.error("--beside, --misses and --steps are runs of their own: leave out --document and --sweep")
     if options.data_types and (options.beside or options.misses or options.steps or options.sweep or options.without):
         parser.error("--data-types is a run of its own: leave out --beside, --misses, --steps, --sweep and --without")
+    if options.consistent and (options.beside or options.misses or options.steps or options.data_types or options.sweep
+                               or options.without):
+        parser.error("--consistent is a run of its own: leave out --beside, --misses, --steps, --data-types, --sweep and --without")
     if options.elements < 1:
         parser.error("--elements must be at least 1")
     for name, value in (FULL if options.full else QUICK).items():
@@ -130,8 +135,9 @@ def main():
     if options.steps:
         print(steps.measure(options))
         return
-    if options.data_types:
-        print(data_types.measure(options, command(sys.argv[1:]), os.path.join(ROOT, "docs/performance.md")))
+    if options.data_types or options.consistent:
+        run = data_types if options.data_types else consistent
+        print(run.measure(options, command(sys.argv[1:]), os.path.join(ROOT, "docs/performance.md")))
         return
     stages = engine.stages(options) or Planner(options).stages()
     names = [stage.name for stage in stages]

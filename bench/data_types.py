@@ -221,8 +221,5 @@ def measure(options: Namespace, command: str, page: str) -> str:
     text = "\n".join([goals(costs), details(costs), f"Printed by `{command}` on\n",
                       *(f"- {name}: {value}" for name, value in facts.items()), ""])
     if options.document:
-        with open(page) as old:
-            written = document.replaced(old.read(), MARKERS, text)
-        with open(page, "w") as new:
-            new.write(written)
+        document.write_section(page, MARKERS, text)
     return text

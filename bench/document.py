@@ -30,6 +30,14 @@ def write(results, command, directory):
     return [path, *(os.path.join(directory, name) for name in plots)]
 
 
+def write_section(path: str, markers: tuple[str, str], content: str) -> None:
+    """Replaces the text between the two markers in a page."""
+    with open(path) as old:
+        written = replaced(old.read(), markers, content)
+    with open(path, "w") as new:
+        new.write(written)
+
+
 def replaced(text: str, markers: tuple[str, str], content: str) -> str:
     """Returns the page with new content between the two markers."""
     before, begin, rest = text.partition(markers[0])

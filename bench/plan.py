@@ -6,7 +6,7 @@ same processes. Every test runs in rounds, each of which visits all of its subje
 import dataclasses
 
 import alternatives
-from servers import Etcd, Moim, Redis, RedisCluster
+from servers import Etcd, Moim, Redis, RedisCluster, Server
 
 CLIENTS = 48
 SIZE = 2048
@@ -29,7 +29,7 @@ REST_S = 10
 class Subject:
     key: str
     label: str
-    server: object
+    server: Server
     flags: list = dataclasses.field(default_factory=list)
 
     def as_cluster(self):

@@ -55,9 +55,15 @@ class Processes:
                 command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True,
                 env={**os.environ, **(environment or {})},
                 preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL))
-        child.log = log
+        child.log, child.environment = log, environment
         self.children.append(child)
         return child
+
+    def restart(self, child):
+        """Waits until a server has ended, and starts it again with the same data. Returns the new process."""
+        child.wait()
+        self.children.remove(child)
+        return self.start(child.args, child.log, child.environment)
 
     def stop(self, children):
         """Asks them to end, and kills those that do not; all that are left at once, should this be interrupted."""

@@ -110,6 +110,9 @@ class Etcd(Server):
                  "--quota-backend-bytes", str(8 << 30)],
                 directory + ".log", {"ETCD_UNSUPPORTED_ARCH": os.uname().machine.replace("aarch64", "arm64")}))
             self.addresses.append(f"127.0.0.1:{client}")
+        self.await_ready()
+
+    def await_ready(self):
         for address in self.addresses:
             until(f"{self.label}: healthy", lambda: '"true"' in fetch(f"http://{address}/health"), self.children)
 
@@ -153,6 +156,9 @@ class Moim(Server):
                 directory + ".log", {f"MOIM_{name}": str(value) for name, value in self.settings.items()}))
             self.addresses.append(cluster if self.is_cluster else redis)
             self.https.append(http)
+        self.await_ready()
+
+    def await_ready(self):
         for http in self.https:
             until(f"{self.label}: ready", lambda: fetch(f"http://{http}/readyz") is not None, self.children)
 

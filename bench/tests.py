@@ -3,7 +3,7 @@ import errno, os, runpy, signal, subprocess, sys, tempfile, unittest
 from types import SimpleNamespace
 from unittest import mock
 
-import alternatives, disk, document, engine, etcd_load, goals, plot, report
+import alternatives, consistent, disk, document, engine, etcd_load, goals, plot, report
 from plan import SWEEPS, Planner
 from processes import Processes
 from results import Results
@@ -210,6 +210,28 @@ class Tests(unittest.TestCase):
                 child.terminate = mock.Mock(side_effect=KeyboardInterrupt)
         self.assertIsNotNone(child.poll())
         self.assertFalse(os.path.exists(processes.directory))
+
+    def test_a_server_is_restarted_with_its_environment(self):
+        with Processes(self.directory) as processes:
+            log = os.path.join(processes.directory, "log")
+            first = processes.start(["sh", "-c", "echo $WORD"], log, {"WORD": "again"})
+            second = processes.restart(first)
+            second.wait()
+            self.assertEqual(processes.children, [second])
+            with open(log) as lines:
+                self.assertEqual(lines.read(), "again\nagain\n")
+
+    def test_consistent_namespaces_are_compared_with_etcd_under_the_matching_load(self):
+        runs = {}
+        for kind in consistent.KINDS.values():
+            runs[kind, consistent.FULL_LOAD, consistent.ETCD] = [consistent.Run(1, 9, 9, cpu_us=100)]
+            runs[kind, consistent.ONE_CLIENT, consistent.ETCD] = [consistent.Run(1, 2, 10)]
+            for store, factor in ((consistent.SPREAD, 2), (consistent.ONE_SLOT, 1)):
+                runs[kind, consistent.FULL_LOAD, store] = [consistent.Run(1, 9, 9, cpu_us=10 * factor)]
+                runs[kind, consistent.SAME_RATE, store] = [consistent.Run(1, 9, 9, cpu_us=30 * factor)]
+                runs[kind, consistent.ONE_CLIENT, store] = [consistent.Run(1, factor, 4 * factor)]
+        rows = [[cell.strip() for cell in line.split("|")[2:4]] for line in consistent.ratios(runs).splitlines()[2:]]
+        self.assertEqual(rows, [["0.20", "0.10"], ["0.60", "0.30"], ["1.00", "0.50"], ["0.80", "0.40"]] * 2)
 
     def test_fields_are_protocol_buffers(self):
         self.assertEqual(etcd_load.field(1, b"ab"), b"\x0a\x02ab")

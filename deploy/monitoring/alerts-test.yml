@@ -317,3 +317,17 @@ tests:
             exp_annotations:
               summary: "a cannot load its new certificate."
               runbook_url: docs/runbooks/alerts.md#moimcertificatereloadfails
+  - interval: 1m
+    input_series:
+      - {series: 'moim_groups_without_majority{job="moim", instance="a", shard="0"}', values: 0x30}
+      - {series: 'moim_groups_without_majority{job="moim", instance="a", shard="1"}', values: 0x4 12x25}
+      - {series: 'moim_groups_without_majority{job="moim", instance="b"}', values: 0x5 3 0x23}
+    alert_rule_test:
+      - {alertname: MoimGroupsWithoutMajority, eval_time: 5m, exp_alerts: []}
+      - alertname: MoimGroupsWithoutMajority
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a reaches no majority for some keys of consistent namespaces."
+              runbook_url: docs/runbooks/alerts.md#moimgroupswithoutmajority

@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "Some keys of {{ $labels.job }} have fewer copies than configured."
           runbook_url: docs/runbooks/alerts.md#moimpartitionslackcopies
+      - alert: MoimGroupsWithoutMajority
+        expr: sum by (job, instance) (moim_groups_without_majority) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no majority for some keys of consistent namespaces."
+          runbook_url: docs/runbooks/alerts.md#moimgroupswithoutmajority
       # A server that waits to join has version 0.
       - alert: MoimServersDisagree
         expr: |

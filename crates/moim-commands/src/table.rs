@@ -33,6 +33,7 @@ const GROUPS: &[&[Command<Function>]] = &[
     sort::COMMANDS,
     crate::publish::COMMANDS,
     crate::streams::COMMANDS,
+    crate::locks::COMMANDS,
 ];
 
 /// The group of a command in `COMMAND DOCS`.

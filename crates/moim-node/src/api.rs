@@ -14,6 +14,7 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_storage::{Batch, Family};
 
+use crate::consistent::{Changes, Operation, Token, Watch};
 use crate::heat::{HeatReport, Usage};
 use crate::membership::{Change, Hello, Record, Settings};
 use crate::message::Message;
@@ -125,6 +126,8 @@ pub enum Action {
     /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
     /// [`Outcome::Heat`].
     Heat,
+    /// Performs an operation that only consistent namespaces have.
+    Consistent(Box<Operation>),
 }
 
 impl Action {
@@ -145,7 +148,23 @@ impl Action {
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
+            Self::Consistent(operation) => matches!(**operation, Operation::Changes(_)),
             _ => self.programs().iter().all(|program| program.access() == Access::Read),
+        }
+    }
+
+    /// The watch, if the action is one.
+    pub(crate) fn watch(&self) -> Option<Watch> {
+        let Self::Consistent(operation) = self else { return None };
+        if let Operation::Changes(watch) = **operation { Some(watch) } else { None }
+    }
+
+    /// Whether the action goes to the leader of its group in a consistent namespace.
+    pub(crate) fn needs_leader(&self) -> bool {
+        match self {
+            Self::Keys { .. } | Self::Objects { query: Query::Page { .. }, .. } => true,
+            Self::Idle => false,
+            _ => self.is_of_key(),
         }
     }
 
@@ -197,6 +216,8 @@ pub enum Outcome {
     Objects(Box<Objects>),
     /// Each member's load report, or the reason why it is missing.
     Heat(Vec<(NodeId, HeatAnswer)>),
+    /// The writes that a watcher has asked for.
+    Changes(Changes),
     /// The request failed, or its outcome is unknown.
     Failed(Failure),
 }
@@ -208,7 +229,8 @@ pub type HeatAnswer = Result<Box<HeatReport>, ReplicaError>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// The context that covers the versions read, or `None` if the key was never written. Deleted
-    /// and expired keys have a context too.
+    /// and expired keys have a context too. In a consistent namespace it is always present, and holds
+    /// the time of the log at the read.
     pub context: Option<Context>,
     /// The live versions. Only a `siblings` namespace can have more than one. A collection has one
     /// version, with its times and an empty value.
@@ -410,6 +432,26 @@ pub enum Failure {
     BadContext,
     /// The update cannot be applied to the current value (`-ERR`, 400).
     Update(UpdateError),
+    /// No majority of a consistent group's owners has answered. The request was not done and never will be
+    /// (`-NOQUORUM`, 503).
+    NoQuorum {
+        /// The number of owners.
+        owners: u8,
+        /// The number of owners that this node can reach. If they are a majority, some of them cannot vote yet.
+        reachable: u8,
+    },
+    /// A consistent group has not decided a write in time. The write takes effect wholly or not at all, perhaps later
+    /// (`-TIMEOUT`, 504).
+    Undecided {
+        /// How long the coordinator waited.
+        waited_ms: u32,
+    },
+    /// The condition of an [`Operation::WriteIf`] does not hold (412).
+    ConditionFailed,
+    /// The position of a watch has left the log. The client must read the keys again (`-GONE`, 410).
+    HistoryGone,
+    /// The operation needs a consistent namespace (`-ERR`, 400).
+    NotConsistent,
 }
 
 impl Failure {
@@ -494,6 +536,13 @@ pub enum NotReady {
     Switching,
     /// A backup is being restored into the namespace.
     Restoring,
+    /// The namespace is consistent, and the cluster's feature level is too low for that.
+    NeedsUpgrade,
+    /// This node has just started, and is catching up in consistent namespaces. It coordinates requests meanwhile.
+    CatchingUp {
+        /// The number of groups in which it cannot vote yet.
+        groups: u32,
+    },
 }
 
 /// How much room the disk has. The server reports every change. Reads continue in all states.
@@ -534,6 +583,9 @@ pub enum Input {
     SilentRequest(RequestId, Box<Request>),
     /// Like [`Self::SilentRequest`], but also accepted while the namespace is being restored.
     TransferRequest(RequestId, Box<Request>),
+    /// Like [`Self::Request`]. If it only reads, any owner that has reached the token may answer it, even without a
+    /// majority. The token is ignored in a write, and if it belongs to another group or the namespace is not consistent.
+    RequestAfter(RequestId, Box<Request>, Token),
     /// A client publishes a message, or asks about subscriptions.
     Channels(Box<crate::pubsub::ChannelRequest>),
     /// A peer sent a message.
@@ -612,6 +664,8 @@ pub enum Effect {
     /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
     /// the closed connection separately.
     Send(NodeId, Message),
+    /// Note the token of a request in a consistent namespace. The reply to the request follows in the same turn.
+    Token(RequestId, Token),
     /// Send a reply to a client.
     Reply(RequestId, Outcome),
     /// Tell clients of pub/sub about an event.

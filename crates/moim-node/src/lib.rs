@@ -17,6 +17,8 @@
 //! | `node` | owns the parts below, and dispatches inputs, messages and timers to them |
 //! | `coordinator` | the write path, the read path and read repair |
 //! | `replica` | this node's copies of keys, hints and write retries |
+//! | `consensus`, [`consistent`], [`group`], [`rule`] | consistent namespaces: the protocol, its interface, its messages and its rules |
+//! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `stability` | deciding when tombstones can be forgotten |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
@@ -41,12 +43,15 @@ pub mod api;
 mod boot;
 mod cache;
 mod channels;
+mod consensus;
+pub mod consistent;
 mod coordinator;
 mod copies;
 mod drain;
 mod epochs;
 pub mod exchange;
 pub mod gossip;
+pub mod group;
 pub mod heat;
 pub mod keyspace;
 mod latency;
@@ -67,6 +72,7 @@ pub mod recovery;
 mod replica;
 mod ring_change;
 mod rows;
+pub mod rule;
 mod stability;
 pub mod status;
 mod store;
@@ -74,6 +80,7 @@ mod stored;
 mod target;
 mod turn;
 pub mod update;
+mod wake_ups;
 pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};

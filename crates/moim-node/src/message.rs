@@ -182,6 +182,8 @@ pub enum Message {
     WriteGroupReply(Vec<(OpId, WriteResult)>),
     /// A step in fetching the elements of a large collection.
     CatchUp(Box<CatchUpMessage>),
+    /// A message about consistent groups.
+    Consensus(Box<crate::group::ConsensusMessage>),
     /// Asks a replica for its copy of a key.
     Read {
         /// The id to reply with.

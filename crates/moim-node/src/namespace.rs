@@ -33,6 +33,24 @@ impl fmt::Display for Conflict {
     }
 }
 
+/// Which side of a network split keeps serving. This is fixed when the namespace is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Mode {
+    /// Every side that reaches enough replicas serves, and their writes are merged later.
+    Available,
+    /// Only a majority of a partition's owners serves, and every operation is linearizable.
+    Consistent,
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Available => "available",
+            Self::Consistent => "consistent",
+        })
+    }
+}
+
 /// How the keys of a namespace are assigned to slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Slots {
@@ -56,6 +74,8 @@ impl fmt::Display for Slots {
 pub struct Namespace {
     /// The name that users see.
     pub name: String,
+    /// Which side of a network split keeps serving. See [`Self::consistent`].
+    pub mode: Mode,
     /// How concurrent versions are resolved.
     pub conflict: Conflict,
     /// How its keys are assigned to slots. In a configuration this is a request: the cluster record decides.
@@ -149,6 +169,7 @@ impl Namespace {
         Self {
             sloppy: NamespaceId::of_name(&name).0 < NamespaceId::NUMBERED,
             name,
+            mode: Mode::Available,
             conflict: Conflict::Lww,
             slots: Slots::ByKey,
             n: Copies::Anywhere(3),
@@ -160,6 +181,19 @@ impl Namespace {
             max_pair_bytes: None,
             made: 0,
         }
+    }
+
+    /// The same policy in consistent mode. The settings that this mode does not have get fixed values.
+    #[must_use]
+    pub fn consistent(self) -> Self {
+        let (mode, conflict, level) = (Mode::Consistent, Conflict::Lww, Level::Quorum);
+        Self { mode, conflict, r: level, w: level, sloppy: false, ..self }
+    }
+
+    /// Whether the namespace is in consistent mode.
+    #[inline]
+    pub fn is_consistent(&self) -> bool {
+        self.mode == Mode::Consistent
     }
 
     /// The id that identifies the namespace in stored keys.
@@ -231,6 +265,8 @@ impl Namespace {
         let Self { name, conflict, n, r, w, sloppy, ttl_ms, max_ttl_ms, max_pair_bytes, .. } = self;
         let (ttl_ms, max_ttl_ms) = (ttl_ms.unwrap_or(0), max_ttl_ms.unwrap_or(0));
         let max_pair_bytes = max_pair_bytes.unwrap_or(PAIR_BYTES_DEFAULT_BEFORE);
+        let conflict =
+            if self.is_consistent() { self.mode.to_string() } else { conflict.to_string() };
         format!("{conflict} {n} {r} {w} {sloppy} {ttl_ms} {max_ttl_ms} {max_pair_bytes} {name}\n")
     }
 

@@ -71,6 +71,10 @@ pub struct Options {
     /// The size of the pages in which a large collection is fetched, loaded and staged, in bytes.
     /// It bounds the length of a turn.
     pub catch_up_page_bytes: u64,
+    /// The memory for the latest entries of all consistent groups, or `None` for a quarter of `cache_bytes`.
+    pub log_bytes_max: Option<u64>,
+    /// How long an entry of a consistent group stays in memory, in milliseconds.
+    pub log_keep_ms: u32,
     /// The maximum size of the requests that wait for the elements of large collections, in bytes.
     /// Further ones are rejected as overload.
     pub catch_up_waiting_bytes_max: u64,
@@ -172,6 +176,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// The memory for the latest entries of all consistent groups.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log_bytes_max.unwrap_or(self.cache_bytes / 4)
+    }
+
     /// The part of a cache of this size that large collections may take.
     pub const fn large_cache_bytes(cache_bytes: u64) -> u64 {
         cache_bytes / 8 * 7
@@ -186,6 +195,8 @@ impl Options {
         ping_interval_ms: 100,
         pings_per_second_max: 1_000,
         silence_ms: 300,
+        log_bytes_max: None,
+        log_keep_ms: 300_000,
         missed_deadlines_max: 3,
         pause_ms: 250,
         gossip_period_ms: 1_000,
@@ -418,6 +429,8 @@ pub enum Mutation {
     IdsShareLane,
     /// An owner does not tell waiting nodes that their key has received an element.
     WakeUpsDropped,
+    /// Consistent namespaces break this rule.
+    Without(crate::rule::Rule),
 }
 
 /// Every mutation, for the simulator's sweep.

@@ -318,6 +318,14 @@ pub struct NodeStats {
     pub pauses: u64,
     /// Times that gossip showed another process using this node's id.
     pub rival_words: u64,
+    /// Times that this node became the leader of a consistent group.
+    pub takeovers: u64,
+    /// Entries of consistent groups that this node has applied.
+    pub entries_applied: u64,
+    /// Consistent groups whose keys this node has finished copying from another owner.
+    pub groups_copied: u64,
+    /// Requests that failed because a consistent group had no majority.
+    pub no_quorum: u64,
 }
 
 /// Why an anti-entropy exchange was started.

@@ -87,7 +87,43 @@ pub(crate) fn describe(failure: &Failure, context: Context<'_>) -> String {
                                 read the key again"
             .to_owned(),
         Failure::Update(error) => error.to_string(),
+        Failure::NoQuorum { owners, reachable } => no_quorum(*owners, *reachable),
+        Failure::Undecided { waited_ms } => format!(
+            "the key's owners did not decide the write in {waited_ms} ms; it takes effect wholly \
+             or not at all, perhaps later, so retry it only if it is safe to apply twice"
+        ),
+        Failure::ConditionFailed => "the key does not meet the request's condition; nothing was \
+                                     changed. Read the key again"
+            .to_owned(),
+        Failure::HistoryGone => "the position has left the log, which keeps at most five minutes \
+                                 of changes; start a new watch, then read the keys again"
+            .to_owned(),
+        Failure::NotConsistent => not_consistent(context.namespace),
     }
+}
+
+fn no_quorum(owners: u8, reachable: u8) -> String {
+    let needed = owners / 2 + 1;
+    if reachable >= needed {
+        return format!(
+            "{reachable} of the key's {owners} owners are reachable, but fewer than {needed} have \
+             voted, because they are catching up or too slow; the request was not executed, retry \
+             later"
+        );
+    }
+    format!(
+        "a consistent namespace needs {needed} of the key's {owners} owners, and this node reaches \
+         {reachable}; the request was not executed. Retry on another node, or bring the missing \
+         nodes back (see `moim status`)"
+    )
+}
+
+fn not_consistent(namespace: Option<&str>) -> String {
+    let subject = namespace.map_or_else(|| "this one".to_owned(), |name| format!("'{name}'"));
+    format!(
+        "this needs a consistent namespace, and {subject} is in available mode; create one with \
+         `moim namespace create NAME mode=consistent`"
+    )
 }
 
 fn verb(intent: Intent) -> &'static str {
@@ -160,6 +196,14 @@ fn not_ready(reason: NotReady) -> String {
         NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
                                 restore` was interrupted, run it again"
             .to_owned(),
+        NotReady::NeedsUpgrade => "a consistent namespace needs a higher feature level of the \
+                                   cluster; run `moim upgrade finish` once every node runs this \
+                                   version"
+            .to_owned(),
+        NotReady::CatchingUp { groups } => format!(
+            "catching up in consistent namespaces: this node cannot vote in {groups} {} yet",
+            if groups == 1 { "partition" } else { "partitions" }
+        ),
         NotReady::Stopping => "this node is stopping".to_owned(),
     }
 }

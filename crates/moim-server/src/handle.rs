@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use moim_node::api::{Failure, NotReady};
+use moim_node::consistent::Token;
 use moim_node::pubsub::ChannelEvent;
 use moim_node::{Input, Node, Now, Outcome, Request, RequestId};
 use moim_script::ScriptRunner;
@@ -58,6 +59,8 @@ pub(crate) struct HandleState {
     pub(crate) clock: Clock,
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) waiting: RefCell<Waiting>,
+    /// The token of the request whose callback is running.
+    pub(crate) reply_token: Cell<Option<Token>>,
     /// The number of requests that were submitted, except those of backups and imports.
     client_requests: Cell<u64>,
     pub(crate) channel_listener: ChannelListener,
@@ -114,6 +117,7 @@ impl NodeHandle {
             clock,
             inbox,
             waiting,
+            reply_token: Cell::new(None),
             client_requests: Cell::new(0),
             channel_listener: ChannelListener::default(),
             record_listener: Listener::default(),
@@ -149,6 +153,34 @@ impl NodeHandle {
         self.shared.client_requests.update(|count| count + 1);
         let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
         self.shared.inbox.push(Input::Request(id, request));
+    }
+
+    /// Like [`Self::submit`]. If the request only reads, any owner that has reached the token `after` may answer it.
+    pub(crate) fn submit_after(&self, request: Request, after: Token, reply: ReplyCallback) {
+        self.shared.client_requests.update(|count| count + 1);
+        let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
+        self.shared.inbox.push(Input::RequestAfter(id, Box::new(request), after));
+    }
+
+    /// The token of the request whose callback is running. Only answers of consistent namespaces have one.
+    pub(crate) fn reply_token(&self) -> Option<Token> {
+        self.shared.reply_token.get()
+    }
+
+    /// Like [`Self::request`], but passes the token `after` if there is one, and also returns the token of the answer.
+    pub async fn request_with_token(
+        &self,
+        request: Request,
+        after: Option<Token>,
+    ) -> (Outcome, Option<Token>) {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let handle = self.clone();
+        let reply = Box::new(move |outcome| drop(sender.send((outcome, handle.reply_token()))));
+        match after {
+            Some(after) => self.submit_after(request, after, reply),
+            None => self.submit(request, reply),
+        }
+        receiver.await.unwrap_or((Outcome::Failed(Failure::NotReady(NotReady::Stopping)), None))
     }
 
     /// Like [`Self::submit`], but the request causes no keyspace notifications.
@@ -231,6 +263,7 @@ struct RequestSlot {
 pub(crate) struct Waiter {
     pub(crate) reply: ReplyCallback,
     pub(crate) since: Instant,
+    pub(crate) token: Option<Token>,
 }
 
 impl std::fmt::Debug for Waiting {
@@ -254,16 +287,29 @@ impl Waiting {
         let place = &mut self.places[at as usize];
         assert!(place.waiter.is_none(), "a free place holds no callback");
         place.uses = place.uses.wrapping_add(1);
-        place.waiter = Some(Waiter { reply, since });
+        place.waiter = Some(Waiter { reply, since, token: None });
         RequestId(u64::from(place.uses) << 32 | u64::from(at))
+    }
+
+    /// The position of a request and its waiter, unless the place has been used again.
+    fn place(&mut self, id: RequestId) -> Option<(u32, &mut Option<Waiter>)> {
+        let at = u32::try_from(id.0 & u64::from(u32::MAX)).ok()?;
+        let place =
+            self.places.get_mut(at as usize).filter(|place| u64::from(place.uses) == id.0 >> 32)?;
+        Some((at, &mut place.waiter))
+    }
+
+    /// Keeps the token of a request until its reply arrives.
+    pub(crate) fn set_token(&mut self, id: RequestId, token: Token) {
+        if let Some((_, Some(waiter))) = self.place(id) {
+            waiter.token = Some(token);
+        }
     }
 
     /// Who waits for a request, once.
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<Waiter> {
-        let at = u32::try_from(id.0 & u64::from(u32::MAX)).ok()?;
-        let place =
-            self.places.get_mut(at as usize).filter(|place| u64::from(place.uses) == id.0 >> 32)?;
-        let waiter = place.waiter.take()?;
+        let (at, waiter) = self.place(id)?;
+        let waiter = waiter.take()?;
         self.free.push(at);
         Some(waiter)
     }
@@ -272,6 +318,18 @@ impl Waiting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_reaches_only_its_own_request() {
+        let token: Token = "1-2-3".parse().unwrap();
+        let mut waiting = Waiting::default();
+        let first = waiting.insert(Box::new(|_| {}), Instant::now());
+        waiting.set_token(first, token);
+        assert_eq!(waiting.remove(first).unwrap().token, Some(token));
+        let second = waiting.insert(Box::new(|_| {}), Instant::now());
+        waiting.set_token(first, token);
+        assert_eq!(waiting.remove(second).unwrap().token, None);
+    }
 
     #[test]
     fn an_id_finds_its_callback_once_and_is_not_reused() {

@@ -98,7 +98,7 @@ impl std::fmt::Debug for LevelMark {
     }
 }
 
-struct Ended(ReplyCallback, Outcome);
+struct Ended(ReplyCallback, Outcome, Option<moim_node::consistent::Token>);
 
 impl std::fmt::Debug for Ended {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -202,9 +202,11 @@ impl TurnTask {
         }
         // Peers first: their answers take longest.
         self.links.flush();
-        for Ended(reply, outcome) in self.ended.drain(..) {
+        for Ended(reply, outcome, token) in self.ended.drain(..) {
+            shared.reply_token.set(token);
             reply(outcome);
         }
+        shared.reply_token.set(None);
         if !self.channel_events.is_empty() {
             shared.channel_listener.tell(std::mem::take(&mut self.channel_events));
         }
@@ -239,12 +241,15 @@ impl TurnTask {
                         self.handle.shared().left.notify_one();
                     }
                 }
+                Effect::Token(id, token) => {
+                    self.handle.shared().waiting.borrow_mut().set_token(id, token);
+                }
                 Effect::Reply(id, outcome) => {
                     let shared = self.handle.shared();
                     let Some(waiter) = shared.waiting.borrow_mut().remove(id) else { continue };
                     let now = *now.get_or_insert_with(std::time::Instant::now);
                     shared.stats.observe(&outcome, now.saturating_duration_since(waiter.since));
-                    self.ended.push(Ended(waiter.reply, outcome));
+                    self.ended.push(Ended(waiter.reply, outcome, waiter.token));
                 }
                 Effect::Channels(event) => self.channel_events.push(*event),
                 Effect::Halted(why) => {

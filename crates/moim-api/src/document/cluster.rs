@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::consistent::Groups;
 use super::health::{CopyCounts, Loss, Server};
 use super::ring_change::RingChange;
 use super::upgrade::Upgrade;
@@ -30,8 +31,9 @@ pub struct Namespace {
     #[cfg_attr(test, schemars(extend("enum" = ["by-key", "one"])))]
     #[serde(default = "by_key")]
     pub slots: String,
-    /// The behaviour during a network partition.
-    #[cfg_attr(test, schemars(extend("enum" = ["available"])))]
+    /// The behaviour during a network partition. In a consistent namespace, `r`, `w`, `conflict` and `sloppy` have fixed
+    /// values and no effect.
+    #[cfg_attr(test, schemars(extend("enum" = ["available", "consistent"])))]
     pub mode: String,
     /// Whether fallback nodes count towards quorums.
     pub sloppy: bool,
@@ -41,6 +43,13 @@ pub struct Namespace {
     pub max_ttl_ms: Option<u64>,
     /// The size limit of a key and its value together, in bytes.
     pub max_pair_bytes: u64,
+}
+
+impl Namespace {
+    /// Whether the namespace is in consistent mode.
+    pub fn is_consistent(&self) -> bool {
+        self.mode == "consistent"
+    }
 }
 
 fn by_key() -> String {
@@ -129,6 +138,8 @@ pub struct Status {
     pub losses: Vec<Loss>,
     /// The number of named and numbered namespaces.
     pub namespaces: usize,
+    /// The names of the consistent namespaces.
+    pub consistent_namespaces: Vec<String>,
     /// The ring change that is in progress or requested, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,
@@ -229,6 +240,8 @@ pub struct Local {
     pub timestamps_ahead_ms: u64,
     /// Resident memory of the process.
     pub memory_bytes: u64,
+    /// Its part in consistent namespaces.
+    pub groups: Groups,
 }
 
 /// A running refill, repair or handoff of hints.

@@ -31,6 +31,7 @@ pub enum Check {
     Address,
     Majority,
     NotReady,
+    Consensus,
     Copies,
     RingChange,
     Transfer,

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod collection;
+mod consistent;
 mod finding;
 mod health;
 mod history;
@@ -27,6 +28,7 @@ pub use self::cluster::{
     Addresses, Copies, Local, Namespace, Namespaces, Node, Nodes, Shard, Status, Transfer,
 };
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
+pub use self::consistent::{Groups, KeyChange, Lock, WatchEvent};
 pub use self::finding::{Check, Finding, Severity};
 pub use self::health::{CopyCounts, Loss, Server, Tls};
 pub use self::history::{Event, History, Point};

@@ -33,6 +33,7 @@ fn generate() -> Map<String, Value> {
             KeyOwners,
             KeysPage,
             LastBackup,
+            Lock,
             Namespace,
             Namespaces,
             Nodes,
@@ -51,7 +52,8 @@ fn generate() -> Map<String, Value> {
             Tasks,
             Upgrade,
             Usage,
-            Users
+            Users,
+            WatchEvent
         ]
     ));
     schemas

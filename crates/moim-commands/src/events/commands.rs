@@ -48,9 +48,9 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
             let expiry = Options::of_set(arguments).and_then(|it| it.expiry(arguments, 0));
             Pattern::Sets { expires: matches!(expiry, Ok(Some(Expiry::At(_)))) }
         }
-        "setex" | "psetex" => Pattern::Sets { expires: true },
+        "setex" | "psetex" | "moim.lock" => Pattern::Sets { expires: true },
         "setnx" | "getset" | "mset" | "msetnx" => Pattern::Sets { expires: false },
-        "del" | "unlink" | "getdel" => Pattern::Deletes,
+        "del" | "unlink" | "getdel" | "moim.unlock" => Pattern::Deletes,
         "expire" | "pexpire" | "expireat" | "pexpireat" => Stores(Class::Generic, "expire"),
         "persist" => Stores(Class::Generic, name),
         "getex" => Stores(Class::Generic, by_word(2, "PERSIST", "persist", "expire")),

@@ -48,6 +48,21 @@ fn every_command_that_writes_has_its_events() {
 }
 
 #[test]
+fn a_lock_has_the_events_of_its_string() {
+    let mut keys = keys_with("AEnm");
+    keys.set_fencing_number(1);
+    for (line, expected) in [
+        ("MOIM.LOCK a ann 5", "new:a set:a expire:a"),
+        ("MOIM.LOCK a bob 5", ""),
+        ("MOIM.UNLOCK a bob", ""),
+        ("MOIM.UNLOCK a ann", "del:a"),
+    ] {
+        run_at(&mut keys, NOW_MS, line);
+        assert_eq!(take_events(&mut keys), expected, "{line}");
+    }
+}
+
+#[test]
 fn classes_are_listed_in_the_order_of_redis() {
     for (given, shown) in [("", ""), ("KA", "AK"), ("EKgx", "gxKE"), ("mg$lshzxetdE", "AEm")] {
         assert_eq!(Classes::parse(given).unwrap().to_string(), shown);

@@ -82,6 +82,7 @@ pub struct Keys {
     written_bytes: u64,
     has_edits: bool,
     id_lane: IdLane,
+    fencing_number: Option<u64>,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
@@ -124,6 +125,16 @@ impl Keys {
         self.rules.pair_bytes_max = pair_bytes_max;
     }
 
+    /// Sets the fencing number of the programs that follow. Only a consistent namespace has one.
+    pub fn set_fencing_number(&mut self, number: u64) {
+        self.fencing_number = Some(number);
+    }
+
+    /// A number that is higher than that of every earlier write in the slot, if the namespace is consistent.
+    pub fn fencing_number(&self) -> Option<u64> {
+        self.fencing_number
+    }
+
     /// Supplies what a key holds. A key that is loaded or written already keeps its value.
     pub fn load(&mut self, key: Bytes, held: Held) {
         self.entries.entry(key).or_insert_with(|| Entry { held, ..Entry::default() }).loaded = true;
@@ -132,6 +143,12 @@ impl Keys {
     /// Whether a finished run has changed this key.
     pub fn is_changed(&self, key: &[u8]) -> bool {
         self.entries.get(key).is_some_and(|entry| entry.changed)
+    }
+
+    /// The keys that finished runs have written although they were not loaded.
+    pub fn unloaded(&self) -> Vec<Bytes> {
+        let overwritten = self.entries.iter().filter(|(_, entry)| !entry.loaded);
+        overwritten.map(|(key, _)| key.clone()).collect()
     }
 
     /// Whether programs may use this key.

@@ -11,7 +11,7 @@ pub(crate) fn run(keys: &mut Keys, arguments: Arguments<'_>) -> Reply {
     let Some(operation) = Operation::of(arguments) else {
         return keys.refuse_with("ERR the node that serves this key cannot decode the operation");
     };
-    let key = arguments.get(1);
+    let (key, operation) = (arguments.get(1), operation.starting_at(keys.now_ms()));
     let result = operation.apply(keys, key, arguments.get(3)).map(|it| Reply::Bulk(it.encode()));
     operation.announce(keys, key, &result);
     result.unwrap_or_else(|error| error)

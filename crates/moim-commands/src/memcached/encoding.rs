@@ -21,6 +21,8 @@ const KINDS: [Kind; 9] = [
 
 const WANTS_VALUE: u8 = 1;
 const WANTS_CAS: u8 = 2;
+/// Only operations in consistent namespaces have this mark, so earlier releases never see it.
+const HAS_DURATIONS: u8 = 4;
 
 impl Operation {
     /// The command of a program that runs this operation.
@@ -29,7 +31,8 @@ impl Operation {
         let numbered = (0..).zip(KINDS).find(|&(_, kind)| kind == self.kind);
         out.put_u8(numbered.expect("every kind is listed").0);
         let mark = |mark: u8, is_set: bool| if is_set { mark } else { 0 };
-        out.put_u8(mark(WANTS_VALUE, self.wants_value) | mark(WANTS_CAS, self.wants_cas));
+        let wants = mark(WANTS_VALUE, self.wants_value) | mark(WANTS_CAS, self.wants_cas);
+        out.put_u8(wants | mark(HAS_DURATIONS, self.has_durations));
         out.put_u32(self.flags);
         put_expiry(&mut out, self.expiry);
         put_optional(&mut out, self.cas);
@@ -52,6 +55,7 @@ impl Operation {
             kind: *kind,
             wants_value: marks & WANTS_VALUE != 0,
             wants_cas: marks & WANTS_CAS != 0,
+            has_durations: marks & HAS_DURATIONS != 0,
             flags: reader.u32("flags")?,
             expiry: expiry(&mut reader)?,
             cas: optional(&mut reader)?,

@@ -27,6 +27,9 @@ use crate::{Arguments, Expiry, OwnedArguments, Value};
 /// The first argument of an encoded operation. The key, the operation and the data follow.
 const NAME: &[u8] = b"memcached";
 
+/// An expiry of more seconds than this is a Unix time.
+pub const RELATIVE_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
+
 /// The type of a Memcached operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -71,6 +74,8 @@ pub struct Operation {
     pub wants_value: bool,
     /// Whether the answer includes the CAS token.
     pub wants_cas: bool,
+    /// Whether its expiries from one second to [`RELATIVE_SECONDS_MAX`] are still durations. See [`Self::starting_at`].
+    pub has_durations: bool,
 }
 
 /// The result of an operation.
@@ -118,7 +123,22 @@ impl Operation {
             initial: 0,
             wants_value: false,
             wants_cas: false,
+            has_durations: false,
         }
+    }
+
+    /// Turns its durations into deadlines, counted from this time.
+    #[must_use]
+    pub fn starting_at(self, now_ms: u64) -> Self {
+        let durations = 1_000..=RELATIVE_SECONDS_MAX * 1_000;
+        let start = |expiry| match expiry {
+            Expiry::At(ms) if self.has_durations && durations.contains(&ms) => {
+                Expiry::At(now_ms + ms)
+            }
+            other => other,
+        };
+        let (expiry, create) = (self.expiry.map(start), self.create.map(start));
+        Self { expiry, create, has_durations: false, ..self }
     }
 
     /// How it uses its key.

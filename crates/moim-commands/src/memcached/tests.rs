@@ -181,11 +181,11 @@ proptest! {
     #[test]
     fn an_operation_survives_encoding(
         (flags, cas, delta, initial) in any::<(u32, Option<u64>, u64, u64)>(),
-        (at_ms, wants_value, wants_cas) in any::<(Option<u64>, bool, bool)>(),
+        (at_ms, wants_value, wants_cas, has_durations) in any::<(Option<u64>, bool, bool, bool)>(),
     ) {
         let (expiry, create) = (at_ms.map(Expiry::At), Some(Expiry::Never));
         let operation =
-            Operation { kind: Kind::Delete, flags, expiry, cas, delta, create, initial, wants_value, wants_cas };
+            Operation { kind: Kind::Delete, flags, expiry, cas, delta, create, initial, wants_value, wants_cas, has_durations };
         prop_assert_eq!(Operation::of(operation.command(b"k", b"v").borrow()), Some(operation));
     }
 
@@ -196,5 +196,26 @@ proptest! {
         run(&mut step.keys, OwnedArguments::of(&[NAME, b"k", &bytes, b"v"]).borrow());
         Answer::of_reply(&[b"$1\r\n", &bytes[..]].concat().into());
         Answer::of_reply(&bytes.into());
+    }
+}
+
+#[test]
+fn durations_start_when_the_operation_runs() {
+    let now_ms = 1_700_000_000_000;
+    let month_ms = RELATIVE_SECONDS_MAX * 1_000;
+    for (given_ms, deadline_ms) in [
+        (1_000, Some(now_ms + 1_000)),
+        (month_ms, Some(now_ms + month_ms)),
+        (now_ms + 5, Some(now_ms + 5)),
+        (month_ms + 1_000, None),
+        (1, None),
+    ] {
+        let expiry = Some(Expiry::At(given_ms));
+        let set = Operation { expiry, has_durations: true, ..Operation::new(Kind::Set) };
+        let mut keys = Keys::default();
+        keys.load("k".into(), Held::Missing);
+        keys.begin(now_ms);
+        run(&mut keys, set.command(b"k", b"v").borrow());
+        assert_eq!(keys.expires_ms(b"k"), Ok(deadline_ms), "{given_ms}");
     }
 }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, DiskRoom, Failure, Intent, NotReady, Queue, Request};
+use crate::consistent::{Operation as ConsistentOperation, Watch};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::options::Mutation;
 use crate::owners::{OwnerSets, Owners, Voters, majority};
@@ -53,7 +54,8 @@ impl Coordinator {
             extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
         });
         let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
-        let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms);
+        let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);
+        let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms) + u64::from(wait_ms);
         if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
             let limit = u64::from(timeout_ms);
             return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
@@ -62,12 +64,18 @@ impl Coordinator {
             if turn.placement.is_switching(namespace) {
                 return Err(Failure::NotReady(NotReady::Switching));
             }
-            Self::admit_change(deadline_mono_ms, turn)?;
+            // The owners of a group do not wait for this node's disk.
+            if !policy.is_consistent() {
+                Self::admit_change(deadline_mono_ms, turn)?;
+            }
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
         let target = target.ok_or(unfounded)?;
         let (owners, sets) = Self::owners(target.partition, policy, turn);
-        let (r, w) = (request.r.unwrap_or(policy.r), request.w.unwrap_or(policy.w));
+        let level = |asked: Option<Level>, usual| {
+            asked.filter(|_| !policy.is_consistent()).unwrap_or(usual)
+        };
+        let (r, w) = (level(request.r, policy.r), level(request.w, policy.w));
         check_levels(&request.action, (r, w), sets)?;
         let centres = turn.placement.centres(&owners, policy);
         Ok(AdmittedRequest {
@@ -266,6 +274,7 @@ fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Res
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Consistent(_)
         | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
@@ -287,6 +296,12 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
     let value_bytes = match &request.action {
         Action::Put { value, .. } => value.value().len() as u64,
         Action::Update(update) => update.bytes_at_least(),
+        Action::Consistent(operation) => match &**operation {
+            ConsistentOperation::WriteIf { value: Some((value, _)), .. } => {
+                value.value().len() as u64
+            }
+            _ => 0,
+        },
         Action::Get
         | Action::Peek
         | Action::Fetch

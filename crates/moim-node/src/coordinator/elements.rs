@@ -103,6 +103,7 @@ impl Coordinator {
             Some(Operation::Objects(_)) => {
                 return self.on_objects_fetched((id, holder), result, turn);
             }
+            Some(Operation::Submission(_)) => return self.on_submission_fetched(id, result, turn),
             _ => return,
         };
         read.is_fetching = false;

@@ -27,6 +27,7 @@
 //! | `staleness` | sampling reads to measure how stale they are |
 //! | `sibling_write` | writes in `siblings` namespaces |
 //! | `update` | read-modify-write requests, with one queue for each slot |
+//! | `submission` | taking requests in consistent namespaces to the leader of their group |
 //! | `notifying` | keyspace notifications for writes that are not programs |
 //! | `heat` | collecting the load reports of all members |
 //! | `idle` | the time since a key was last read |
@@ -54,6 +55,7 @@ mod sharing;
 mod sibling_write;
 mod slots;
 mod staleness;
+mod submission;
 mod update;
 mod write;
 
@@ -100,6 +102,10 @@ pub(crate) struct Coordinator {
     staleness: Staleness,
     shedding: Shedding,
     lww_counter: u64,
+    /// The number of the last request in a consistent namespace.
+    last_submission: u64,
+    /// The stamp of the token that came with the request that is being admitted.
+    fresh_after: Option<Hlc>,
 }
 
 /// The receiver of an operation's outcome.
@@ -155,6 +161,8 @@ impl Coordinator {
             staleness: Staleness::new(seed),
             shedding: Shedding::default(),
             lww_counter: 0,
+            last_submission: 0,
+            fresh_after: None,
         }
     }
 
@@ -259,6 +267,16 @@ impl Coordinator {
             turn.heat.count(&admitted.target);
         }
         let job = Job { origin, admitted };
+        if turn.placement.is_consistent(request.namespace) && request.action.needs_leader() {
+            // Only a node with another policy forwards such a request, and it could not decode the outcome.
+            if let Origin::Forwarded(..) = job.origin {
+                return self.finish(job.origin, Outcome::Failed(Failure::NoSuchNamespace), turn);
+            }
+            return self.submit(job, request, turn);
+        }
+        if let Action::Consistent(_) = request.action {
+            return self.serve(job, request.action, turn);
+        }
         if request.action.is_read() {
             turn.stats.reads += 1;
             if !request.action.is_serialised() {
@@ -317,6 +335,9 @@ impl Coordinator {
                 self.begin_objects(job, query, allow_incomplete, turn);
             }
             Action::Heat => self.begin_heat(job.origin, None, turn),
+            Action::Consistent(_) => {
+                self.finish(job.origin, Outcome::Failed(Failure::NotConsistent), turn);
+            }
         }
     }
 
@@ -327,9 +348,12 @@ impl Coordinator {
         }
         match &outcome {
             Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
-            Outcome::Failed(Failure::Timeout { .. } | Failure::Outranked { .. }) => {
+            Outcome::Failed(
+                Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
+            ) => {
                 turn.stats.timeouts += 1;
             }
+            Outcome::Failed(Failure::NoQuorum { .. }) => turn.stats.no_quorum += 1,
             Outcome::Failed(Failure::Overloaded { .. }) => turn.stats.overloaded += 1,
             _ => {}
         }
@@ -408,6 +432,7 @@ impl Coordinator {
             Some(Operation::Heat(heat)) => self.heat_deadline(*heat, turn),
             Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
+            Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
             None => return false,
         }
         true
@@ -434,6 +459,7 @@ impl Coordinator {
                 Some(Operation::Heat(heat)) => heat.waits_for(node),
                 Some(Operation::Idle(idle)) => idle.waits_for(node),
                 Some(Operation::Staleness(check)) => check.waits_for(node),
+                Some(Operation::Submission(op)) => op.waits_for(node),
                 None => false,
             };
             if waits {
@@ -462,6 +488,7 @@ impl Coordinator {
             Some(Operation::Heat(_)) => self.on_heat_reply(node, id, Err(why), turn),
             Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
+            Some(Operation::Submission(_)) => self.submission_lost(id, turn),
             None => return false,
         }
         true

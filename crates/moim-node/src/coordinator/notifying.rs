@@ -28,7 +28,12 @@ pub(crate) enum Notifying {
 
 impl Notifying {
     pub(super) fn is_of_client(&self) -> bool {
-        matches!(self, Self::Reply(..))
+        self.client().is_some()
+    }
+
+    /// The client's request that gets the outcome.
+    pub(super) fn client(&self) -> Option<RequestId> {
+        if let Self::Reply(id, _) = self { Some(*id) } else { None }
     }
 }
 

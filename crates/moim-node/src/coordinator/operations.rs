@@ -4,7 +4,9 @@
 use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
-use super::{counting, heat, holders, idle, listing, objects, staleness, update, write};
+use super::{
+    counting, heat, holders, idle, listing, objects, staleness, submission, update, write,
+};
 use crate::message::OpId;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -23,6 +25,7 @@ pub(crate) enum Operation {
     Idle(Box<idle::IdleOp>),
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
+    Submission(Box<submission::SubmissionOp>),
 }
 
 impl Operation {
@@ -63,6 +66,7 @@ impl Operation {
             | Self::Counting(_)
             | Self::Idle(_)
             | Self::Heat(_)
+            | Self::Submission(_)
             | Self::Staleness(_) => None,
         }
     }

@@ -119,6 +119,7 @@ impl Settings {
 
 fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
     vec![
+        ("mode", policy.mode.to_string()),
         ("conflict", policy.conflict.to_string()),
         ("n", policy.wanted().n.to_string()),
         ("r", policy.r.to_string()),
@@ -160,6 +161,18 @@ mod tests {
             ]
         );
         assert_eq!(ours.differences(&ours), []);
+    }
+
+    #[test]
+    fn a_differing_mode_is_named() {
+        let ours = settings(&Namespace::new("0"), vec![Namespace::new("jobs").consistent()]);
+        let theirs = settings(&Namespace::new("0"), vec![Namespace::new("jobs")]);
+        let [difference] = &ours.differences(&theirs)[..] else { panic!("one setting differs") };
+        assert!(difference.is_conflict());
+        assert_eq!(
+            difference.to_string(),
+            "cluster.namespaces.jobs.mode is consistent on this node and available on the peer"
+        );
     }
 
     #[test]

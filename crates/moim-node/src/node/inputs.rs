@@ -37,6 +37,12 @@ impl Node {
             Input::SilentRequest(id, request) | Input::TransferRequest(id, request) => {
                 self.coordinator.on_silent_request(id, *request, turn);
             }
+            Input::RequestAfter(id, request, token)
+                if request.action.is_read() && !turn.awaits_restore(&request) =>
+            {
+                self.coordinator.on_request_after(id, *request, token, turn);
+            }
+            Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
             Input::Channels(request) => self.channels.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),
@@ -70,6 +76,10 @@ impl Node {
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
+            Timer::Submission(id) => self.coordinator.on_submission_timer(id, turn),
+            Timer::Groups => self.consensus.on_tick(turn),
+            Timer::Notices => self.consensus.on_notices_due(turn),
+            Timer::Upkeep => self.consensus.on_upkeep(turn),
             Timer::CatchUp => self.replica.on_catch_up_tick(turn),
             Timer::PeerTick => self.on_peer_tick(),
             Timer::Gossip => self.on_gossip_tick(),
@@ -122,6 +132,9 @@ impl Node {
                 self.replica.add_write_retry(owner, *lacking, turn);
             }
             Task::Fetch(op, holder, stub) => self.replica.fetch_for_read((op, holder), *stub, turn),
+            Task::Fetched(op, _, whole) if self.consensus.awaits_elements(op) => {
+                self.consensus.on_elements(op, whole, turn);
+            }
             Task::Fetched(op, holder, whole) => {
                 self.coordinator.on_fetched((op, holder), whole, turn);
             }
@@ -129,7 +142,10 @@ impl Node {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
             Task::Adopt(record) => self.adopt_record(*record),
-            Task::TakeEarly => self.take_early(),
+            Task::TakeEarly => {
+                self.follow_groups();
+                self.take_early();
+            }
         }
     }
 
@@ -165,6 +181,7 @@ impl Node {
             Message::WriteReply { op, result } => self.on_write_reply(from, op, result),
             Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
             Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
+            Message::Consensus(message) => self.on_consensus(from, *message),
             Message::CatchUp(message) => self.replica.on_catch_up(from, *message, turn),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
@@ -255,6 +272,9 @@ impl Node {
 
     /// Dispatches the requests and replies that are not about a single key.
     fn on_overview(&mut self, from: NodeId, message: Message) {
+        if let Some(reply) = self.overview_of_groups(&message) {
+            return self.turn.send_plain(from, reply);
+        }
         let turn = &mut self.turn;
         match message {
             Message::Keys { op, namespace, partition, from_hash, limit, budget_ms } => {
@@ -373,6 +393,9 @@ impl Node {
     }
 
     fn on_loaded(&mut self, id: ReadId, result: Result<Option<Bytes>, String>) {
+        if self.consensus.awaits_read(id) {
+            return self.consensus.on_loaded(id, result, &mut self.turn);
+        }
         let found = match result.map(|found| found.map(StoredObject::decode).transpose()) {
             Ok(Ok(stored)) => LoadResult::Read(stored),
             Ok(Err(_)) => {
@@ -401,6 +424,9 @@ impl Node {
     fn on_listed(&mut self, id: ReadId, mut page: Result<ListedPage, String>) {
         let turn = &mut self.turn;
         turn.listed(id);
+        if self.consensus.awaits_read(id) {
+            return self.consensus.on_listed(id, page.ok(), turn);
+        }
         if turn.deadlines.awaits_page(id) {
             return turn.on_deadline_page(id, page.as_ref().ok());
         }

@@ -111,6 +111,7 @@ impl Node {
         self.turn.peers.down(node, self.turn.now.mono_ms, &self.turn.options);
         self.turn.drain.heard_by(node);
         self.peer_settings.forget(node);
+        self.consensus.on_peer_down(node);
         self.stability.forget_completeness_of(node, &mut self.turn);
         self.give_up_on(node);
     }
@@ -120,6 +121,7 @@ impl Node {
         let turn = &mut self.turn;
         self.coordinator.give_up_on(node, turn);
         self.replica.give_up_on(node, turn);
+        self.consensus.give_up_relays(turn);
         self.anti_entropy.give_up_on(node, turn);
         self.channels.give_up_on(node, turn);
         self.run_tasks();
@@ -223,7 +225,10 @@ impl Node {
         self.turn.founding = None;
         if was_member {
             self.begin_refill();
-            self.ring_change.forget_votes(&mut self.turn);
+        }
+        // A joining node cannot tell whether it has already voted in groups with a disk that it has lost since.
+        if was_member || (is_running && self.turn.placement.has_groups()) {
+            self.forget_votes();
         }
         self.turn.copies.moving = Refill::of_move(&self.turn.placement);
         self.know_members();
@@ -272,6 +277,9 @@ impl Node {
         let Some(heard) = heard.filter(|&heard| heard > self.turn.store.last_batch()) else {
             return;
         };
+        if self.turn.store.batch_len() > 0 {
+            self.turn.end_batch();
+        }
         self.turn.store.continue_above(heard);
         debug_assert!(self.turn.store.last_batch() >= heard, "the batch number was not advanced");
         // Without a record, the node is still joining, and will be refilled if it turns out to be a
@@ -281,7 +289,7 @@ impl Node {
             return;
         }
         self.stability = Stability::default();
-        self.ring_change.forget_votes(&mut self.turn);
+        self.forget_votes();
         let begun = self.turn.copies.begin_anew(&self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }

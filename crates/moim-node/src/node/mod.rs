@@ -10,6 +10,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `inputs` | dispatching messages, timers and disk reads |
+//! | `groups` | dispatching the messages of consistent groups |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -23,6 +24,7 @@
 pub mod availability;
 mod changes;
 mod gossip;
+mod groups;
 mod inputs;
 mod meeting;
 mod records;
@@ -39,9 +41,10 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 
 use crate::anti_entropy::AntiEntropy;
-use crate::api::{Effect, Failure, Input, Now};
+use crate::api::{Effect, Failure, Input, NotReady, Now};
 use crate::boot::{Boot, BootError};
 use crate::channels::Channels;
+use crate::consensus::Consensus;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
@@ -61,6 +64,7 @@ pub struct Node {
     turn: Turn,
     coordinator: Coordinator,
     replica: Replica,
+    consensus: Consensus,
     anti_entropy: AntiEntropy,
     stability: Stability,
     ring_change: RingChange,
@@ -87,6 +91,7 @@ impl Node {
         let mut node = Self {
             coordinator: Coordinator::new(seed),
             replica: Replica::new(seed, none_left),
+            consensus: Consensus::default(),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             ring_change: RingChange::new(votes),
@@ -145,7 +150,11 @@ impl Node {
         self.run_local();
         self.coordinator.check_deadlines(&mut self.turn);
         self.run_local();
-        while self.coordinator.advance_updates(scripts, &mut self.turn) {
+        self.follow_groups();
+        // A group's answer can start a step, and the other way round.
+        while self.coordinator.advance_updates(scripts, &mut self.turn)
+            || self.consensus.advance(scripts, &mut self.turn)
+        {
             self.run_local();
         }
         while self.channels.advance(&mut self.turn) {
@@ -157,7 +166,9 @@ impl Node {
         self.continue_changes();
         self.replica.drop_leftovers(&mut self.turn);
         self.turn.keep_refill();
-        self.turn.store.commit(now.mono_ms, &mut self.turn.effects, &mut self.turn.stats);
+        if !self.turn.store.is_delayed(now.mono_ms) {
+            self.turn.end_batch();
+        }
         effects.append(&mut self.turn.effects);
         self.check();
     }
@@ -195,6 +206,7 @@ impl Node {
         self.turn.rate_limiter.pass(now.mono_ms);
         self.notice_lost_batches();
         self.end_rejoin_check();
+        self.follow_groups();
         self.coordinator.begin_turn(&mut self.turn);
         let (coordinator, replica) = (&self.coordinator, &self.replica);
         self.turn.prefetch(inputs, |op| coordinator.prefetch(op));
@@ -270,7 +282,9 @@ impl Node {
 
     /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
-        self.turn.readiness()
+        self.turn.readiness()?;
+        let groups = self.consensus.catching_up();
+        groups.map_or(Ok(()), |groups| Err(Failure::NotReady(NotReady::CatchingUp { groups })))
     }
 
     /// Checks that this node can coordinate requests. A refilling node can, using the other owners.

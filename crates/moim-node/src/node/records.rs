@@ -106,6 +106,7 @@ impl Node {
             self.coordinator.claim_keys_again(turn);
         }
         turn.effects.push(Effect::Adopted(Box::new(record)));
+        self.follow_groups();
         self.disconnect_fenced();
         self.refuse_older_peers();
         let moved = std::mem::take(&mut self.moved_early);
@@ -244,7 +245,10 @@ impl Node {
         let Some(record) = self.turn.record().filter(|it| !it.switching.is_empty()) else { return };
         let owed = self.replica.owed_among(&record.switching, &self.turn);
         let oldest = [self.coordinator.oldest(), self.replica.oldest_load()];
-        let queued = record.switching.iter().filter(|&&id| self.coordinator.has_updates_of(id));
+        let queued = record.switching.iter().filter(|&&id| {
+            self.coordinator.has_updates_of(id)
+                || self.consensus.has_unapplied_writes(id, &self.turn)
+        });
         let queued = queued.copied().collect();
         let unfinished = PendingWork { oldest: oldest.into_iter().flatten().min(), queued, owed };
         self.ring_change.check_switches(&unfinished, &mut self.turn);
@@ -283,5 +287,6 @@ fn depends_on_owners(message: &Message) -> bool {
             | Message::Count { .. }
             | Message::Objects { .. }
             | Message::Exchange { .. }
+            | Message::Consensus(_)
     )
 }

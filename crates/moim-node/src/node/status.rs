@@ -181,6 +181,11 @@ impl Node {
         self.turn.drain.is_complete()
     }
 
+    /// The state of the consistent groups that this node owns.
+    pub fn groups(&self) -> crate::consistent::GroupsView {
+        self.consensus.view(&self.turn)
+    }
+
     /// The time that [`crate::keyspace::reclaim`] should use to expire data on this node's disk, in
     /// Unix milliseconds. It is the time that most clocks have reached, or 0 while that is unknown.
     pub fn passed_ms(&self) -> u64 {

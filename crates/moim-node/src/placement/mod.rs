@@ -9,6 +9,7 @@
 //!
 //! `peers` tracks which owners are reachable. `membership` and `ring_change` produce the record.
 
+mod groups;
 mod moved;
 mod owner_table;
 
@@ -47,14 +48,24 @@ pub(crate) struct Placement {
     since: Vec<u64>,
     /// The only partition of each namespace with one slot.
     homes: BTreeMap<NamespaceId, Partition>,
+    /// The consistent namespaces, sorted.
+    consistent: Vec<NamespaceId>,
 }
 
 impl Placement {
     pub(crate) fn new(own: NodeId, record: Option<Record>, namespaces: Namespaces) -> Self {
         let (tables, since, homes) = (Vec::new(), Vec::new(), BTreeMap::new());
         let configured = namespaces.clone();
-        let mut placement =
-            Self { own, record: None, configured, namespaces, tables, since, homes };
+        let mut placement = Self {
+            own,
+            record: None,
+            configured,
+            namespaces,
+            tables,
+            since,
+            homes,
+            consistent: Vec::new(),
+        };
         if let Some(record) = record {
             placement.set_record(record);
         }
@@ -78,6 +89,9 @@ impl Placement {
         let version = record.version;
         let namespaces = self.configured.in_record(&record);
         let namespaces_before = std::mem::replace(&mut self.namespaces, namespaces);
+        self.consistent =
+            self.namespaces.all().filter(|it| it.is_consistent()).map(Namespace::id).collect();
+        self.consistent.sort_unstable();
         let before = self.record.replace(record);
         let partitions = self.ring().expect("the record was just set").partitions();
         let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));
@@ -346,9 +360,9 @@ impl Placement {
         owns
     }
 
-    /// Whether this node and `peer` both own a tree.
+    /// Whether this node and `peer` both own a tree that anti-entropy compares.
     pub(crate) fn both_own(&self, peer: NodeId, place: Place) -> bool {
-        self.owns_place(place) && self.is_owner(peer, place)
+        self.repairs(place) && self.is_owner(peer, place)
     }
 
     fn is_owner(&self, node: NodeId, place: Place) -> bool {

@@ -122,7 +122,9 @@ impl Replica {
         }
     }
 
-    fn remove(&mut self, places: BTreeSet<Place>, turn: &mut Turn) {
+    fn remove(&mut self, mut places: BTreeSet<Place>, turn: &mut Turn) {
+        // A consistent group drops its keys together with its votes.
+        places.retain(|place| !turn.placement.is_consistent(place.namespace));
         if places.is_empty() || self.removal.is_some() {
             return;
         }

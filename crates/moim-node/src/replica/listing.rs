@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
 use moim_core::object::Object;
 use moim_core::ring::Partition;
 
@@ -37,7 +38,9 @@ impl Replica {
         }
         let refusal = match () {
             () if turn.halted.is_some() => Some(ReplicaError::Disk),
-            () if turn.placement.record().is_none() || !turn.copies.is_filled(partition) => {
+            () if turn.placement.record().is_none()
+                || !turn.is_filled(Place { partition, namespace }) =>
+            {
                 Some(ReplicaError::NotReady)
             }
             () if !turn.may_list() => Some(ReplicaError::Overloaded),

@@ -46,6 +46,7 @@ pub(crate) use handoff::HintRequest;
 use crate::admitted::OwnWrite;
 use crate::api::{BatchId, DiskRoom, Effect, ReadId, ReplicaError};
 use crate::exchange::Answer;
+use crate::keyspace;
 use crate::message::{Message, OpId, PageRequest, ReadPart, ReadResult, WriteBack, WriteResult};
 use crate::namespace::Conflict;
 use crate::store::CacheLookup;
@@ -417,6 +418,11 @@ impl Replica {
         );
         let (id, key) = (turn.store.next_read(), work.data_key().clone());
         self.loads.begin(id, work, turn.clock.last());
+        if keyspace::place_of(&key)
+            .is_some_and(|(place, ..)| turn.placement.is_consistent(place.namespace))
+        {
+            turn.store.watch_read(key.clone());
+        }
         turn.effects.push(Effect::Load(id, Family::Data, key));
     }
 
@@ -439,7 +445,8 @@ impl Replica {
     ) -> Option<(Bytes, WaitingWork)> {
         let is_outdated = self.loads.is_outdated(id);
         let (key, waiting) = self.loads.end(id)?;
-        if let LoadResult::Read(stored) = found {
+        // If an entry has changed the key meanwhile, the work looks it up again.
+        if let (LoadResult::Read(stored), false) = (found, turn.store.was_overwritten(&key)) {
             let is_wanted = waiting.iter().any(|work| !work.takes_header());
             turn.store.note_loaded(&key, stored.filter(|_| !is_outdated), is_wanted);
         }
@@ -689,7 +696,8 @@ impl Replica {
         header: &Header,
         turn: &Turn,
     ) -> Result<(), ReplicaError> {
-        let conflict = turn.placement.policy(namespace).map(|policy| policy.conflict);
+        let conflict =
+            turn.placement.policy(namespace).filter(|it| !it.is_consistent()).map(|it| it.conflict);
         match (conflict, header) {
             (Some(Conflict::Lww), Header::Lww(_) | Header::Collection(_))
             | (Some(Conflict::Siblings), Header::Siblings(_)) => Ok(()),

@@ -58,8 +58,10 @@ impl Replica {
         let partitions = turn.record().ok_or(ReplicaError::NotReady)?.ring.partitions();
         let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
         partitions.partition(first.get()).ok_or(ReplicaError::Unsupported)?;
-        let serves = |at| turn.placement.is_in_force(at, policy) && turn.copies.is_filled(at);
         let place_of = |partition| Place { partition, namespace };
+        // The leader of a consistent group may be one of its next owners.
+        let is_owner = |at| policy.is_consistent() || turn.placement.is_in_force(at, policy);
+        let serves = |at| is_owner(at) && turn.is_filled(place_of(at));
         let range = partitions.all().filter(|at| (first..=last).contains(at));
         let place = place_of(first);
         let (keys, limit) = match &part {

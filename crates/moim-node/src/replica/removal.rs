@@ -103,7 +103,13 @@ impl Removal {
     /// Returns every tree of the former record, whether it has objects or not.
     fn places(&self) -> impl Iterator<Item = Place> {
         self.former.ring.partitions().all().flat_map(|partition| {
-            self.namespaces.every().map(move |namespace| Place { partition, namespace })
+            // The keys of a consistent group can only come from its log.
+            let is_repaired =
+                |id: &_| self.namespaces.get(*id).is_none_or(|it| !it.is_consistent());
+            self.namespaces
+                .every()
+                .filter(is_repaired)
+                .map(move |namespace| Place { partition, namespace })
         })
     }
 

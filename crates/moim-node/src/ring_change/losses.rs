@@ -22,7 +22,7 @@ pub(super) fn listed(before: &Record, mut ended: Record, turn: &Turn) -> Record 
     let namespaces = turn.placement.namespaces();
     let mut by_copies: BTreeMap<&Copies, BTreeSet<NamespaceId>> = BTreeMap::new();
     for id in namespaces.every() {
-        if let Some(policy) = namespaces.get(id) {
+        if let Some(policy) = namespaces.get(id).filter(|policy| !policy.is_consistent()) {
             by_copies.entry(&policy.n).or_default().insert(id);
         }
     }

@@ -299,8 +299,13 @@ impl RingChange {
         let now = turn.now.mono_ms;
         // An impossible request, such as one member too many, must not block the end of the running
         // change.
+        let is_collected = |change: &Change| {
+            // Groups lack this node's vote until its disk is named.
+            moves_members(change)
+                && !(matches!(change, Change::Disk(..)) && turn.placement.has_groups())
+        };
         if !self.asked.is_empty()
-            && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(moves_members))
+            && (now >= self.asked_mono_ms + COLLECT_MS || !self.asked.iter().any(is_collected))
             && let Some(begun) = self.begun(record, turn)
         {
             return Some(begun);
@@ -341,6 +346,7 @@ impl RingChange {
             }
             None => (owed, owed),
         };
+        let left = left.max(turn.groups_moving.min(total.max(1)));
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
         let is_refilling = turn.copies.refill.is_some();
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };

@@ -180,6 +180,15 @@ fn check_namespace(
 ) -> Result<(), String> {
     configured.with(&record.namespaces).check(policy).map_err(|error| error.to_string())?;
     let known = namespace(record, configured, policy.id());
+    if let Some(known) = known.as_ref().filter(|known| known.mode != policy.mode) {
+        return Err(format!(
+            "mode = '{}' is fixed when a namespace is created: create another namespace",
+            known.mode
+        ));
+    }
+    if policy.is_consistent() {
+        check_level(record, "mode = 'consistent'")?;
+    }
     if let Some(known) = known.filter(|known| known.conflict != policy.conflict) {
         return Err(format!(
             "conflict = '{}' is fixed when a namespace is created: create another namespace",

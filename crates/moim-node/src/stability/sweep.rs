@@ -106,7 +106,7 @@ pub(crate) fn to_forget(page: &Result<ListedPage, String>, turn: &Turn) -> Vec<T
     let candidates = page.entries.iter().filter(is_candidate);
     let targets = candidates.filter_map(|(key, _)| turn.placement.target_of(key));
     // Skip copies that this node holds as a fallback. They are removed with their hints.
-    targets.filter(|target| turn.placement.owns(target)).collect()
+    targets.filter(|target| turn.placement.repairs(target.place())).collect()
 }
 
 /// Whether an encoded object might be forgotten. Reads only the fixed header fields.

@@ -60,6 +60,7 @@ use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
+use crate::rule::Rule;
 use crate::status::{NodeStats, PeerState};
 use crate::store::Store;
 use crate::target::{Asker, Target};
@@ -96,6 +97,8 @@ pub(crate) struct Turn {
     pub(crate) store: Store,
     pub(crate) deadlines: Deadlines,
     pub(crate) copies: Copies,
+    /// The number of moving groups in which this node has yet to apply an entry of the current record.
+    pub(crate) groups_moving: u64,
     pub(crate) epochs: Epochs,
     pub(crate) disk_room: DiskRoom,
     full_disks: FullDisks,
@@ -174,6 +177,7 @@ impl Turn {
             last_op: OpId(boot.run),
             started_mono_ms: now.mono_ms,
             queued_ms: 0,
+            groups_moving: 0,
             stats: NodeStats::default(),
             peers: Peers::default(),
             drain: Drain::default(),
@@ -201,6 +205,12 @@ impl Turn {
     /// Milliseconds since this node started.
     pub(crate) fn uptime_ms(&self) -> u64 {
         self.now.mono_ms - self.started_mono_ms
+    }
+
+    /// Whether a rule of consistent groups is in force. Only the simulator switches one off.
+    #[inline]
+    pub(crate) fn keeps(&self, rule: Rule) -> bool {
+        self.options.mutation != Some(Mutation::Without(rule))
     }
 
     /// This node's id.
@@ -463,6 +473,16 @@ impl Turn {
         assert!(is_new, "a read id was used twice");
         self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id
+    }
+
+    /// Whether a page read that began before the read `id` is still in progress.
+    pub(crate) fn is_listing_before(&self, id: ReadId) -> bool {
+        self.listings.first().is_some_and(|&oldest| oldest < id)
+    }
+
+    /// Whether this node may list a tree's keys. In a consistent namespace, the group has been asked already.
+    pub(crate) fn is_filled(&self, place: Place) -> bool {
+        self.placement.is_consistent(place.namespace) || self.copies.is_filled(place.partition)
     }
 
     /// Records that a page read has finished.

@@ -125,6 +125,7 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
                 | Action::Keys { .. }
                 | Action::Count { .. }
                 | Action::Objects { .. }
+                | Action::Consistent(_)
                 | Action::Heat => {
                     return None;
                 }

@@ -21,6 +21,14 @@ pub(crate) enum Timer {
     Updates,
     /// Resume the delivery of messages to subscribers, which had used up its turn's budget.
     Channels,
+    /// A request in a consistent namespace should check on its owner, or try again.
+    Submission(OpId),
+    /// Look at the consistent groups that wait for something.
+    Groups,
+    /// Announce the chosen entries of groups that have become idle.
+    Notices,
+    /// Do the periodic work of all consistent groups.
+    Upkeep,
     /// Continue the transfers of large collections.
     CatchUp,
     /// A key or a field of a hash may have expired.
@@ -58,6 +66,7 @@ impl Timer {
             Self::ReadRetry(id) => Some(Self::ReadRetry(ahead_of(id))),
             Self::Restamp(id) => Some(Self::Restamp(ahead_of(id))),
             Self::OwnersLate(id) => Some(Self::OwnersLate(ahead_of(id))),
+            Self::Submission(id) => Some(Self::Submission(ahead_of(id))),
             _ => None,
         }
     }

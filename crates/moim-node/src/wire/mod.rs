@@ -16,6 +16,7 @@ pub mod bundle;
 mod catch_up;
 mod channels;
 mod cluster;
+pub(crate) mod consensus;
 mod count;
 mod exchange;
 mod gossip;
@@ -29,6 +30,7 @@ mod outcome;
 mod recovery;
 mod relay;
 mod request;
+pub(crate) mod submission;
 mod vote;
 
 #[cfg(test)]
@@ -129,6 +131,7 @@ mod kind {
     pub(super) const WRITE_GROUP: u8 = 0xa0;
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
     pub(super) const CATCH_UP: u8 = 0xa2;
+    pub(super) const CONSENSUS: u8 = 0xa4;
     pub(super) const RECOVERY: u8 = 0xb0;
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
@@ -286,6 +289,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         }),
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
+        kind::CONSENSUS => Ok(Message::Consensus(Box::new(consensus::take(&mut reader)?))),
         kind::CATCH_UP => Ok(Message::CatchUp(Box::new(catch_up::take(&mut reader)?))),
         kind::CHANNELS => Ok(channels::take(&mut reader)?
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),

@@ -12,7 +12,7 @@ use moim_core::ring::{Copies, PartitionCount};
 use super::request::{level, level_code};
 use crate::membership::{Backups, RestoreMark, Settings};
 use crate::namespace::{
-    Conflict, DELETED_MAX, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces,
+    Conflict, DELETED_MAX, Mode, NAMESPACES_MAX, Namespace, NamespaceEntry, Namespaces,
 };
 
 /// The maximum number of entries. It exceeds the limits on defined and deleted namespaces together.
@@ -127,6 +127,7 @@ fn put_policy(out: &mut Vec<u8>, policy: &Namespace) {
     out.put_length_prefixed(policy.name.as_bytes());
     out.put_u64(policy.made);
     out.put_u8(match policy.conflict {
+        _ if policy.is_consistent() => 2,
         Conflict::Lww => 0,
         Conflict::Siblings => 1,
     });
@@ -176,9 +177,10 @@ pub(super) fn agreed(
 
 fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let (name, made) = (reader.text("namespace name")?, reader.u64("record version")?);
-    let conflict = match reader.u8("conflict policy")? {
-        0 => Conflict::Lww,
-        1 => Conflict::Siblings,
+    let (mode, conflict) = match reader.u8("conflict policy")? {
+        0 => (Mode::Available, Conflict::Lww),
+        1 => (Mode::Available, Conflict::Siblings),
+        2 => (Mode::Consistent, Conflict::Lww),
         _ => return Err(DecodeError::Invalid("conflict policy")),
     };
     let n = copies(reader)?;
@@ -192,6 +194,7 @@ fn policy(reader: &mut Reader) -> Result<Namespace, DecodeError> {
     let (ttl_ms, max_ttl_ms, max_pair_bytes) = (limit()?, limit()?, limit()?);
     let usual = Namespace::new(name);
     Ok(Namespace {
+        mode,
         conflict,
         n,
         next_n,

@@ -48,6 +48,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Keys(_)
         | Outcome::Counts(_)
         | Outcome::Objects(_)
+        | Outcome::Changes(_)
         | Outcome::Heat(_) => {
             unreachable!("forwarded requests do not have this outcome")
         }
@@ -118,7 +119,7 @@ fn optional(reader: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
     Ok(present.then_some(value))
 }
 
-fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
+pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
     match failure {
         Failure::Unavailable { intent, level, needed, got, missing } => {
             out.put_u8(1);
@@ -181,6 +182,19 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         }
         Failure::NoSuchNamespace => out.put_u8(9),
         Failure::BadContext => out.put_u8(10),
+        Failure::NoQuorum { owners, reachable } => out.put_slice(&[40, *owners, *reachable]),
+        Failure::Undecided { waited_ms } => {
+            out.put_u8(41);
+            out.put_u32(*waited_ms);
+        }
+        Failure::ConditionFailed => out.put_u8(42),
+        Failure::HistoryGone => out.put_u8(43),
+        Failure::NotConsistent => out.put_u8(44),
+        Failure::NotReady(NotReady::NeedsUpgrade) => out.put_u8(45),
+        Failure::NotReady(NotReady::CatchingUp { groups }) => {
+            out.put_u8(46);
+            out.put_u32(*groups);
+        }
         Failure::Update(error) => {
             out.put_u8(11);
             out.put_u8(update_error_code(*error));
@@ -209,7 +223,7 @@ fn queue_code(queue: Queue) -> u8 {
     }
 }
 
-fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
+pub(super) fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
     Ok(match reader.u8("failure")? {
         1 => unavailable(reader)?,
         2 => timeout(reader)?,
@@ -241,6 +255,13 @@ fn failure(reader: &mut Reader) -> Result<Failure, DecodeError> {
         8 => Failure::Stopped(reader.text("reason")?),
         9 => Failure::NoSuchNamespace,
         10 => Failure::BadContext,
+        40 => Failure::NoQuorum { owners: reader.u8("owners")?, reachable: reader.u8("owners")? },
+        41 => Failure::Undecided { waited_ms: reader.u32("time waited")? },
+        42 => Failure::ConditionFailed,
+        43 => Failure::HistoryGone,
+        44 => Failure::NotConsistent,
+        45 => Failure::NotReady(NotReady::NeedsUpgrade),
+        46 => Failure::NotReady(NotReady::CatchingUp { groups: reader.u32("groups")? }),
         11 => Failure::Update(match reader.u8("update error")? {
             0 => UpdateError::NotAnInteger,
             1 => UpdateError::Overflow,

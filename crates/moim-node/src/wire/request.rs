@@ -65,6 +65,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::Keys { .. }
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Consistent(_)
         | Action::Heat => {
             unreachable!("reads are coordinated where they arrive")
         }
@@ -187,7 +188,7 @@ pub(super) fn level(reader: &mut Reader) -> Result<Option<Level>, DecodeError> {
     }))
 }
 
-fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
+pub(super) fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
     let (code, at_ms) = match expiry {
         Expiry::Default => (0, 0),
         Expiry::Never => (1, 0),
@@ -197,7 +198,7 @@ fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
     out.put_u64(at_ms);
 }
 
-fn expiry(reader: &mut Reader) -> Result<Expiry, DecodeError> {
+pub(super) fn expiry(reader: &mut Reader) -> Result<Expiry, DecodeError> {
     let code = reader.u8("expiry")?;
     let at_ms = reader.u64("expiry")?;
     match code {

@@ -53,6 +53,10 @@ pub(super) fn check_cluster(config: &Config) -> Result<(), ConfigError> {
 }
 
 fn check_namespaces(config: &Config) -> Result<(), ConfigError> {
+    for namespace in &config.cluster.namespaces {
+        let key = format!("cluster.namespaces.{}", namespace.name);
+        namespace.check_mode().map_err(|what| ConfigError::new(&key, what))?;
+    }
     let policies =
         config.cluster.namespaces().map_err(|what| ConfigError::new("cluster.namespaces", what))?;
     for policy in policies.all() {
@@ -70,6 +74,14 @@ fn check_namespaces(config: &Config) -> Result<(), ConfigError> {
 /// What is wrong with a policy, if something is.
 pub(super) fn check_policy(policy: &Namespace) -> Result<(), String> {
     let copies = policy.n.total();
+    if policy.is_consistent() && copies.is_multiple_of(2) {
+        return Err(format!(
+            "mode = 'consistent' needs an odd number of replicas, and n = {} gives {copies}, which tolerate no more \
+             failures than {}: set n of the namespace to an odd number, such as 3",
+            policy.n,
+            copies.saturating_sub(1)
+        ));
+    }
     for (name, level) in [("r", policy.r), ("w", policy.w)] {
         if let Level::Count(count) = level
             && count > copies

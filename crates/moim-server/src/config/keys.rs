@@ -367,6 +367,6 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         mode,
-        "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent', which would reject requests, is not supported yet."
+        "How a part of the cluster behaves without a majority. 'available': it keeps serving. 'consistent': it rejects requests, and every operation is linearizable. A consistent namespace needs an odd n, and has no r, w, sloppy or conflict. The mode is fixed when the namespace is created."
     ),
 ];

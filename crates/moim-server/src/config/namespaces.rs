@@ -3,6 +3,7 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 use moim_node::membership::FeatureLevel;
+pub use moim_node::namespace::Mode;
 use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use toml::{Table, Value};
 
@@ -19,7 +20,7 @@ const NAME_BYTES_MAX: usize = 64;
 #[expect(missing_docs, reason = "the list of keys documents them")]
 pub struct NamespaceConfig {
     pub name: String,
-    pub conflict: Conflict,
+    pub conflict: Option<Conflict>,
     pub slots: Option<Slots>,
     pub n: Option<Copies>,
     pub r: Option<Level>,
@@ -31,23 +32,16 @@ pub struct NamespaceConfig {
     pub mode: Mode,
 }
 
-/// What a part of the cluster without a majority does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// It goes on, and what was written on both sides is reconciled later.
-    Available,
-}
-
 impl Setting for Mode {
     fn show(&self) -> Value {
-        Value::String("available".to_owned())
+        Value::String(self.to_string())
     }
 
     fn read(value: &Value) -> Result<Self, String> {
         match String::read(value)?.as_str() {
             "available" => Ok(Self::Available),
-            "consistent" => Err("'consistent' is not supported yet; use 'available'".to_owned()),
-            _ => Err("'available' is expected".to_owned()),
+            "consistent" => Ok(Self::Consistent),
+            _ => Err("one of 'available', 'consistent' is expected".to_owned()),
         }
     }
 }
@@ -56,7 +50,7 @@ impl NamespaceConfig {
     pub(super) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            conflict: Conflict::Lww,
+            conflict: None,
             slots: None,
             n: None,
             r: None,
@@ -72,6 +66,7 @@ impl NamespaceConfig {
     /// With the cluster's defaults where nothing else is said.
     pub(super) fn filled(self, cluster: &ClusterConfig) -> Self {
         Self {
+            conflict: self.conflict.or(Some(Conflict::Lww)),
             slots: self.slots.or(Some(Slots::ByKey)),
             n: self.n.or_else(|| Some(cluster.n.clone())),
             r: self.r.or(Some(cluster.r)),
@@ -86,9 +81,9 @@ impl NamespaceConfig {
     fn policy(&self, cluster: &ClusterConfig) -> Namespace {
         let limit = |limit: u64| (limit > 0).then_some(limit);
         let usual = Namespace::new(&self.name);
-        Namespace {
+        let policy = Namespace {
             sloppy: self.sloppy.unwrap_or(usual.sloppy),
-            conflict: self.conflict,
+            conflict: self.conflict.unwrap_or(usual.conflict),
             slots: self.slots.unwrap_or(usual.slots),
             n: self.n.clone().unwrap_or_else(|| cluster.n.clone()),
             r: self.r.unwrap_or(cluster.r),
@@ -100,23 +95,41 @@ impl NamespaceConfig {
                 .and_then(limit)
                 .or_else(|| limit(cluster.max_pair_bytes)),
             ..usual
+        };
+        if self.mode == Mode::Consistent { policy.consistent() } else { policy }
+    }
+
+    /// Rejects the settings that the namespace's mode does not have.
+    pub(super) fn check_mode(&self) -> Result<(), String> {
+        let given = [
+            ("r", self.r.is_some(), "every read needs a majority"),
+            ("w", self.w.is_some(), "every write needs a majority"),
+            ("sloppy", self.sloppy.is_some(), "only the owners of a key vote"),
+            ("conflict", self.conflict.is_some(), "writes never conflict"),
+        ];
+        match given.into_iter().find(|(_, is_given, _)| *is_given) {
+            Some((name, _, why)) if self.mode == Mode::Consistent => Err(format!(
+                "{name} does not apply with mode = 'consistent', where {why}: remove {name}"
+            )),
+            _ => Ok(()),
         }
     }
 
-    /// What says this policy.
+    /// The configuration of this policy.
     pub(super) fn of(policy: &Namespace) -> Self {
+        let available = Some(policy).filter(|policy| !policy.is_consistent());
         Self {
             name: policy.name.clone(),
-            conflict: policy.conflict,
+            conflict: available.map(|policy| policy.conflict),
             slots: Some(policy.slots),
             n: Some(policy.n.clone()),
-            r: Some(policy.r),
-            w: Some(policy.w),
+            r: available.map(|policy| policy.r),
+            w: available.map(|policy| policy.w),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
             max_pair_bytes: policy.max_pair_bytes,
-            sloppy: Some(policy.sloppy),
-            mode: Mode::Available,
+            sloppy: available.map(|policy| policy.sloppy),
+            mode: policy.mode,
         }
     }
 }
@@ -128,9 +141,13 @@ pub(crate) fn with_settings(
     settings: &Table,
 ) -> Result<Namespace, String> {
     let mut config = NamespaceConfig::of(policy);
+    let mut given = NamespaceConfig { mode: policy.mode, ..NamespaceConfig::new(&policy.name) };
     for (name, value) in settings {
-        find(name)?.set(&mut config, value)?;
+        let key = find(name)?;
+        key.set(&mut config, value)?;
+        key.set(&mut given, value)?;
     }
+    given.check_mode()?;
     // What is not said stays as it is, and 0 means what is usual.
     let is_usual = config.max_pair_bytes == Some(0);
     let max_pair_bytes = usual.max_pair_bytes.filter(|_| is_usual).unwrap_or(0);

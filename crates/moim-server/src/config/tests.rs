@@ -185,11 +185,43 @@ fn wrong_values_say_what_is_expected() {
 }
 
 #[test]
-fn what_is_not_served_yet_is_refused() {
-    assert_eq!(
-        refused("[cluster.namespaces.a]\nmode = 'consistent'"),
-        "namespace 'a': mode = \"consistent\": 'consistent' is not supported yet; use 'available'"
-    );
+fn a_consistent_namespace_rejects_the_settings_that_it_does_not_have() {
+    let settings = |rest: &str| {
+        parse_settings(&format!("[cluster.namespaces.a]\nmode = 'consistent'\n{rest}"))
+    };
+    for (name, value) in [("r", "2"), ("w", "'QUORUM'"), ("sloppy", "false"), ("conflict", "'lww'")]
+    {
+        let error = settings(&format!("{name} = {value}")).unwrap_err();
+        assert!(error.contains("cluster.namespaces.a"), "{error}");
+        assert!(error.ends_with(&format!("remove {name}")), "{error}");
+    }
+    for even in ["n = 2", "n = { a = 3, b = 1 }", "[cluster]\nn = 4"] {
+        assert!(settings(even).unwrap_err().contains("an odd number"), "{even}");
+    }
+    settings("n = { a = 2, b = 1 }").unwrap();
+}
+
+#[test]
+fn a_consistent_namespace_ignores_the_defaults_of_the_cluster() {
+    let text = "[cluster]\nr = 3\nw = 'ONE'\n[cluster.namespaces.9]\nmode = 'consistent'\nn = 1";
+    let settings = parse_settings(text).unwrap();
+    let policy = settings.namespaces.by_name("9").unwrap();
+    assert_eq!((policy.mode, policy.sloppy), (Mode::Consistent, false));
+    assert_eq!([policy.r.to_string(), policy.w.to_string()], ["QUORUM", "QUORUM"]);
+    assert_eq!(parse_settings(&format_settings(&settings)).as_ref(), Ok(&settings));
+}
+
+#[test]
+fn a_consistent_namespace_is_created_and_changed_at_run_time() {
+    let usual = moim_node::namespace::Namespaces::default().made("jobs", 7);
+    let with = |policy, text: &str| with_settings((policy, &usual), &text.parse().unwrap());
+    let created = with(&usual, "mode = 'consistent'").unwrap();
+    assert_eq!(created, usual.clone().consistent());
+    let changed = with(&created, "n = 5").unwrap();
+    assert!(changed.is_consistent() && changed.n.total() == 5);
+    assert!(with(&created, "n = 4").unwrap_err().contains("an odd number"));
+    assert!(with(&created, "w = 'ALL'").unwrap_err().ends_with("remove w"));
+    assert!(with(&usual, "mode = 'consistent'\nr = 1").unwrap_err().ends_with("remove r"));
 }
 
 #[test]

@@ -40,6 +40,8 @@ fn requirement(page: Page, method: &Method) -> Requirement {
     use Requirement::{Admin, Command, Login};
     match page {
         Page::Value | Page::Batch | Page::Health | Page::Ready | Page::OpenApi => Login,
+        Page::Lock => Command(if method == Method::POST { "moim.lock" } else { "moim.unlock" }),
+        Page::Watch => Command("moim.watch"),
         Page::Keys | Page::Fingerprint => Command("scan"),
         Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
         Page::Restore | Page::LastBackup if method.is_safe() => Command("info"),
@@ -122,11 +124,26 @@ impl Caller {
         self.check(site, format_args!("{method} {}", route.template), check)
     }
 
-    /// Repeats the login and the check of the route, for a response that outlasts changes of the user.
-    pub(super) async fn check_again(&self, site: &Site, request: &Parts) -> Result<(), Refusal> {
+    /// Repeats the login and the check of the route, for a response that outlasts changes of the user. Returns the
+    /// caller with the current rules.
+    pub(super) async fn check_again(&self, site: &Site, request: &Parts) -> Result<Self, Refusal> {
         let (route, _) = routes::find(request.uri.path()).expect("the request was dispatched");
         let caller = Self::log_in(site, &request.headers, self.address).await?;
-        caller.check_route(site, route, &request.method)
+        caller.check_route(site, route, &request.method).map(|()| caller)
+    }
+
+    /// Checks the access to a key and its namespace.
+    pub(super) fn check_key(
+        &self,
+        site: &Site,
+        request: &str,
+        (namespace, key): (&str, &[u8]),
+        rights: Rights,
+    ) -> Result<(), Refusal> {
+        self.check(site, request, |permissions| {
+            permissions.check_namespace(namespace.as_bytes())?;
+            permissions.check_key(key, rights)
+        })
     }
 
     /// Checks a get, put or delete as the command `GET`, `SET` or `DEL`.

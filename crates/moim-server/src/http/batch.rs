@@ -175,7 +175,7 @@ async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Ref
 fn wanted(operation: &Operation, timeout_ms: Option<u32>) -> Result<Wanted, Refusal> {
     let r = operation.r.as_deref().map(|text| level("r", text)).transpose()?;
     let w = operation.w.as_deref().map(|text| level("w", text)).transpose()?;
-    Ok(Wanted { r, w, timeout_ms })
+    Ok(Wanted { r, w, timeout_ms, after: None })
 }
 
 /// Refuses members that mean nothing to this operation.

@@ -9,6 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use moim_core::ring::Copies;
 use moim_node::Node;
+use moim_node::api::{Failure, NotReady};
+use moim_node::consistent::GroupsView;
 use moim_node::membership::{LOSS_WAIT_MS, Loss, MemberInfo, PROTOCOL, Record};
 use moim_node::redundancy::CopyCounts;
 use moim_node::status::{
@@ -144,6 +146,25 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         }),
         timestamps_ahead_ms: site.context.handle.view(Node::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
+        groups: site.context.handle.view(groups),
+    }
+}
+
+fn groups(node: &Node) -> document::Groups {
+    let GroupsView {
+        owned, led, behind, lag_entries, copying, without_vote, without_majority, ..
+    } = node.groups();
+    let catching_up =
+        matches!(node.readiness(), Err(Failure::NotReady(NotReady::CatchingUp { .. })));
+    document::Groups {
+        owned,
+        led,
+        behind,
+        lag_entries,
+        copying,
+        without_vote,
+        without_majority,
+        catching_up,
     }
 }
 
@@ -183,6 +204,12 @@ fn glance(node: &Node) -> Status {
         copies: ring.map_or(1, |ring| ring.copies(copies_wanted)),
         redundancy: node.copy_counts().into_iter().map(copy_counts).collect(),
         namespaces: node.namespaces().all().count(),
+        consistent_namespaces: node
+            .namespaces()
+            .all()
+            .filter(|policy| policy.is_consistent())
+            .map(|policy| policy.name.clone())
+            .collect(),
         upgrade: upgrade::describe(node),
         ..Status::default()
     }

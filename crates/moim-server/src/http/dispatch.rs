@@ -16,8 +16,8 @@ use super::reply::{self, HttpReply, HttpResult};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use super::{
-    batch, body, cluster, dashboard, health, history, hot, keys, namespaces, neighbours, overview,
-    readiness, recovery, repair, ring, ring_change, upgrade, usage, users, value,
+    batch, body, cluster, dashboard, health, history, hot, keys, lock, namespaces, neighbours,
+    overview, readiness, recovery, repair, ring, ring_change, upgrade, usage, users, value, watch,
 };
 use crate::clock;
 use crate::links::Cut;
@@ -155,6 +155,8 @@ async fn handle(
 ) -> HttpResult {
     match route.page {
         Page::Value => value::answer(site, caller, request, path, body).await,
+        Page::Lock => lock::answer(site, caller, request, path).await,
+        Page::Watch => watch::answer(site, caller, request, path).await,
         Page::Keys => keys::answer(site, caller, request, path).await,
         Page::Batch => batch::answer(site, caller, request, body).await,
         Page::Objects | Page::Fingerprint | Page::Restore | Page::SavedUsers | Page::LastBackup => {

@@ -45,14 +45,14 @@ fn build(failure: &Failure, intent: Intent, context: Context<'_>) -> Refusal {
             problem.missing = missing.collect();
             problem.retry_after_s = Some(RETRY_AFTER_S);
         }
-        Failure::Timeout { .. } | Failure::Outranked { .. } => {
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
             problem.maybe_applied = for_writes(true);
         }
-        Failure::Overloaded { .. } | Failure::NotReady(_) => {
+        Failure::Overloaded { .. } | Failure::NotReady(_) | Failure::NoQuorum { .. } => {
             problem.maybe_applied = for_writes(false);
             problem.retry_after_s = Some(RETRY_AFTER_S);
         }
-        Failure::Stopped(_) => problem.maybe_applied = for_writes(false),
+        Failure::Stopped(_) | Failure::ConditionFailed => problem.maybe_applied = for_writes(false),
         Failure::DiskFull { .. } => {
             problem.maybe_applied = Some(false);
             problem.retry_after_s = Some(RETRY_AFTER_S);
@@ -65,7 +65,11 @@ fn build(failure: &Failure, intent: Intent, context: Context<'_>) -> Refusal {
             problem.maybe_applied = Some(false);
             problem.siblings = Some(*siblings);
         }
-        Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) => {}
+        Failure::NoSuchNamespace
+        | Failure::BadContext
+        | Failure::Update(_)
+        | Failure::HistoryGone
+        | Failure::NotConsistent => {}
     }
     problem
 }
@@ -74,7 +78,13 @@ fn kind(failure: &Failure) -> Kind {
     match failure {
         Failure::Unavailable { .. } if failure.is_for_want_of_room() => Kind::DiskFull,
         Failure::Unavailable { .. } => Kind::Unavailable,
-        Failure::Timeout { .. } | Failure::Outranked { .. } => Kind::Timeout,
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
+            Kind::Timeout
+        }
+        Failure::NoQuorum { .. } => Kind::NoQuorum,
+        Failure::ConditionFailed => Kind::ConditionFailed,
+        Failure::HistoryGone => Kind::Gone,
+        Failure::NotConsistent => Kind::NotConsistent,
         Failure::Overloaded { queue, .. } => match queue {
             // Only one key or slot is overloaded. The node serves all others normally.
             Queue::UpdatesPerSlot | Queue::ClockPairs => Kind::TooManyRequests,
@@ -188,6 +198,14 @@ mod tests {
     }
 
     #[test]
+    fn only_an_undecided_write_may_have_been_applied() {
+        let maybe_applied = |failure| of(&failure, Intent::Write).maybe_applied;
+        assert_eq!(maybe_applied(Failure::Undecided { waited_ms: 5 }), Some(true));
+        assert_eq!(maybe_applied(Failure::NoQuorum { owners: 3, reachable: 1 }), Some(false));
+        assert_eq!(maybe_applied(Failure::ConditionFailed), Some(false));
+    }
+
+    #[test]
     fn each_failure_has_its_status() {
         let founding = NotReady::Founding { met: 1, expected: 3 };
         for (failure, status) in [
@@ -203,6 +221,11 @@ mod tests {
             (Failure::DiskFull { node: NodeId(2), limit_percent: 90 }, 507),
             (Failure::NoSuchNamespace, 404),
             (Failure::BadContext, 400),
+            (Failure::NoQuorum { owners: 3, reachable: 1 }, 503),
+            (Failure::Undecided { waited_ms: 5 }, 504),
+            (Failure::ConditionFailed, 412),
+            (Failure::HistoryGone, 410),
+            (Failure::NotConsistent, 400),
             (Failure::Update(moim_node::update::UpdateError::Overflow), 400),
         ] {
             assert_eq!(of(&failure, Intent::Write).status, status, "{failure:?}");

@@ -22,7 +22,7 @@ pub(super) async fn answer(site: &Site, request: &Parts, body: &mut Incoming) ->
     Query::parse(request.uri.query(), &[])?;
     let handle = &site.context.handle;
     let intent = if request.method.is_safe() { Intent::Read } else { Intent::Write };
-    handle.readiness().map_err(|failure| site.refuse(&failure, intent))?;
+    site.check_serving(intent)?;
     if request.method.is_safe() {
         let catalog = Catalog::decode(&handle.view(functions::stored).encoded);
         return Ok(reply::body(StatusCode::OK, "application/octet-stream", catalog.dump()));

@@ -50,6 +50,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
         is_change_stalled,
         site.context.handle.now().mono_ms,
     ));
+    all.extend(metrics::of_groups(&site.context.handle.view(Node::groups)));
     all.push(peers(site));
     all.extend(ring(site));
     all.extend(copies(site));

@@ -59,7 +59,8 @@ pub(super) async fn answer(
         .map_err(|error| bad_path("namespace", &error))?;
     let query = Query::parse(request.uri.query(), &["prefix", "cursor", "limit", "r"])?;
     caller.check(site, "a listing of keys", |it| it.check_namespace(name.as_bytes()))?;
-    let namespace = NamespacedKey::find(site, &name, Bytes::new())?.namespace;
+    let place = NamespacedKey::find(site, &name, Bytes::new())?;
+    place.check_level("r", query.level("r")?)?;
     let Some(partitions) = partitions(site) else {
         let readiness = site.context.handle.view(moim_node::Node::readiness);
         return match readiness {
@@ -76,7 +77,7 @@ pub(super) async fn answer(
     let listing = Listing {
         site,
         is_visible: &|key| caller.may_see(&name, key),
-        namespace,
+        namespace: place.namespace,
         partitions,
         level: query.level("r")?,
         prefix: query.bytes("prefix").unwrap_or_default(),

@@ -71,7 +71,7 @@ pub(crate) async fn serve(
         () = neighbours::run(&site, tasks) => {}
     }
     sampler.abort();
-    site.streams.end();
+    site.ends_streams.send_replace(true);
     stopping.send_replace(true);
     // Each connection holds a receiver; when the last is gone, all have ended.
     if timeout(site.context.settings.stop_patience, stopping.closed()).await.is_err() {

@@ -8,6 +8,7 @@
 //! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
 //! | `value`, `keys`, `batch`, `operation` | keys and values |
+//! | `condition`, `lock`, `watch` | conditional writes, locks and watches in consistent namespaces |
 //! | `objects` | whole keys, for backups, imports and exports |
 //! | `cluster`, `ring`, `ring_change`, `hot`, `namespaces`, `recovery`, `repair`, `upgrade`, `users` | the cluster's state |
 //! | `functions` | saves and restores the function libraries |
@@ -16,13 +17,12 @@
 //! | `health`, `readiness`, `dashboard` | health checks, `/metrics` and the dashboard |
 //! | `openapi` | the description of this API |
 //! | `problem`, `failure` | error responses (RFC 9457) |
-//! | `query`, `body`, `reply`, `patience`, `site`, [`Settings`] | parts that all handlers use |
+//! | `query`, `body`, `reply`, `events`, `patience`, `site`, [`Settings`] | parts that all handlers use |
 //!
 //! The JSON types are in `moim-api`. All handlers run on the node's thread.
 //!
 //! Input that the server does not understand is rejected, never ignored. Every size, count and wait
-//! has a limit, in [`Settings`] or beside its use. Keys and values are never logged. There is no
-//! compare-and-set and no way to watch a key.
+//! has a limit, in [`Settings`] or beside its use. Keys and values are never logged.
 
 mod access;
 mod batch;
@@ -31,8 +31,10 @@ mod change_cancel;
 mod change_check;
 mod cluster;
 mod collection;
+mod condition;
 mod dashboard;
 mod dispatch;
+mod events;
 mod failure;
 mod functions;
 mod guard;
@@ -41,6 +43,7 @@ mod history;
 mod hot;
 mod keys;
 mod listen;
+mod lock;
 mod namespaces;
 mod neighbours;
 mod objects;
@@ -64,6 +67,7 @@ mod upgrade;
 mod usage;
 mod users;
 mod value;
+mod watch;
 
 #[cfg(test)]
 mod tests;

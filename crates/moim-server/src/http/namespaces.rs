@@ -118,7 +118,7 @@ async fn put(site: &Site, name: &str, mode: Mode, body: &mut Incoming) -> HttpRe
 /// follow, so that a refusal changes nothing.
 async fn give_one_slot(site: &Site, policy: &Namespace, then: &Change) -> Result<(), Refusal> {
     let handle = &site.context.handle;
-    handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
+    site.check_serving(Intent::Write)?;
     handle
         .view(|node| node.check_change(then))
         .map_err(|why| Kind::NamespaceRefused.because(why))?;
@@ -147,12 +147,29 @@ async fn settings(site: &Site, name: &str, body: &mut Incoming) -> Result<toml::
     if said.remove("name").is_some_and(|other| other != name) {
         return Err(bad(format!("the path names '{name}', and the body another namespace")));
     }
+    remove_fixed_settings(&mut said);
     let setting = |(key, value): (String, Value)| {
         let value = if value.is_null() { Value::from(0) } else { value };
         let value = toml::Value::try_from(value).map_err(|error| bad(format!("{key}: {error}")))?;
         Ok((key, value))
     };
     said.into_iter().map(setting).collect()
+}
+
+/// The document of a consistent namespace has fixed values for four settings that this mode rejects. They are removed if
+/// all are there, so that a client can send the document back, as a restore does.
+fn remove_fixed_settings(settings: &mut Map<String, Value>) {
+    let fixed = describe(&Namespace::new("0").consistent());
+    let values: [(_, Value); 4] = [
+        ("r", fixed.r.into()),
+        ("w", fixed.w.into()),
+        ("conflict", fixed.conflict.into()),
+        ("sloppy", fixed.sloppy.into()),
+    ];
+    let is_consistent = settings.get("mode").is_some_and(|mode| *mode == fixed.mode);
+    if is_consistent && values.iter().all(|(name, value)| settings.get(*name) == Some(value)) {
+        settings.retain(|name, _| values.iter().all(|(fixed, _)| fixed != name));
+    }
 }
 
 pub(super) fn describe(policy: &Namespace) -> document::Namespace {
@@ -164,7 +181,7 @@ pub(super) fn describe(policy: &Namespace) -> document::Namespace {
         w: policy.w.to_string(),
         conflict: policy.conflict.to_string(),
         slots: policy.slots.to_string(),
-        mode: "available".to_owned(),
+        mode: policy.mode.to_string(),
         sloppy: policy.sloppy,
         ttl_ms: policy.ttl_ms,
         max_ttl_ms: policy.max_ttl_ms,

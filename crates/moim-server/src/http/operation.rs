@@ -1,23 +1,30 @@
 //! One get, put or delete, from a request of its own or from a batch.
 
+use std::cell::Cell;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use hyper::header::HeaderName;
 use moim_commands::Contents;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Collection, Context, Version};
 use moim_core::quorum::Level;
 use moim_node::api::{Action, Expiry, Failure, Found, Intent};
+use moim_node::consistent::Token;
 use moim_node::program::COPIED_BYTES_MAX;
 use moim_node::{Outcome, Request};
 
 use super::document::Sibling;
 use super::duration;
 use super::failure::too_large;
-use super::problem::{Kind, Refusal};
+use super::problem::{Kind, Refusal, respond};
+use super::reply::{self, HttpReply, HttpResult};
 use super::site::Site;
 use crate::context_text;
+
+const TOKEN: HeaderName = HeaderName::from_static("x-moim-token");
 
 /// A key in its namespace.
 #[derive(Clone, Debug)]
@@ -26,6 +33,9 @@ pub(super) struct NamespacedKey {
     pub(super) key: Bytes,
     /// Key and value together may have this many bytes.
     pub(super) limit_bytes: u64,
+    pub(super) is_consistent: bool,
+    /// The token of the node's last answer about this key.
+    token: Cell<Option<Token>>,
 }
 
 /// How many replicas are to answer, and how long the client waits.
@@ -34,6 +44,8 @@ pub(super) struct Wanted {
     pub(super) r: Option<Level>,
     pub(super) w: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
+    /// Any owner that has reached this token may answer a read.
+    pub(super) after: Option<Token>,
 }
 
 /// A write that was acknowledged.
@@ -48,10 +60,11 @@ impl NamespacedKey {
     pub(super) fn find(site: &Site, namespace: &str, key: Bytes) -> Result<Self, Refusal> {
         let policy = site.context.handle.view(|node| {
             let found = node.namespaces().by_name(namespace);
-            found.map(|policy| (policy.id(), policy.pair_bytes_max()))
+            found.map(|policy| (policy.id(), policy.pair_bytes_max(), policy.is_consistent()))
         });
-        let (id, limit_bytes) = policy.ok_or_else(|| no_such_namespace(namespace))?;
-        Ok(Self { namespace: id, key, limit_bytes })
+        let (id, limit_bytes, is_consistent) =
+            policy.ok_or_else(|| no_such_namespace(namespace))?;
+        Ok(Self { namespace: id, key, limit_bytes, is_consistent, token: Cell::new(None) })
     }
 
     /// Bytes that are left for the value.
@@ -82,9 +95,53 @@ impl NamespacedKey {
         })
     }
 
-    fn request(&self, action: Action, wanted: Wanted) -> Request {
-        let Wanted { r, w, timeout_ms } = wanted;
-        Request { namespace: self.namespace, key: self.key.clone(), action, r, w, timeout_ms }
+    /// Rejects a request that only a consistent namespace can answer, unless this one is consistent.
+    pub(super) fn require_consistent(&self, site: &Site) -> Result<(), Refusal> {
+        if self.is_consistent {
+            Ok(())
+        } else {
+            Err(site.refuse(&Failure::NotConsistent, Intent::Read))
+        }
+    }
+
+    /// Rejects a level that a consistent namespace would not apply.
+    pub(super) fn check_level(&self, name: &str, level: Option<Level>) -> Result<(), Refusal> {
+        match level {
+            Some(level) if self.is_consistent && level != Level::Quorum => Err(Kind::BadRequest.because(format!(
+                "{name}={level} does not apply in a consistent namespace, where every request needs a majority of the \
+                 key's owners; remove {name}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends an action to the node, and keeps the token of the answer.
+    pub(super) async fn send(
+        &self,
+        site: &Site,
+        action: Action,
+        wanted: Wanted,
+    ) -> Result<Outcome, Refusal> {
+        let Wanted { r, w, timeout_ms, after } = wanted;
+        self.check_level("r", r)?;
+        self.check_level("w", w)?;
+        if after.is_some() {
+            self.require_consistent(site)?;
+        }
+        let request =
+            Request { namespace: self.namespace, key: self.key.clone(), action, r, w, timeout_ms };
+        let (outcome, token) = site.context.handle.request_with_token(request, after).await;
+        self.token.set(token);
+        Ok(outcome)
+    }
+
+    /// Turns a result into a response, which has the token of the node's last answer if there is one.
+    pub(super) fn with_token(&self, result: HttpResult) -> HttpReply {
+        let mut reply = result.unwrap_or_else(|problem| respond(&problem));
+        if let Some(token) = self.token.get() {
+            reply::set(&mut reply, TOKEN, token.to_string());
+        }
+        reply
     }
 }
 
@@ -102,9 +159,9 @@ pub(super) async fn read(
     place: &NamespacedKey,
     wanted: Wanted,
 ) -> Result<Found, Refusal> {
-    let mut outcome = site.context.handle.request(place.request(Action::Get, wanted)).await;
+    let mut outcome = place.send(site, Action::Get, wanted).await?;
     if matches!(&outcome, Outcome::Found(found) if found.lacks_elements()) {
-        outcome = site.context.handle.request(place.request(Action::Fetch, wanted)).await;
+        outcome = place.send(site, Action::Fetch, wanted).await?;
     }
     match outcome {
         Outcome::Found(found) if found.is_too_large_to_copy() => Err(Kind::TooLarge.because(format!(
@@ -123,7 +180,16 @@ pub(super) async fn write(
     action: Action,
     wanted: Wanted,
 ) -> Result<Written, Refusal> {
-    match site.context.handle.request(place.request(action, wanted)).await {
+    written(site, place, place.send(site, action, wanted).await?)
+}
+
+/// Converts the outcome of a put or a delete.
+pub(super) fn written(
+    site: &Site,
+    place: &NamespacedKey,
+    outcome: Outcome,
+) -> Result<Written, Refusal> {
+    match outcome {
         Outcome::Written { context, version } => {
             Ok(Written { context: place.context_text(&context), version })
         }

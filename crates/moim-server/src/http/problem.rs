@@ -26,6 +26,11 @@ pub(super) enum Kind {
     MethodNotAllowed,
     SlowBody,
     Conflict,
+    Locked,
+    Gone,
+    ConditionFailed,
+    NotConsistent,
+    NoQuorum,
     NamespaceRefused,
     RingRefused,
     UpgradeRefused,
@@ -43,6 +48,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Name, title and status.
+    #[expect(clippy::too_many_lines, reason = "a table")]
     const fn facts(self) -> (&'static str, &'static str, StatusCode) {
         match self {
             Self::BadRequest => ("bad-request", "The request is invalid", StatusCode::BAD_REQUEST),
@@ -74,6 +80,17 @@ impl Kind {
                 ("slow-body", "The body did not arrive in time", StatusCode::REQUEST_TIMEOUT)
             }
             Self::Conflict => ("conflict", "The key has siblings", StatusCode::CONFLICT),
+            Self::Locked => ("locked", "The holder does not have the lock", StatusCode::CONFLICT),
+            Self::Gone => ("gone", "The position has left the log", StatusCode::GONE),
+            Self::ConditionFailed => {
+                ("condition-failed", "The condition does not hold", StatusCode::PRECONDITION_FAILED)
+            }
+            Self::NotConsistent => {
+                ("not-consistent", "The namespace is not consistent", StatusCode::BAD_REQUEST)
+            }
+            Self::NoQuorum => {
+                ("no-quorum", "No majority of the owners answered", StatusCode::SERVICE_UNAVAILABLE)
+            }
             Self::NamespaceRefused => {
                 ("namespace-refused", "The namespace change was rejected", StatusCode::CONFLICT)
             }

@@ -2,6 +2,7 @@
 //! weaken a write.
 
 use moim_core::quorum::Level;
+use moim_node::consistent::Token;
 
 use super::duration;
 use super::percent::{self, Plus};
@@ -45,6 +46,12 @@ impl Query {
     /// A consistency level.
     pub(super) fn level(&self, name: &str) -> Result<Option<Level>, Refusal> {
         self.text(name)?.map(|text| level(name, text)).transpose()
+    }
+
+    /// The token of an earlier response.
+    pub(super) fn token(&self, name: &str) -> Result<Option<Token>, Refusal> {
+        let token = self.text(name)?.map(str::parse::<Token>).transpose();
+        token.map_err(|error| malformed(name, &error.to_string()))
     }
 
     /// A delay in milliseconds, none if it is not given.

@@ -55,7 +55,11 @@ pub(super) fn check(site: &Site) -> Result<(), Refusal> {
     let handle = &site.context.handle;
     let mut refusal = match (handle.readiness(), handle.view(Node::outage)) {
         (Ok(()), None) => return Ok(()),
-        (Ok(()), Some(outage @ Outage::TooFewMembers { .. })) => {
+        // Missing members are the cause if the node cannot catch up.
+        (
+            Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })),
+            Some(outage @ Outage::TooFewMembers { .. }),
+        ) => {
             let remedy = "start them or check the network, or if they have moved, put their new \
                           addresses into node.found";
             Kind::Unavailable.because(format!("{outage}; {remedy}"))

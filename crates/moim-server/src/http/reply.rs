@@ -6,7 +6,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::overview::EventStream;
+use super::events::EventStream;
 use super::problem::Refusal;
 use super::site::GatheringPermit;
 

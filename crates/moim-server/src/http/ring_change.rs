@@ -138,7 +138,7 @@ pub(super) async fn await_node(site: &Site, holds: impl Fn(&Node) -> bool) -> bo
 /// refused as a problem of the given kind.
 pub(super) async fn agree_on(site: &Site, change: Change, kind: Kind) -> Result<(), Refusal> {
     let handle = &site.context.handle;
-    handle.readiness().map_err(|failure| site.refuse(&failure, Intent::Write))?;
+    site.check_serving(Intent::Write)?;
     handle.view(|node| node.check_change(&change)).map_err(|why| kind.because(why))?;
     handle.input(Input::ChangeRing(change.clone()));
     if await_node(site, |node| has_begun(node, &change) && node.is_record_everywhere()).await {

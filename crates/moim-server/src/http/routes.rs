@@ -7,6 +7,8 @@ use hyper::Method;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Value,
+    Lock,
+    Watch,
     Keys,
     Batch,
     Objects,
@@ -74,6 +76,8 @@ pub(super) const ROUTES: &[Route] = &[
         &[Method::GET, Method::HEAD, Method::PUT, Method::DELETE],
         Page::Value,
     ),
+    route("/v1/lock/{namespace}/{key}", &[Method::POST, Method::DELETE], Page::Lock),
+    route("/v1/watch/{namespace}/{key}", READ, Page::Watch),
     route("/v1/keys/{namespace}", READ, Page::Keys),
     route("/v1/batch", POST, Page::Batch),
     route("/v1/objects/{namespace}", &[Method::GET, Method::HEAD, Method::POST], Page::Objects),

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use moim_core::NodeId;
-use moim_node::api::{Failure, Intent};
+use moim_node::api::{Failure, Intent, NotReady};
 use moim_storage::Engine;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::failure;
 use super::history::Recorder;
@@ -16,6 +16,7 @@ use super::objects::Transfers;
 use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
 use super::settings::Settings;
+use super::watch::Watchers;
 use crate::handle::NodeHandle;
 use crate::identity::Identity;
 use crate::links::Cut;
@@ -74,6 +75,9 @@ pub(crate) struct Site {
     pub(super) history: RefCell<Recorder>,
     pub(super) results: Results,
     pub(super) streams: Streams,
+    pub(super) watchers: Watchers,
+    /// Becomes true when the server stops, so that streams of events do not delay its shutdown.
+    pub(super) ends_streams: watch::Sender<bool>,
     gatherings: Arc<Semaphore>,
     /// Apart from the former: whoever does not read what was gathered must not keep stats from others.
     reports: Arc<Semaphore>,
@@ -108,6 +112,8 @@ impl Site {
             history: RefCell::default(),
             results: Results::default(),
             streams: Streams::default(),
+            watchers: Watchers::new(connections_max),
+            ends_streams: watch::Sender::new(false),
             gatherings,
             reports,
         }
@@ -122,7 +128,7 @@ impl Site {
             mono_ms: handle.now().mono_ms,
             reads: stats.reads,
             writes: stats.writes,
-            failures: stats.unavailable + stats.timeouts + stats.overloaded,
+            failures: stats.unavailable + stats.timeouts + stats.overloaded + stats.no_quorum,
         });
     }
 
@@ -154,6 +160,14 @@ impl Site {
         if let Some(why) = (self.context.distrust)() {
             reason.push_str("; ");
             reason.push_str(&why);
+        }
+    }
+
+    /// Checks that the node is ready. A node that is only catching up in consistent namespaces passes, because it serves.
+    pub(super) fn check_serving(&self, intent: Intent) -> Result<(), Refusal> {
+        match self.context.handle.readiness() {
+            Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })) => Ok(()),
+            Err(failure) => Err(self.refuse(&failure, intent)),
         }
     }
 

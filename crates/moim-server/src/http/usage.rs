@@ -59,7 +59,7 @@ async fn count(site: &Site, namespace: NamespaceId) -> Result<Counts, Refusal> {
     let handle = &site.context.handle;
     let mut next = handle.view(|node| node.record()?.ring.partitions().all().next());
     if next.is_none() {
-        handle.view(Node::readiness).map_err(|failure| site.refuse(&failure, Intent::Read))?;
+        site.check_serving(Intent::Read)?;
     }
     let mut counts = Counts::new();
     while let Some(from) = next {

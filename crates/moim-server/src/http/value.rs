@@ -11,6 +11,7 @@ use moim_core::object::Version;
 use moim_node::api::{Action, Found};
 
 use super::access::Caller;
+use super::condition::{Condition, entity_tag};
 use super::document::{Siblings, Verb};
 use super::operation::{self, NamespacedKey, Wanted, Written, deadline};
 use super::percent::{self, Plus};
@@ -48,11 +49,12 @@ pub(super) async fn answer(
     let (namespace, key) = decode_path(namespace, key)?;
     caller.check_operation(site, verb, &namespace, &key)?;
     let place = NamespacedKey::find(site, &namespace, key)?;
-    match verb {
+    let result = match verb {
         Verb::Put => put(site, request, &place, body).await,
         Verb::Delete => delete(site, request, &place).await,
         Verb::Get => get(site, request, &place).await,
-    }
+    };
+    Ok(place.with_token(result))
 }
 
 /// The namespace and the key that a path names.
@@ -69,12 +71,19 @@ pub(super) fn bad_path(what: &str, error: &str) -> Refusal {
 }
 
 async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult {
-    let query = Query::parse(request.uri.query(), &["r", "timeout"])?;
-    let wanted = Wanted { r: query.level("r")?, w: None, timeout_ms: query.timeout_ms()? };
+    let query = Query::parse(request.uri.query(), &["r", "timeout", "after"])?;
+    let wanted = Wanted {
+        r: query.level("r")?,
+        w: None,
+        timeout_ms: query.timeout_ms()?,
+        after: query.token("after")?,
+    };
     let found = operation::read(site, place, wanted).await?;
     let mut reply = match found.versions.as_slice() {
-        [] => respond(&absent(&found)),
-        [version] => one(site, request, version, operation::contents(site, &found).as_ref())?,
+        [] => respond(&absent(place, &found)),
+        [version] => {
+            one(site, (request, place), version, operation::contents(site, &found).as_ref())?
+        }
         several => reply::json_in(
             site.gather()?,
             StatusCode::MULTIPLE_CHOICES,
@@ -93,8 +102,8 @@ async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult 
     Ok(reply)
 }
 
-fn absent(found: &Found) -> Refusal {
-    Kind::NoSuchKey.because(match found.context {
+fn absent(place: &NamespacedKey, found: &Found) -> Refusal {
+    Kind::NoSuchKey.because(match found.context.as_ref().filter(|_| !place.is_consistent) {
         None => "the key has no value",
         Some(_) => {
             "the key was deleted or has expired; the context of this response covers the deletion"
@@ -102,9 +111,18 @@ fn absent(found: &Found) -> Refusal {
     })
 }
 
-fn one(site: &Site, request: &Parts, version: &Version, contents: Option<&Contents>) -> HttpResult {
-    // The time alone does not name a version: two nodes may have stamped alike.
-    let tag = format!("\"{:x}-{}\"", version.written.as_u64(), version.dot);
+fn one(
+    site: &Site,
+    (request, place): (&Parts, &NamespacedKey),
+    version: &Version,
+    contents: Option<&Contents>,
+) -> HttpResult {
+    let tag = if place.is_consistent {
+        entity_tag(version.written)
+    } else {
+        // The time alone does not name a version: two nodes may have stamped alike.
+        format!("\"{:x}-{}\"", version.written.as_u64(), version.dot)
+    };
     let known = request.headers.get_all(header::IF_NONE_MATCH).iter();
     let unchanged = known.filter_map(|tags| tags.to_str().ok()).any(|tags| names(tags, &tag));
     let mut reply = match contents {
@@ -144,24 +162,42 @@ async fn put(
     body: &mut Incoming,
 ) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["w", "ttl", "timeout"])?;
-    let wanted = Wanted { r: None, w: query.level("w")?, timeout_ms: query.timeout_ms()? };
+    let wanted =
+        Wanted { w: query.level("w")?, timeout_ms: query.timeout_ms()?, ..Wanted::default() };
     let context = seen(request, place)?;
-    unconditional(&request.headers)?;
+    let condition = Condition::of(&request.headers, place)?;
     plain(&request.headers)?;
     let value = take(site, place, body).await?;
     // Counted from the moment the value is whole, not from when a slow client began to send it.
     let expiry = operation::expiry(site, query.text("ttl")?)?;
-    let action = Action::Put { value: value.into(), expiry, context };
-    Ok(written(&operation::write(site, place, action, wanted).await?))
+    let value = value.into();
+    let result = match condition {
+        Some(condition) => condition.write(site, place, Some((value, expiry)), wanted).await?,
+        None => {
+            operation::write(site, place, Action::Put { value, expiry, context }, wanted).await?
+        }
+    };
+    let mut reply = written(&result);
+    if place.is_consistent {
+        reply::set(&mut reply, header::ETAG, entity_tag(result.version));
+    }
+    Ok(reply)
 }
 
 async fn delete(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["r", "w", "timeout"])?;
-    let wanted =
-        Wanted { r: query.level("r")?, w: query.level("w")?, timeout_ms: query.timeout_ms()? };
-    unconditional(&request.headers)?;
-    let action = Action::Delete { context: seen(request, place)? };
-    Ok(written(&operation::write(site, place, action, wanted).await?))
+    let wanted = Wanted {
+        r: query.level("r")?,
+        w: query.level("w")?,
+        timeout_ms: query.timeout_ms()?,
+        after: None,
+    };
+    let condition = Condition::of(&request.headers, place)?;
+    let context = seen(request, place)?;
+    Ok(written(&match condition {
+        Some(condition) => condition.write(site, place, None, wanted).await?,
+        None => operation::write(site, place, Action::Delete { context }, wanted).await?,
+    }))
 }
 
 fn written(written: &Written) -> HttpReply {
@@ -186,20 +222,6 @@ fn seen(
     let Some(context) = context else { return Ok(None) };
     let text = context.to_str().map_err(|error| Kind::BadContext.because(error.to_string()))?;
     place.context(text).map(Some)
-}
-
-/// A condition that is not kept must not be accepted.
-fn unconditional(headers: &HeaderMap) -> Result<(), Refusal> {
-    let condition = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE]
-        .into_iter()
-        .find(|name| headers.contains_key(name));
-    match condition {
-        None => Ok(()),
-        Some(name) => Err(Kind::NotServed.because(format!(
-            "{name}: conditional writes need a consistent namespace, which is not supported. \
-             In a siblings namespace, send X-Moim-Context to replace exactly what you read"
-        ))),
-    }
 }
 
 /// Values are stored as they come, so an encoding would come back to clients that did not ask for it, and a part would be taken

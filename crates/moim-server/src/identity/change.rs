@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use moim_node::api::Failure;
+use moim_node::api::{Failure, NotReady};
 use moim_node::membership::{Change, Record, UserChange};
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
@@ -77,7 +77,11 @@ impl Editor<'_> {
     pub(crate) async fn edit(&self, name: &[u8], edit: Edit<'_>) -> Result<Changed, ChangeError> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.handle.readiness().map_err(ChangeError::NotReady)?;
+            match self.handle.readiness() {
+                // Users do not depend on consistent namespaces.
+                Ok(()) | Err(Failure::NotReady(NotReady::CatchingUp { .. })) => {}
+                Err(failure) => return Err(ChangeError::NotReady(failure)),
+            }
             let (changed, change) =
                 self.handle.view(|node| self.plan(node.record(), name, edit))?;
             if let Some(change) = change {

@@ -6,12 +6,13 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
+//! | `node`, `groups`, `staleness`, `background`, `storage`, `process` | names and descriptions, by source |
 //! | `histogram` | histograms of durations |
 //! | `rates` | requests per second, for `/v1/status` |
 //! | `text` | the text format |
 
 mod background;
+mod groups;
 mod histogram;
 mod node;
 mod process;
@@ -21,6 +22,7 @@ mod storage;
 mod text;
 
 pub(crate) use background::{of_rate_limiter, of_transfers};
+pub(crate) use groups::of_groups;
 pub use histogram::{Buckets, Histogram};
 pub(crate) use node::of_node;
 pub(crate) use process::{memory_bytes, of_process, open_files, program_bytes};

@@ -100,6 +100,12 @@ node_metrics! {
     clock_pairs_pruned => counter("moim_clock_pairs_pruned_total", "Pairs pruned from vector clocks that exceeded their size limit.");
     clocks_above_max => counter("moim_clocks_above_max_total", "Times that a vector clock stayed above its size limit because its oldest pairs were not stable yet.");
 
+    // Consistent namespaces.
+    takeovers => counter("moim_group_takeovers_total", "Times that this node became the leader of a consistent group.");
+    entries_applied => counter("moim_group_entries_applied_total", "Log entries of consistent groups that this node has applied.");
+    groups_copied => counter("moim_groups_copied_total", "Consistent groups whose keys this node has finished copying from another owner.");
+    no_quorum => counter("moim_no_quorum_total", "Requests that failed because a consistent group had no majority.");
+
     // Gossip.
     gossip_sent => counter("moim_gossip_sent_total", "Gossip messages sent.");
     gossip_received => counter("moim_gossip_received_total", "Gossip messages received.");

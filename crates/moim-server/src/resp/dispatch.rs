@@ -51,7 +51,7 @@ impl SentJob {
             (Shape::Read(command), Some(read)) => match connection.read(&command, read, outcome) {
                 Ok(reply) => reply,
                 Err(program) => {
-                    let outcome = connection.server.store.request(*program).await;
+                    let outcome = connection.ask(*program).await;
                     connection.answer(&Shape::Program, outcome, self.namespace)
                 }
             },
@@ -70,7 +70,7 @@ impl Job {
     /// Runs the job outside the lanes, for a command that has the connection to itself.
     pub(crate) async fn run(self, connection: &Rc<Connection>) -> Reply {
         let (request, sent) = self.split();
-        let outcome = connection.server.store.request(request).await;
+        let outcome = connection.ask(request).await;
         sent.reply(connection, outcome).await
     }
 
@@ -161,10 +161,16 @@ impl Connection {
     }
 
     fn enqueue(self: &Rc<Self>, job: Job, to: Destination) {
-        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        let (namespace, key) = (job.request.namespace, &job.request.key);
+        let (slot, usage) = self.server.store.namespaces(|all| match all.get(namespace) {
+            Some(policy) if policy.is_consistent() => (policy.slot_of(key), Usage::Alone),
+            Some(policy) => (policy.slot_of(key), job.usage()),
+            None => (Slot::of_key(key), job.usage()),
+        });
+        let lane = LaneId(namespace, slot);
         let mut order = self.order.borrow_mut();
         order.enter(job.role);
-        if let Err(waiting) = order.start(lane, job.usage()) {
+        if let Err(waiting) = order.start(lane, usage) {
             return waiting.push_back(Queued { job, to });
         }
         drop(order);
@@ -177,7 +183,7 @@ impl Connection {
             return self.send_read(lane, (request, command), (role, to));
         }
         let reply = move |outcome| connection.conclude(lane, (shape, role, to), outcome);
-        self.server.store.submit(request, Box::new(reply));
+        self.submit_with_token(request, Box::new(reply));
     }
 
     /// Starts a command that reads one key. It keeps its lane if the slot's owner has to run it.
@@ -198,7 +204,7 @@ impl Connection {
                 connection.send(lane, Queued { job, to });
             }
         };
-        self.server.store.submit(request, Box::new(reply));
+        self.submit_with_token(request, Box::new(reply));
     }
 
     /// Runs a command on the outcome of its `read`. If it needs the elements of a large collection, returns the request
@@ -281,8 +287,14 @@ impl Connection {
     fn deliver(&self, role: Role, to: Destination, reply: Reply) {
         self.order.borrow_mut().leave(role);
         match to {
-            Destination::Command(number) => self.fill(number, reply),
-            Destination::Part(parts, at) => parts.fill(self, at, reply),
+            Destination::Command(number) => {
+                self.note_token(Some(number));
+                self.fill(number, reply);
+            }
+            Destination::Part(parts, at) => {
+                self.note_token(Some(parts.number));
+                parts.fill(self, at, reply);
+            }
         }
         // A command may wait for this one to end.
         self.wake();
@@ -304,7 +316,7 @@ impl Connection {
         };
         let connection = Rc::clone(self);
         let reply = move |outcome| connection.conclude_batch(lane, batch, outcome);
-        self.server.store.submit(request, Box::new(reply));
+        self.submit_with_token(request, Box::new(reply));
     }
 
     /// Takes the next jobs of a lane that can travel together, and their programs. A job that is taken alone needs none.

@@ -25,7 +25,11 @@ fn code(failure: &Failure) -> &'static str {
     match failure {
         Failure::Unavailable { .. } if failure.is_for_want_of_room() => "OOM",
         Failure::Unavailable { .. } => "UNAVAILABLE",
-        Failure::Timeout { .. } | Failure::Outranked { .. } => "TIMEOUT",
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } => {
+            "TIMEOUT"
+        }
+        Failure::NoQuorum { .. } => "NOQUORUM",
+        Failure::HistoryGone => "GONE",
         Failure::Overloaded { .. } => "OVERLOADED",
         Failure::TooLarge { .. } => "TOOLARGE",
         Failure::Conflict { .. } => "CONFLICT",
@@ -33,7 +37,11 @@ fn code(failure: &Failure) -> &'static str {
         Failure::NotReady(NotReady::Restoring) => "LOADING",
         Failure::NotReady(_) | Failure::Stopped(_) => "NOTREADY",
         Failure::DiskFull { .. } => "OOM",
-        Failure::NoSuchNamespace | Failure::BadContext | Failure::Update(_) => "ERR",
+        Failure::NoSuchNamespace
+        | Failure::BadContext
+        | Failure::Update(_)
+        | Failure::ConditionFailed
+        | Failure::NotConsistent => "ERR",
     }
 }
 
@@ -52,7 +60,7 @@ pub(crate) fn known_word(text: &[u8], port: Port, store: &Store) -> Option<&'sta
         )
     };
     match (port, text.split(|byte| *byte == b' ').next()?) {
-        (Port::Cluster, b"NOTREADY") => Some("CLUSTERDOWN"),
+        (Port::Cluster, b"NOTREADY" | b"NOQUORUM") => Some("CLUSTERDOWN"),
         (Port::Cluster, b"OVERLOADED") => Some("TRYAGAIN"),
         (Port::Plain, b"NOTREADY") if starts() => Some("LOADING"),
         _ => None,
@@ -91,4 +99,19 @@ pub(crate) fn namespace_name(id: NamespaceId, store: &Store) -> String {
     store.namespaces(|namespaces| {
         namespaces.get(id).map_or_else(|| id.0.to_string(), |namespace| namespace.name.clone())
     })
+}
+
+/// Whether an error leaves open if a write was done.
+pub(crate) fn is_in_doubt(error: &Reply) -> bool {
+    let code = error.error_text().and_then(|text| text.split(|byte| *byte == b' ').next());
+    matches!(code, Some(b"TIMEOUT" | b"UNAVAILABLE"))
+}
+
+/// The error for a write of several requests, of which one has failed with `cause` while others may have been done.
+pub(crate) fn done_in_part(cause: &Reply) -> Reply {
+    let cause = String::from_utf8_lossy(cause.error_text().unwrap_or_default().trim_ascii_end());
+    Reply::error(format!(
+        "TIMEOUT the command may have been done for some of its keys; read them, or repeat it if that is safe. One \
+         part failed with: {cause}"
+    ))
 }

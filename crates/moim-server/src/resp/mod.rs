@@ -19,6 +19,7 @@
 //! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
 //! | `session` | the connection's options, which `RESET` clears |
+//! | `tokens` | the tokens of consistent namespaces that a connection has received, or sends with its reads |
 //! | `pubsub`, `blocking` | passing messages to subscribers; letting clients wait for keys |
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
@@ -54,6 +55,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod tokens;
 mod topology;
 mod window;
 mod worker;

@@ -1,7 +1,8 @@
 //! The order in which the commands of one connection take effect.
 //!
 //! **Within a slot** commands keep their order. Each slot has a *lane*: one request runs, and later ones wait and then
-//! travel together. Only plain reads of one key, or plain writes of one key, run side by side.
+//! travel together. Only plain reads of one key, or plain writes of one key, run side by side. In a consistent
+//! namespace nothing does, because the node gives concurrent requests no order there.
 //!
 //! **Across slots** commands run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script

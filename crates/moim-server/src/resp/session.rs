@@ -9,6 +9,7 @@ use moim_node::program;
 
 use super::arguments::{Arguments, OwnedArguments};
 use super::encode::Protocol;
+use super::tokens::Tokens;
 use crate::identity::User;
 
 /// Keys that one connection may watch.
@@ -29,6 +30,8 @@ pub(crate) struct Session {
     pub(crate) read: Option<Level>,
     /// Its write level, if not the namespace's.
     pub(crate) write: Option<Level>,
+    /// Its tokens of consistent namespaces.
+    pub(crate) tokens: Tokens,
     /// Its name (`CLIENT SETNAME`).
     pub(crate) name: String,
     /// Name and version of its library (`CLIENT SETINFO`).
@@ -124,6 +127,7 @@ impl Session {
             namespace: NamespaceId(0),
             read: None,
             write: None,
+            tokens: Tokens::default(),
             name: String::new(),
             library: (String::new(), String::new()),
             replies: Replies::default(),

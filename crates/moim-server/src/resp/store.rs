@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use moim_core::ring::Slot;
 use moim_core::{NamespaceId, NodeId};
 use moim_node::api::{Action, DiskRoom, Failure};
+use moim_node::consistent::Token;
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
-use moim_node::namespace::Namespaces;
+use moim_node::namespace::{Namespace, Namespaces};
 use moim_node::pubsub::{ChannelRequest, Subscriptions};
 use moim_node::status::{MemberState, NodeStats, PeerState, PeerView};
 use moim_node::{Input, Now, Outcome, Request};
@@ -44,7 +45,7 @@ pub(crate) const DISK_FULL_PERCENT: u64 = 85;
 pub(crate) const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A way to hand a request to the node.
-type Submit = fn(&Store, Request, Box<dyn FnOnce(Outcome)>);
+type Submit<'a> = &'a dyn Fn(&Store, Request, Box<dyn FnOnce(Outcome)>);
 
 /// Where requests go.
 #[derive(Clone, Debug)]
@@ -63,6 +64,32 @@ impl Store {
             Self::Node(handle) => handle.submit(request, reply),
             #[cfg(test)]
             Self::Fake(fake) => fake.submit(request, reply),
+        }
+    }
+
+    /// Like [`Self::submit`]. If the request only reads, any owner that has reached the token may answer it.
+    pub(crate) fn submit_after(
+        &self,
+        request: Request,
+        after: Token,
+        reply: Box<dyn FnOnce(Outcome)>,
+    ) {
+        match self {
+            Self::Node(handle) => handle.submit_after(request, after, reply),
+            #[cfg(test)]
+            Self::Fake(fake) => {
+                fake.tokens_received.borrow_mut().push(after);
+                fake.submit(request, reply);
+            }
+        }
+    }
+
+    /// The token of the request whose callback is running, if it has one.
+    pub(crate) fn reply_token(&self) -> Option<Token> {
+        match self {
+            Self::Node(handle) => handle.reply_token(),
+            #[cfg(test)]
+            Self::Fake(fake) => fake.reply_token.get(),
         }
     }
 
@@ -133,7 +160,7 @@ impl Store {
 
     /// Like [`Self::all`], but without keyspace notifications.
     pub(crate) async fn all_silently(&self, requests: Vec<Request>) -> Vec<Outcome> {
-        self.all_by(requests, Self::submit_silently).await
+        self.all_by(requests, &Self::submit_silently).await
     }
 
     fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
@@ -146,10 +173,11 @@ impl Store {
 
     /// Hands requests in, [`WINDOW`] or [`BATCH_BYTES`] at a time, and waits for the end of all; outcomes come in the same order.
     pub(crate) async fn all(&self, requests: Vec<Request>) -> Vec<Outcome> {
-        self.all_by(requests, Self::submit).await
+        self.all_by(requests, &Self::submit).await
     }
 
-    async fn all_by(&self, requests: Vec<Request>, submit: Submit) -> Vec<Outcome> {
+    /// Like [`Self::all`], with a function that submits each request.
+    pub(crate) async fn all_by(&self, requests: Vec<Request>, submit: Submit<'_>) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
@@ -219,17 +247,27 @@ impl Store {
     pub(crate) async fn for_each<E>(
         &self,
         requests: Vec<Request>,
+        take: impl FnMut(Outcome) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.for_each_by(requests, &Self::submit, take).await
+    }
+
+    /// Like [`Self::for_each`], with a function that submits each request.
+    pub(crate) async fn for_each_by<E>(
+        &self,
+        requests: Vec<Request>,
+        submit: Submit<'_>,
         mut take: impl FnMut(Outcome) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
             let few = requests.by_ref().take(FEW).collect();
-            self.window(few, Self::submit).await.into_iter().try_for_each(&mut take)?;
+            self.window(few, submit).await.into_iter().try_for_each(&mut take)?;
         }
         Ok(())
     }
 
-    async fn window(&self, requests: Vec<Request>, submit: Submit) -> Vec<Outcome> {
+    async fn window(&self, requests: Vec<Request>, submit: Submit<'_>) -> Vec<Outcome> {
         let missing = requests.len();
         let gathering = PendingOutcomes { outcomes: vec![None; missing], missing, waker: None };
         let gathering = Rc::new(RefCell::new(gathering));
@@ -321,6 +359,11 @@ impl Store {
     /// The slot of all keys of a namespace, if they share one.
     pub(crate) fn only_slot(&self, namespace: NamespaceId) -> Option<Slot> {
         self.namespaces(|all| all.get(namespace)?.only_slot())
+    }
+
+    /// Whether a namespace exists and is in consistent mode.
+    pub(crate) fn is_consistent(&self, namespace: NamespaceId) -> bool {
+        self.namespaces(|all| all.get(namespace).is_some_and(Namespace::is_consistent))
     }
 
     /// Peers as seen from here.

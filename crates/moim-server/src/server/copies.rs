@@ -1,17 +1,21 @@
-//! Stores the number of replicas that each namespace had when it was first served, and refuses a
-//! configuration that changes it.
+//! Stores the number of replicas and the mode that each namespace had when it was first served, and
+//! refuses a configuration that changes them.
 //!
 //! A different number would change the owners of existing keys without moving any data. New owners
 //! would report keys as missing. Former owners would miss deletions, and bring the deleted values
 //! back if they became owners again. `moim namespace set` changes the number safely, and the
 //! configured one no longer applies after that.
+//!
+//! The mode cannot change at all. The replicas of an available namespace may differ, and consensus
+//! would never repair them. A consistent namespace has no tombstones, so merging its replicas would
+//! bring deleted keys back.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use moim_core::NamespaceId;
 use moim_core::ring::{Copies, PartitionCount, SLOTS};
-use moim_node::namespace::Namespaces;
+use moim_node::namespace::{Mode, Namespace, Namespaces};
 use moim_node::{keyspace, wire};
 use moim_storage::{Durability, Engine, Family, PageLimit, StorageError, Write};
 
@@ -20,10 +24,16 @@ use super::error::ServerError;
 /// Set in what is kept where copies are counted by data centre: the rest says where, as far as seven bits can.
 const BY_CENTRE: u8 = 0x80;
 
+/// Added to the number of replicas of a consistent namespace, which is at most 16.
+const CONSISTENT: u8 = 0x20;
+
+/// Like [`BY_CENTRE`] for a consistent namespace, with six bits for the data centres.
+const CONSISTENT_BY_CENTRE: u8 = 0x40;
+
 /// An id and a number.
 const ENTRY_BYTES: usize = 5;
 
-/// Refuses namespaces that had another number of copies when something was stored, and remembers the new ones.
+/// Refuses namespaces that had another mode or number of copies when something was stored, and remembers the new ones.
 pub(super) fn check(engine: &dyn Engine, namespaces: &Namespaces) -> Result<(), ServerError> {
     let known = stored(engine)?;
     let mut all = known.clone();
@@ -31,14 +41,12 @@ pub(super) fn check(engine: &dyn Engine, namespaces: &Namespaces) -> Result<(), 
     let record = record.and_then(|record| wire::decode_record(record).ok());
     let is_agreed = |id| record.as_ref().is_some_and(|record| record.namespaces.contains_key(&id));
     for namespace in namespaces.all().filter(|namespace| !is_agreed(namespace.id())) {
-        let n = mark(&namespace.n);
-        let had = all.insert(namespace.id(), n).unwrap_or(n);
-        if had != n && holds_data(engine, namespace.id())? {
-            return Err(ServerError::Copies {
-                namespace: namespace.name.clone(),
-                had: if had & BY_CENTRE == 0 { had.to_string() } else { "other".to_owned() },
-                now: namespace.n.to_string(),
-            });
+        let now = mark(namespace);
+        let had = all.insert(namespace.id(), now).unwrap_or(now);
+        // A consistent namespace may have votes although it has no keys.
+        let may_have_voted = mode_of(had) == Mode::Consistent && record.is_some();
+        if had != now && (may_have_voted || holds_data(engine, namespace.id())?) {
+            return Err(refusal(namespace, had));
         }
     }
     if all != known {
@@ -49,15 +57,32 @@ pub(super) fn check(engine: &dyn Engine, namespaces: &Namespaces) -> Result<(), 
     Ok(())
 }
 
-/// What tells numbers of copies apart.
-fn mark(n: &Copies) -> u8 {
-    match n {
-        Copies::Anywhere(n) => *n,
-        Copies::Within(_) => {
-            let [first, ..] = moim_core::fingerprint(n.to_string().as_bytes()).to_be_bytes();
-            first | BY_CENTRE
+/// The stored byte for a namespace's mode and number of replicas.
+fn mark(namespace: &Namespace) -> u8 {
+    let centres = || moim_core::fingerprint(namespace.n.to_string().as_bytes()).to_be_bytes()[0];
+    match (namespace.mode, &namespace.n) {
+        (Mode::Available, Copies::Anywhere(n)) => *n,
+        (Mode::Available, Copies::Within(_)) => centres() | BY_CENTRE,
+        (Mode::Consistent, Copies::Anywhere(n)) => n | CONSISTENT,
+        (Mode::Consistent, Copies::Within(_)) => {
+            (centres() % CONSISTENT_BY_CENTRE) | CONSISTENT_BY_CENTRE
         }
     }
+}
+
+fn mode_of(mark: u8) -> Mode {
+    if (CONSISTENT..BY_CENTRE).contains(&mark) { Mode::Consistent } else { Mode::Available }
+}
+
+/// The error for a namespace that was served with the mark `had`.
+fn refusal(policy: &Namespace, had: u8) -> ServerError {
+    let namespace = policy.name.clone();
+    if mode_of(had) != policy.mode {
+        return ServerError::Mode { namespace, had: mode_of(had), now: policy.mode };
+    }
+    let is_number = had < CONSISTENT_BY_CENTRE;
+    let had = if is_number { (had % CONSISTENT).to_string() } else { "other".to_owned() };
+    ServerError::Copies { namespace, had, now: policy.n.to_string() }
 }
 
 fn stored(engine: &dyn Engine) -> Result<BTreeMap<NamespaceId, u8>, StorageError> {
@@ -95,7 +120,6 @@ fn holds_data(engine: &dyn Engine, namespace: NamespaceId) -> Result<bool, Stora
 
 #[cfg(test)]
 mod tests {
-    use moim_node::namespace::Namespace;
     use moim_storage::memory::MemoryEngine;
 
     use super::*;
@@ -103,6 +127,37 @@ mod tests {
     fn namespaces(n: u8) -> Namespaces {
         let carts = Namespace { n: n.into(), ..Namespace::new("carts") };
         Namespaces::new(&Namespace::new("0"), vec![carts]).unwrap()
+    }
+
+    #[test]
+    fn another_mode_is_refused_once_there_is_data() {
+        let all = |policy: &Namespace| Namespaces::new(&Namespace::new("0"), vec![policy.clone()]);
+        for n in ["1", "3", "15", "seoul:2,oregon:1"] {
+            let available = Namespace { n: n.parse().unwrap(), ..Namespace::new("jobs") };
+            let consistent = available.clone().consistent();
+            for (served, other) in [(&available, &consistent), (&consistent, &available)] {
+                let engine = MemoryEngine::new(None);
+                check(&engine, &all(other).unwrap()).unwrap();
+                check(&engine, &all(served).unwrap()).unwrap();
+                let partition = PartitionCount::DEFAULT.partition(7).unwrap();
+                let (key, _) = keyspace::data_range(partition, served.id(), 9);
+                let put = Write::Put { family: Family::Data, key, value: "value".into() };
+                engine.apply(&[vec![put]], Durability::Synced).unwrap();
+                let refused = check(&engine, &all(other).unwrap()).unwrap_err();
+                let ServerError::Mode { had, now, .. } = refused else { panic!("{refused}") };
+                assert_eq!((had, now), (served.mode, other.mode));
+                check(&engine, &all(served).unwrap()).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn the_marks_of_released_data_keep_their_meaning() {
+        assert_eq!(mark(&Namespace::new("carts")), 3);
+        assert!((1..=16).chain(BY_CENTRE..=u8::MAX).all(|mark| mode_of(mark) == Mode::Available));
+        let jobs = Namespace::new("jobs").consistent();
+        let refused = refusal(&Namespace { n: 5.into(), ..jobs.clone() }, mark(&jobs));
+        assert!(matches!(refused, ServerError::Copies { had, .. } if had == "3"));
     }
 
     #[test]

@@ -113,6 +113,19 @@ pub enum ServerError {
         /// Bytes that are free.
         free_bytes: u64,
     },
+    /// A namespace had another mode when it was served.
+    #[error(
+        "namespace '{namespace}' was served with mode = '{had}' but is configured with mode = '{now}', and its data \
+         cannot be converted. Restore the previous mode, and create another namespace for the new one"
+    )]
+    Mode {
+        /// Its name.
+        namespace: String,
+        /// The mode that it had.
+        had: moim_node::namespace::Mode,
+        /// The mode that the configuration gives it.
+        now: moim_node::namespace::Mode,
+    },
     /// A namespace had another number of copies when its data was written.
     #[error(
         "namespace '{namespace}' has data in {had} copies but is configured to have {now}, so nodes would own keys \

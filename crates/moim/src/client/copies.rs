@@ -17,6 +17,10 @@ pub(super) fn describe(counts: &CopyCounts) -> String {
     } else {
         String::new()
     };
+    // A namespace with one slot has one partition.
+    if counts.partitions == 1 {
+        return format!("{fewest} of {copies_wanted}{limit}");
+    }
     format!(
         "{fewest} of {copies_wanted}{scope}{limit}; of {}, {complete} have all copies, {lacking} \
          lack a copy, {without_copy} have none",
@@ -45,5 +49,8 @@ mod tests {
         assert_eq!(describe(&counts), text);
         let alone = CopyCounts { copies_possible: 1, by_copies: vec![0, 256, 0, 0], ..counts };
         assert!(describe(&alone).starts_with("1 of 3 (too few machines for more than 1); "));
+        let one_slot =
+            CopyCounts { partitions: 1, copies_possible: 3, by_copies: vec![0, 0, 1, 0], ..alone };
+        assert_eq!(describe(&one_slot), "2 of 3");
     }
 }

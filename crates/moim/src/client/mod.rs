@@ -2,6 +2,7 @@
 
 pub(crate) mod advise;
 pub(crate) mod copies;
+mod groups;
 mod hot;
 pub(crate) mod keys;
 pub(crate) mod members;

@@ -38,8 +38,8 @@ enum Verb {
 struct Change {
     /// The namespace.
     name: String,
-    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one` or
-    /// `n=seoul:3,oregon:2`.
+    /// Settings by the names of moim.toml, as `n=3`, `w=ALL`, `ttl_ms=1800000`, `slots=one`,
+    /// `mode=consistent` or `n=seoul:3,oregon:2`.
     #[arg(value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
@@ -194,34 +194,43 @@ fn show(namespaces: &[document::Namespace]) -> Result<(), Trouble> {
         "max ttl",
         "max pair bytes",
         "slots",
+        "mode",
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
-    // The last column is left out where it says nothing, so scripts that read the table of release
-    // 2 go on working.
-    if namespaces.iter().all(|namespace| namespace.slots != "one") {
-        for row in &mut rows {
-            row.pop();
-        }
+    // The last two columns are left out while they have only defaults, so scripts that read the table of
+    // release 2 go on working.
+    let unused = if namespaces.iter().any(document::Namespace::is_consistent) {
+        0
+    } else if namespaces.iter().any(|namespace| namespace.slots == "one") {
+        1
+    } else {
+        2
+    };
+    for row in &mut rows {
+        row.truncate(heading.len() - unused);
     }
     print::raw(print::table(&rows).as_bytes()).map(|_reader| ())
 }
 
 fn row(namespace: &document::Namespace) -> Vec<String> {
     let life = |ms: Option<u64>| ms.map_or_else(|| "–".to_owned(), print_ms);
+    let if_available =
+        |setting: &str| if namespace.is_consistent() { "–" } else { setting }.to_owned();
     vec![
         print::visible(namespace.name.as_bytes()),
-        namespace.conflict.clone(),
+        if_available(&namespace.conflict),
         match &namespace.next_n {
             Some(next) => format!("{} → {next}", namespace.n),
             None => namespace.n.to_string(),
         },
-        namespace.r.clone(),
-        namespace.w.clone(),
-        if namespace.sloppy { "yes" } else { "no" }.to_owned(),
+        if_available(&namespace.r),
+        if_available(&namespace.w),
+        if_available(if namespace.sloppy { "yes" } else { "no" }),
         life(namespace.ttl_ms),
         life(namespace.max_ttl_ms),
         namespace.max_pair_bytes.to_string(),
         namespace.slots.clone(),
+        namespace.mode.clone(),
     ]
 }

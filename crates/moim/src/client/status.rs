@@ -10,7 +10,7 @@ use moim_api::duration::{parse_ms, print_ms};
 use serde::Serialize;
 
 use super::node::Node;
-use super::{copies, hot, members, parallel, watch};
+use super::{copies, groups, hot, members, parallel, watch};
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
 use crate::options::Connection;
@@ -170,6 +170,7 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
     let mut rows = vec![("state", state_in_words(status)), ("nodes", nodes_in_words(status))];
     rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
     rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
+    rows.extend(groups::describe(status, total).into_iter().map(|words| ("groups", words)));
     rows.push(("ring", ring));
     rows.extend(status.ring_change.iter().map(|change| ("change", members::bar(change))));
     rows.extend([
@@ -197,9 +198,15 @@ fn state_in_words(status: &document::Status) -> String {
     }
 }
 
-/// Returns one line for each group of namespaces that have the same owners.
+/// Returns one line for each group of namespaces that have the same owners. Consistent namespaces have their own lines.
 fn copies_in_words(status: &document::Status) -> Vec<String> {
-    match status.redundancy.as_slice() {
+    let has_available = |counts: &&document::CopyCounts| {
+        counts.namespaces.is_empty()
+            || counts.namespaces.iter().any(|name| !status.consistent_namespaces.contains(name))
+    };
+    let listed: Vec<_> = status.redundancy.iter().filter(has_available).collect();
+    match listed.as_slice() {
+        [] if !status.redundancy.is_empty() => Vec::new(),
         [] if status.cluster.is_none() => vec!["none yet".to_owned()],
         [] => vec![format!(
             "{} of {} if all nodes are up; this node runs an older version, which does not count \
@@ -215,7 +222,7 @@ fn copies_in_words(status: &document::Status) -> Vec<String> {
                     copies::namespaces_of(&counts.namespaces)
                 )
             };
-            groups.iter().map(line).collect()
+            groups.iter().copied().map(line).collect()
         }
     }
 }

@@ -28,6 +28,10 @@ const ENGINE_DEFAULT: &str = "lsm";
 /// Copies in each data centre, if there are several.
 const COPIES_EACH: u16 = 3;
 
+/// The namespaces of a new cluster, unless the user defines others.
+const NAMESPACES_DEFAULT: [&str; 2] =
+    ["carts:conflict=siblings,sloppy=false", "locks:mode=consistent,slots=one,n=3"];
+
 /// The engine that keeps nothing.
 pub(super) const FORGETFUL: &str = "memory";
 
@@ -95,7 +99,7 @@ impl Default for Plan {
             delay_ms: 0,
             base_port: 7_000,
             memcached: false,
-            namespaces: vec!["carts:conflict=siblings,sloppy=false".to_owned()],
+            namespaces: NAMESPACES_DEFAULT.map(str::to_owned).into(),
             engine: ENGINE_DEFAULT.to_owned(),
             tls: false,
             manual_repair: false,
@@ -402,6 +406,17 @@ mod tests {
             "{line}"
         );
         assert!(line.contains("--namespace carts:conflict=siblings,sloppy=false"), "{line}");
+    }
+
+    #[test]
+    fn only_a_new_cluster_without_own_namespaces_gets_locks() {
+        let namespaces = |founded, wishes| Plan::settle(founded, &wishes).unwrap().namespaces;
+        assert!(namespaces(None, Wishes::default()).contains(&NAMESPACES_DEFAULT[1].to_owned()));
+        let earlier =
+            Plan { namespaces: vec![NAMESPACES_DEFAULT[0].to_owned()], ..Plan::default() };
+        assert_eq!(namespaces(Some(&earlier), Wishes::default()), earlier.namespaces);
+        let own = vec!["locks:conflict=siblings".to_owned()];
+        assert_eq!(namespaces(None, Wishes { namespace: own.clone(), ..Wishes::default() }), own);
     }
 
     #[test]

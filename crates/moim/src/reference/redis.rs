@@ -8,13 +8,18 @@ use super::{Page, code_list, sentence};
 
 /// The syntax of Moim's own commands, which Redis's documentation does not cover.
 const OWN_SYNTAX: &str = "\
+MOIM.AFTER token|OFF
 MOIM.DEL key [CONTEXT context] [W level]
 MOIM.GET key [R level]
 MOIM.INFO
 MOIM.LEVEL [READ level|DEFAULT] [WRITE level|DEFAULT]
+MOIM.LOCK key holder milliseconds
 MOIM.NODES
 MOIM.PUT key value [CONTEXT context] [PX milliseconds] [W level]
-MOIM.RING [key]";
+MOIM.RING [key]
+MOIM.TOKEN
+MOIM.UNLOCK key holder
+MOIM.WATCH key [AFTER stamp] [PREFIX] [BLOCK milliseconds]";
 
 pub(super) fn page() -> Page {
     let mut page = Page::new("Redis commands");

@@ -6,11 +6,13 @@
 //! | `certificates` | TLS certificates that expire or cannot be reloaded |
 //! | `machines` | disks, clocks and the limit of open files |
 //! | `data` | copies, zones, transfers and deletions |
+//! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
 
 mod certificates;
 mod cluster;
 mod data;
+mod groups;
 mod machines;
 mod servers;
 #[cfg(test)]
@@ -38,6 +40,8 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     data::zones,
     data::transfers,
     data::deletions,
+    groups::owners,
+    groups::tolerance,
     cluster::majority,
     cluster::ring_change,
     cluster::versions,

@@ -129,6 +129,12 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
                 "Keep all other servers running until the refill ends. `moim status` shows its \
                  progress.",
             )
+        } else if status.shards.iter().any(|shard| shard.local.groups.catching_up) {
+            Finding::warning(
+                Check::NotReady,
+                format!("The server is not ready: {reason}."),
+                "Keep all other servers running until it has caught up. It serves clients meanwhile.",
+            )
         } else {
             Finding::critical(
                 Check::NotReady,

@@ -81,6 +81,11 @@ impl RecentForwards {
 const RETURN_MS: u32 = 20;
 
 impl Coordinator {
+    /// Records a request from another node. Returns false if it is a duplicate.
+    pub(crate) fn is_new_forward(&mut self, from: NodeId, id: OpId) -> bool {
+        self.forwarded.insert(from, id)
+    }
+
     /// Sends a request to the node in `op`.
     pub(in crate::coordinator) fn forward(&mut self, mut op: ForwardOp, turn: &mut Turn) {
         let AdmittedRequest { deadline_mono_ms, pair_bytes_max, r, w, .. } = op.job.admitted;

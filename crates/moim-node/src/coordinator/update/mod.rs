@@ -20,7 +20,6 @@
 //! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `watch` | checking whether a watched key has changed |
-//! | `wake_ups` | telling other nodes when a key that their clients wait for has received something |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
@@ -35,7 +34,6 @@ mod handover;
 mod moved;
 mod selection;
 mod step;
-mod wake_ups;
 mod watch;
 
 pub(super) use forward::{ForwardOp, RecentForwards};
@@ -142,7 +140,7 @@ pub(crate) struct Updates {
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     budget: Budget,
-    wake_ups: wake_ups::WakeUps,
+    wake_ups: crate::wake_ups::WakeUps,
     /// Requests that are not answered yet, in all queues and steps.
     requests: usize,
     /// Whether steps of the slots that this node owns may start (see `handover`).

@@ -515,7 +515,9 @@ impl Coordinator {
             }
             let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);
             if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
-                self.updates.wake_ups.note((&waiter.origin, step.queue.0), program, outcome, turn);
+                let node =
+                    if let Origin::Forwarded(node, _) = waiter.origin { node } else { turn.own() };
+                self.updates.wake_ups.note((node, step.queue.0), program, outcome, turn);
             }
             if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);

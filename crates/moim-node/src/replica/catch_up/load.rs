@@ -138,7 +138,7 @@ impl Replica {
     ) {
         let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
         let is_read = catch_up.jobs.front().is_some_and(|it| matches!(it.waiter, Waiter::Read(..)));
-        let is_stored = !is_read || turn.placement.owns(&catch_up.target);
+        let is_stored = !is_read || turn.placement.repairs(catch_up.target.place());
         turn.store.large.keep_unstored(key, &whole);
         let mut result = Ok(Some(whole.clone()));
         if is_stored && added_bytes > UNSTAGED_PAGES_MAX * turn.options.catch_up_page_bytes {

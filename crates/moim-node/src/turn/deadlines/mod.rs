@@ -183,7 +183,8 @@ impl Turn {
     /// Has an owner examine a key at this Unix millisecond.
     pub(crate) fn add_deadline(&mut self, target: &Target, deadline_ms: u64) {
         let row = keyspace::deadline_row(deadline_ms, &target.data_key);
-        if self.placement.owns(target) && self.deadlines.window.has(&row) != Some(true) {
+        // A consistent group has its own index.
+        if self.placement.repairs(target.place()) && self.deadlines.window.has(&row) != Some(true) {
             self.store.write(Write::Put {
                 family: Family::Trees,
                 key: row.clone(),

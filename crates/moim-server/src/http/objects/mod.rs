@@ -30,6 +30,7 @@ use moim_core::ring::PartitionCount;
 use moim_node::api::Intent;
 use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, SCRIPTS};
+use moim_node::objects::Summary;
 
 use super::access::Caller;
 use super::operation::{no_such_namespace, unexpected};
@@ -60,6 +61,7 @@ struct Scope {
     name: String,
     id: NamespaceId,
     conflict: Conflict,
+    is_consistent: bool,
     cluster: u64,
     partitions: PartitionCount,
 }
@@ -88,6 +90,12 @@ pub(super) async fn answer(
 }
 
 impl Scope {
+    /// Whether a summary may lack an acknowledged write. In a consistent namespace, the leader can be the only owner that
+    /// has applied the last write, so every owner must have answered.
+    fn may_be_stale(&self, summary: &Summary) -> bool {
+        self.is_consistent && summary.coverage.silent > 0
+    }
+
     /// Finds the namespace, and checks that the user may use it and that the cluster supports these routes.
     fn find(site: &Site, caller: &Caller, path: &[&str]) -> Result<Self, Refusal> {
         let &[name] = path else { return Err(unexpected()) };
@@ -117,6 +125,7 @@ impl Scope {
                 name: name.clone(),
                 id: if is_scripts { SCRIPTS } else { policy.id() },
                 conflict: policy.conflict,
+                is_consistent: policy.is_consistent(),
                 cluster: record.cluster,
                 partitions: record.ring.partitions(),
             })

@@ -116,7 +116,7 @@ impl<'a> Pages<'a> {
     async fn survey_next(&mut self) -> Result<(), Refusal> {
         let end = self.end.min(self.surveyed + SURVEY_PARTITIONS);
         for summary in survey(self.site, self.scope, &self.selection, self.surveyed..end).await? {
-            if summary.is_empty() {
+            if summary.is_empty() && !self.scope.may_be_stale(&summary) {
                 self.coverage = self.coverage.and(summary.coverage);
             } else {
                 self.ahead.push_back(summary);

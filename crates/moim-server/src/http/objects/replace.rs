@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use moim_api::record::{Record, ValueType, Version};
 use moim_commands::payload::DumpError;
 use moim_commands::program::Code;
@@ -9,7 +10,7 @@ use moim_commands::{OwnedArguments, split_array};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
 use moim_node::api::{Action, Expiry, Failure, Intent};
 use moim_node::namespace::{Conflict, Namespace};
-use moim_node::program::Program;
+use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
 
 use super::{Scope, TIMEOUT_MS, parts};
@@ -17,7 +18,7 @@ use crate::buffer_pool;
 use crate::http::document::RejectionReason;
 use crate::http::failure::too_large;
 use crate::http::operation::unexpected;
-use crate::http::problem::Refusal;
+use crate::http::problem::{Kind, Refusal};
 use crate::http::site::Site;
 
 /// The waits before the retries of one record. After the last, the batch fails and its client retries.
@@ -130,8 +131,10 @@ impl KeyWriter<'_> {
                 .map_err(|_panicked| NotWritten::Failed(unexpected()))?
         };
         let transactions = transactions.map_err(|error| bad_payload(error, bytes_max))?;
+        let needs_guard = self.scope.is_consistent && transactions.len() > 1;
         for (index, commands) in transactions.into_iter().enumerate() {
-            let result = self.run(commands).await;
+            let guard = if needs_guard { Some(self.guard().await?) } else { None };
+            let result = self.run(commands, guard).await;
             // A part of a collection must not stay behind as if it were the whole.
             if index > 0 && matches!(result, Err(NotWritten::Rejected(..))) {
                 self.send(Action::Delete { context: None }).await?;
@@ -141,10 +144,29 @@ impl KeyWriter<'_> {
         Ok(())
     }
 
-    async fn run(&self, commands: Vec<OwnedArguments>) -> Result<(), NotWritten> {
-        let program = Program::of(Code::transaction(commands), []);
-        let Outcome::Ran(Some(reply)) = self.send(Action::Run(Box::new(program))).await? else {
+    /// Watches the key, as `WATCH` does. In a consistent namespace, a part that has timed out may still be applied later.
+    /// With this guard it is not applied once a retry has written the key.
+    async fn guard(&self) -> Result<(Bytes, Watched), NotWritten> {
+        let since_ms = self.site.context.handle.now().wall_ms;
+        let Outcome::Found(found) = self.send(Action::Peek).await? else {
             return Err(NotWritten::Failed(unexpected()));
+        };
+        Ok((self.record.key.clone(), Watched::new(0, &found, since_ms)))
+    }
+
+    async fn run(
+        &self,
+        commands: Vec<OwnedArguments>,
+        guard: Option<(Bytes, Watched)>,
+    ) -> Result<(), NotWritten> {
+        let program = Program::of(Code::transaction(commands), guard);
+        let reply = match self.send(Action::Run(Box::new(program))).await? {
+            Outcome::Ran(Some(reply)) => reply,
+            Outcome::Ran(None) => {
+                let why = "another write changed a key while its record was being written; retry the batch";
+                return Err(NotWritten::Failed(Kind::Unavailable.because(why)));
+            }
+            _ => return Err(NotWritten::Failed(unexpected())),
         };
         let replies = split_array(&reply).unwrap_or_else(|| vec![reply]);
         let Some(error) = replies.iter().find_map(|reply| reply.strip_prefix(b"-")) else {

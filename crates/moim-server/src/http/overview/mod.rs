@@ -23,7 +23,7 @@ use hyper::http::request::Parts;
 use moim_api::doctor::{Answer, ClockOffset, Server, Source as _, Survey};
 
 use self::cache::{Cache, Cached};
-pub(super) use self::live::{EventStream, Streams, stream};
+pub(super) use self::live::{Streams, stream};
 use self::servers::Access;
 use super::document::{self, History, Overview};
 use super::problem::Refusal;

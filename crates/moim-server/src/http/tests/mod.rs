@@ -3,6 +3,7 @@
 mod abuse;
 mod cluster;
 mod collections;
+mod consistent;
 mod dashboard;
 mod harness;
 mod objects;

@@ -333,3 +333,22 @@ fn records_follow_the_rules_of_their_user_and_users_can_be_restored() {
         }
     });
 }
+
+#[test]
+fn a_consistent_namespace_is_restored_and_read_back_even_if_a_batch_is_repeated() {
+    with_server(|server| async move {
+        super::consistent::create(&server).await;
+        assert_eq!(server.ask("PUT /v1/restores/c", "", r#"{"backup": "b"}"#).await.status, 200);
+        server.get("/v1/kv/c/plain").await.problem(503, "not-ready");
+        let mut collections = collections(300);
+        for _ in 0..2 {
+            assert_eq!(post(&server, "c", &collections).await["written"], collections.len());
+            assert_eq!(post(&server, "c", &[string("plain", "v")]).await["written"], 1);
+        }
+        assert_eq!(server.ask("DELETE /v1/restores/c", "", "").await.status, 204);
+        let mut found = read(&server, "c", "").await;
+        assert_eq!(found.remove(&b"plain"[..]), Some(string("plain", "v")));
+        collections.sort_by_key(|record| record.key.clone());
+        assert!(found.values().map(content_of).eq(collections.iter().map(content_of)));
+    });
+}

@@ -183,6 +183,22 @@ impl<'a> Wait<'a> {
     /// before waiting again. The error is the reply if the wait ends otherwise, for example because new rules
     /// forbid the client's `command`.
     pub(crate) async fn next_turn(&self, command: Arguments<'_>) -> Result<&'a WaitedKey, Reply> {
+        let turn = poll_fn(|_| {
+            let queues = self.connection.server.waits.queues.borrow();
+            let turns = queues.turns_of(self.id);
+            let first = turns.and_then(|turns| self.keys.iter().find(|key| turns.contains(key)));
+            first.map_or(Poll::Pending, Poll::Ready)
+        });
+        self.until(command, turn).await
+    }
+
+    /// Blocks until `event` is ready. The error is the reply if the wait ends otherwise, and a null array for a timeout.
+    pub(crate) async fn until<T>(
+        &self,
+        command: Arguments<'_>,
+        event: impl Future<Output = T>,
+    ) -> Result<T, Reply> {
+        let mut event = pin!(event);
         let (connection, waits) = (self.connection, &self.connection.server.waits);
         if connection.blocked.get() == Blocked::No {
             connection.blocked.set(Blocked::Yes);
@@ -206,10 +222,7 @@ impl<'a> Wait<'a> {
             if is_late || timeout.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(Reply::NullArray));
             }
-            let queues = waits.queues.borrow();
-            let turns = queues.turns_of(self.id);
-            let first = turns.and_then(|turns| self.keys.iter().find(|key| turns.contains(key)));
-            first.map_or(Poll::Pending, |key| Poll::Ready(Ok(key)))
+            event.as_mut().poll(context).map(Ok)
         })
         .await;
         // The time spent waiting is not the command's latency.

@@ -18,7 +18,7 @@ use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
 use super::elements::{is_null, lacks_end, with_one_key};
 use super::program::Plan;
-use super::{Call, Command, Decided, Flag, Step, data, finish, syntax_error};
+use super::{Call, Command, Decided, Flag, Step, consistent, data, finish, syntax_error};
 
 /// The most keys of one blocking command.
 const KEYS_MAX: usize = 10_000;
@@ -63,6 +63,7 @@ pub(super) fn pop(call: &Call<'_>) -> Decided {
         is_one_slot: keys().all(|key| lane(key) == lane(call.get(first))),
         template,
     };
+    consistent::check_one_slot(call, pop.is_one_slot)?;
     let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     Ok(Step::Task(Box::pin(async move { pop.run(deadline).await.unwrap_or_else(|reply| reply) })))
@@ -127,6 +128,15 @@ impl Pop {
     async fn attempt_on(&self, source: &WaitedKey) -> Option<Reply> {
         let arguments = self.command.borrow();
         if !is_move(self.row) {
+            // An earlier key may have received something too. A linearizable pop must prefer it.
+            if self.sources.len() > 1
+                && self.connection.server.store.is_consistent(self.template.namespace)
+            {
+                let reply = self.attempt(self.command.clone()).await?;
+                if !has_code(&reply, &["WRONGTYPE"]) {
+                    return Some(reply);
+                }
+            }
             return self.attempt(with_one_key(self.row, arguments, &source.key)).await;
         }
         if self.is_one_slot {
@@ -168,7 +178,7 @@ fn found(reply: Reply) -> Option<Reply> {
 
 /// Whether the reply is an error that has changed nothing and may not occur again.
 pub(super) fn is_transient(reply: &Reply) -> bool {
-    has_code(reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN"])
+    has_code(reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
 }
 
 pub(super) fn has_code(reply: &Reply, codes: &[&str]) -> bool {

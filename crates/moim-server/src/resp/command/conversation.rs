@@ -37,7 +37,9 @@ pub(super) fn echo(call: &Call<'_>) -> Decided {
 
 pub(super) fn select(call: &Call<'_>) -> Decided {
     let namespace = namespace(call, 1)?;
-    call.connection.session.borrow_mut().namespace = namespace;
+    let mut session = call.connection.session.borrow_mut();
+    (session.namespace, session.tokens.after) = (namespace, None);
+    drop(session);
     call.connection.expect_replies();
     Ok(Step::Done(Reply::OK))
 }

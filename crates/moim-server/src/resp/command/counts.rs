@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use moim_core::NamespaceId;
 use moim_core::merkle::Slice;
+use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 use moim_node::api::{Action, PartitionValues};
 use moim_node::namespace::{Conflict, Namespace};
@@ -25,6 +26,22 @@ impl Walk {
     /// What the partitions of the walk hold of each of these namespaces; `None` where too few owners can say: they are
     /// away, or run a version that cannot.
     pub(super) async fn counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
+        self.counts_at(namespaces, |_| self.template.r).await
+    }
+
+    /// Like [`Self::counts`], but the counts include every acknowledged write. In a consistent namespace only the leader is
+    /// sure to have applied a write, so all owners must answer.
+    pub(super) async fn current_counts(&self, namespaces: &[NamespaceId]) -> Vec<Option<Counts>> {
+        let store = &self.server.store;
+        let level = |id| if store.is_consistent(id) { Some(Level::All) } else { self.template.r };
+        self.counts_at(namespaces, level).await
+    }
+
+    async fn counts_at(
+        &self,
+        namespaces: &[NamespaceId],
+        level: impl Fn(NamespaceId) -> Option<Level>,
+    ) -> Vec<Option<Counts>> {
         let Some(first) = self.partitions.first().copied() else {
             return vec![Some(Counts::new()); namespaces.len()];
         };
@@ -32,7 +49,10 @@ impl Walk {
         let mut open: Vec<(usize, Partition)> =
             (0..namespaces.len()).map(|at| (at, first)).collect();
         while !open.is_empty() {
-            let requests = open.iter().map(|&(at, from)| self.count(namespaces[at], from));
+            let requests = open.iter().map(|&(at, from)| Request {
+                r: level(namespaces[at]),
+                ..self.count(namespaces[at], from)
+            });
             let outcomes = self.server.store.all(requests.collect()).await;
             let mut later = Vec::new();
             for ((at, _), outcome) in open.into_iter().zip(outcomes) {
@@ -59,7 +79,7 @@ impl Walk {
 
     /// The same of the walk's namespace alone.
     pub(super) async fn own_counts(&self) -> Option<Counts> {
-        self.counts(&[self.template.namespace]).await.pop().flatten()
+        self.current_counts(&[self.template.namespace]).await.pop().flatten()
     }
 
     /// Leaves out partitions that hold nothing.

@@ -9,6 +9,8 @@
 //! | `RENAME`, `COPY` and `MSETNX` across slots | several requests in turn (`moves`) |
 //! | pops, `LMOVE` and `SMOVE` across slots | one command for each key (`elements`) |
 //! | any other command across slots | reads from this node, and a checked write (`across`) |
+//!
+//! In a consistent namespace only `GET` and `SET` without options keep their paths. `consistent` routes the rest.
 
 use std::rc::Rc;
 
@@ -28,7 +30,10 @@ use super::super::dispatch::Job;
 use super::super::failure;
 use super::super::order::Role;
 use super::program::{Plan, keys_max};
-use super::{Call, Command, Decided, Step, Together, across, elements, first_release, many, moves};
+use super::{
+    Call, Command, Decided, Step, Together, across, consistent, elements, first_release, many,
+    moves,
+};
 use crate::buffer_pool;
 
 pub(super) fn get(call: &Call<'_>) -> Decided {
@@ -54,6 +59,9 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
     if call.len() == 3 {
         return Ok(put(call, 2, Expiry::Default));
     }
+    if call.is_consistent() {
+        return run(call);
+    }
     let options = Options::of_set(call.arguments)?;
     match options.expiry(call.arguments, call.server().store.now().wall_ms)? {
         Some(expiry) if options.is_plain() => Ok(put(call, 2, expiry)),
@@ -63,6 +71,9 @@ pub(super) fn set(call: &Call<'_>) -> Decided {
 
 /// `SETEX` and `PSETEX`.
 pub(super) fn set_with_ttl(call: &Call<'_>) -> Decided {
+    if call.is_consistent() {
+        return run(call);
+    }
     let unit = if call.command.name == "setex" { Unit::SECONDS } else { Unit::MILLISECONDS };
     Ok(put(call, 3, unit.positive(call.arguments, 2, call.server().store.now().wall_ms)?))
 }
@@ -86,7 +97,9 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
         MoreKeys::Patterns | MoreKeys::SortStore => sort::sample_keys(arguments).collect(),
         _ => Vec::new(),
     };
-    let is_plain_read = !command.has(Flag::WRITE) && !reports_misses(connection, &template);
+    let is_consistent = call.is_consistent();
+    let is_plain_read =
+        !is_consistent && !command.has(Flag::WRITE) && !reports_misses(connection, &template);
     if count == 1 && pattern_keys.is_empty() && is_plain_read && command.name != "mget" {
         let request = Request { action: read_of(command), ..template };
         return Ok(Step::One(Job::plain(request, Shape::Read(OwnedArguments::copy(arguments)))));
@@ -96,6 +109,9 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
         .skip(1)
         .chain(pattern_keys.iter().map(Vec::as_slice))
         .all(|key| connection.lane_of(template.namespace, key) == lane);
+    if is_consistent && count > 0 {
+        return consistent::route(call, template, is_one_slot);
+    }
     let is_old = first_release::is_member(&connection.server.store);
     if command.has(Flag::PER_KEY)
         && (count == 1 || !is_one_slot || is_old || !fits_one_step(call, count))
@@ -122,11 +138,7 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
             _ => Ok(across::command(call)),
         };
     }
-    let mut job = program_job(connection, &template, command, OwnedArguments::copy(arguments));
-    if command.name == "mget" {
-        job.shape = Shape::Values;
-    }
-    Ok(Step::One(job))
+    Ok(Step::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
 }
 
 /// The read for a command. As in Redis, asking about a key does not count as using it.
@@ -146,21 +158,24 @@ fn fits_one_step(call: &Call<'_>, keys: usize) -> bool {
     keys <= keys_max(store) && bytes as u64 <= WRITTEN_BYTES_MAX / 2 && !adds_siblings
 }
 
-fn program_job(
+/// The job that runs a command as a program. Its keys must share a slot.
+pub(super) fn program_job(
     connection: &Connection,
     template: &Request,
     command: &Command,
     arguments: OwnedArguments,
 ) -> Job {
     let role = role_of(command, arguments.borrow());
-    Plan::command(connection, template, arguments).into_job(role)
+    let job = Plan::command(connection, template, arguments).into_job(role);
+    if command.name == "mget" { Job { shape: Shape::Values, ..job } } else { job }
 }
 
 /// What a command may have to do with locks.
 pub(super) fn role_of(command: &Command, arguments: Arguments<'_>) -> Role {
     let is_nx = || Options::of_set(arguments).is_ok_and(|it| it.condition == Condition::IfMissing);
     match command.name {
-        "setnx" | "msetnx" | "renamenx" => Role::Acquire,
+        "setnx" | "msetnx" | "renamenx" | "moim.lock" => Role::Acquire,
+        "moim.unlock" => Role::Release,
         "set" if is_nx() => Role::Acquire,
         name if is_deletion(name.as_bytes()) => Role::Release,
         _ => Role::Plain,
@@ -175,11 +190,7 @@ pub(crate) fn is_deletion(name: &[u8]) -> bool {
 /// Runs a command that treats its keys independently as one job for each key.
 fn per_key(call: &Call<'_>, template: Request) -> Decided {
     let (command, connection) = (call.command, Rc::clone(call.connection));
-    let together = match command.name {
-        "mget" => Together::List,
-        "mset" => check_pairs(call).map(|()| Together::Ok)?,
-        _ => Together::Sum,
-    };
+    let together = together_of(call)?;
     let is_old = first_release::is_member(&connection.server.store);
     let reports_misses = reports_misses(&connection, &template);
     let make = move |arguments: Arguments<'_>, at| {
@@ -206,6 +217,15 @@ fn per_key(call: &Call<'_>, template: Request) -> Decided {
         }
     };
     Ok(many::step(call, make, together))
+}
+
+/// How the replies to the parts of a divided command are combined. Refuses an `MSET` that would fail in part.
+pub(super) fn together_of(call: &Call<'_>) -> Result<Together, super::Reply> {
+    Ok(match call.command.name {
+        "mget" => Together::List,
+        "mset" => check_pairs(call).map(|()| Together::Ok)?,
+        _ => Together::Sum,
+    })
 }
 
 /// Refuses `MSET` or `MSETNX` before anything is written if one of its pairs is too large.

@@ -14,7 +14,7 @@ use super::super::store::WINDOW;
 use super::{Call, Step, Task, reply_too_large};
 
 /// The window for programs that return values. Each reply is a copy, even if all of them name the same key.
-const COPYING_WINDOW: usize = 64;
+pub(super) const COPYING_WINDOW: usize = 64;
 
 /// How the replies to several requests become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,13 +50,13 @@ fn integer_of(reply: &Reply) -> Option<i64> {
 }
 
 /// The arguments of a command that is being executed, counted with the buffers of its connection.
-struct Executing {
-    connection: Rc<Connection>,
-    arguments: OwnedArguments,
+pub(super) struct Executing {
+    pub(super) connection: Rc<Connection>,
+    pub(super) arguments: OwnedArguments,
 }
 
 impl Executing {
-    fn new(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Self {
+    pub(super) fn new(connection: &Rc<Connection>, arguments: Arguments<'_>) -> Self {
         let executing =
             Self { connection: Rc::clone(connection), arguments: OwnedArguments::copy(arguments) };
         let bytes = &executing.connection.executing_bytes;
@@ -119,7 +119,7 @@ pub(crate) fn in_windows(
         while jobs.len() > 0 {
             let (requests, window): (Vec<_>, Vec<_>) =
                 jobs.by_ref().take(window_jobs).map(Job::split).unzip();
-            for (outcome, job) in server.store.all(requests).await.into_iter().zip(window) {
+            for (outcome, job) in connection.ask_all(requests).await.into_iter().zip(window) {
                 let reply = job.reply(&connection, outcome).await;
                 bytes += if together == Together::List { reply.weight() } else { 0 };
                 replies.push(reply);

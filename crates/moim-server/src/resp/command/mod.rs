@@ -15,6 +15,7 @@ mod blocking;
 mod client;
 mod cluster;
 mod config;
+mod consistent;
 mod conversation;
 pub(super) mod counts;
 mod data;
@@ -160,6 +161,9 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
             )),
         );
     }
+    if let Err(reply) = consistent::check_session(&connection.server.store, &session, command) {
+        return refuse(index, reply);
+    }
     if let Err(reply) = pubsub::check_mode(connection, command) {
         return refuse(index, reply);
     }
@@ -296,6 +300,11 @@ impl<'a> Call<'a> {
     /// Whether the connection came in on the port of Redis Cluster clients.
     fn on_cluster_port(&self) -> bool {
         self.connection.port == Port::Cluster
+    }
+
+    /// Whether the connection's namespace is in consistent mode.
+    fn is_consistent(&self) -> bool {
+        self.policy(Namespace::is_consistent) == Some(true)
     }
 
     /// Looks at the policy of the connection's namespace, if it still exists.

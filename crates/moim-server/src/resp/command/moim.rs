@@ -11,7 +11,7 @@ use super::super::answer::{Shape, hybrid_time, mismatch};
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::store::Store;
-use super::{Call, Decided, Job, Step, cluster, syntax_error, wrong_arity};
+use super::{Call, Decided, Job, Step, cluster, consistent, syntax_error, wrong_arity};
 use crate::buffer_pool;
 use crate::context_text;
 
@@ -37,6 +37,15 @@ impl Options {
                 "CONTEXT" => options.context = Some(context(call, at + 1)?),
                 "PX" => options.expiry = Some(expiry(call, at + 1)?),
                 _ => options.level = Some(level(&call.text(at + 1))?),
+            }
+        }
+        if call.is_consistent() {
+            consistent::check_level(options.level)?;
+            if options.expiry.is_some() {
+                return Err(Reply::error(
+                    "ERR MOIM.PUT has no option PX in a consistent namespace, where a TTL starts from the leader's \
+                     clock; use SET with PX",
+                ));
             }
         }
         Ok(options)
@@ -108,6 +117,9 @@ pub(super) fn level_command(call: &Call<'_>) -> Decided {
             word if word.eq_ignore_ascii_case("DEFAULT") => None,
             word => Some(level(&word)?),
         };
+        if call.is_consistent() {
+            consistent::check_level(chosen)?;
+        }
         match () {
             () if call.is(at, "READ") => read = chosen,
             () if call.is(at, "WRITE") => write = chosen,
@@ -126,6 +138,7 @@ fn levels(call: &Call<'_>) -> Reply {
         namespaces.get(session.namespace).map(|namespace| (namespace.r, namespace.w))
     });
     let shown = |own: Option<Level>, default: Option<Level>| {
+        let own = own.filter(|_| !call.is_consistent());
         own.or(default).map_or(Reply::Null, |level| Reply::text(level.to_string()))
     };
     Reply::map([
@@ -317,6 +330,7 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
             copies.map_or_else(|| "none".to_owned(), |(copies, n)| format!("{copies} of {n}"));
         facts.extend([
             (Reply::word("namespace"), text(policy.name.clone())),
+            (Reply::word("mode"), text(policy.mode.to_string())),
             (Reply::word("conflict"), text(policy.conflict.to_string())),
             (Reply::word("sloppy"), Reply::word(if policy.sloppy { "true" } else { "false" })),
             (Reply::word("copies"), text(shown)),

@@ -19,7 +19,7 @@ use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::failure;
 use super::super::store::Store;
-use super::{Call, Decided, Step, across, code_of, conversation, data, syntax_error};
+use super::{Call, Decided, Step, across, code_of, consistent, conversation, data, syntax_error};
 use crate::buffer_pool;
 
 /// Copies that one rename makes before it gives up: each but the first means that somebody has written the source since.
@@ -113,6 +113,7 @@ pub(super) fn copy_across(call: &Call<'_>) -> Decided {
     }
     let to = Request { namespace: to_namespace, key: to, ..from.clone() };
     let plan = Move { from, to, if_missing };
+    plan.check_modes(&call.server().store)?;
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
         let (copied, store) = (plan.copy(&connection).await, &connection.server.store);
@@ -137,6 +138,7 @@ pub(super) fn move_away(call: &Call<'_>) -> Decided {
     }
     let to = Request { namespace, ..from.clone() };
     let plan = Move { from, to, if_missing: true };
+    plan.check_modes(&call.server().store)?;
     let connection = Rc::clone(call.connection);
     Ok(Step::Task(Box::pin(async move {
         let moved = plan.rename(&connection).await;
@@ -176,6 +178,15 @@ impl Source {
 }
 
 impl Move {
+    /// Refuses a move from or to a consistent namespace, because it would not be atomic.
+    fn check_modes(&self, store: &Store) -> Result<(), Reply> {
+        let is_consistent = |request: &Request| store.is_consistent(request.namespace);
+        if is_consistent(&self.from) || is_consistent(&self.to) {
+            return Err(consistent::cross_namespace());
+        }
+        Ok(())
+    }
+
     /// Publishes the events for the source and the target, if the move was done.
     fn announce(
         &self,

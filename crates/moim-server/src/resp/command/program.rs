@@ -22,7 +22,7 @@ use super::super::order::Role;
 use super::super::redis_server::RedisServer;
 use super::super::store::Store;
 use super::walk::Walk;
-use super::{across, script};
+use super::{across, consistent, script};
 
 /// How often a program is sent again because it needs something more.
 const ROUNDS_MAX: usize = 100;
@@ -142,7 +142,7 @@ impl Plan {
 
     /// Runs it and returns its reply.
     pub(super) async fn run(self, connection: &Rc<Connection>) -> Reply {
-        let outcome = self.attempt(&connection.server).await;
+        let outcome = self.attempt(connection).await;
         self.resume(connection, outcome).await
     }
 
@@ -174,7 +174,7 @@ impl Plan {
     ) -> Reply {
         for _ in 0..ROUNDS_MAX {
             match self.supply(connection, &outcome).await {
-                Ok(true) => outcome = self.attempt(&connection.server).await,
+                Ok(true) => outcome = self.attempt(connection).await,
                 Ok(false) if self.clears_keys(&outcome) => {
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
@@ -199,10 +199,11 @@ impl Plan {
         has_listed && is_refused && watched.is_empty()
     }
 
-    async fn attempt(&self, server: &RedisServer) -> Outcome {
+    async fn attempt(&self, connection: &Rc<Connection>) -> Outcome {
         if !self.program.keys.is_empty() {
-            return server.store.request(self.request()).await;
+            return connection.ask(self.request()).await;
         }
+        let server = &connection.server;
         // Without keys no owner is needed. The first key that the program uses tells where it has to run.
         let rules =
             Rules { reads_before_writes: true, ..rules_of(&server.store, self.template.namespace) };
@@ -227,6 +228,12 @@ impl Plan {
         match need {
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.server)?,
+            // Keys could change between the listing and the program.
+            Need::Count | Need::Listing(_)
+                if connection.server.store.is_consistent(self.template.namespace) =>
+            {
+                return Err(consistent::not_atomic("a listing or count of keys"));
+            }
             Need::Count => {
                 let count = walk()?.size().await?;
                 self.program.code.listings.get_or_insert_default().count = Some(count);

@@ -71,7 +71,7 @@ pub(super) fn wait(call: &Call<'_>) -> Decided {
         store.namespaces(|namespaces| namespaces.get(session.namespace).map(level_and_copies));
     let Some((level, n)) = policy else { return none(call) };
     let copies = store.record(|record| record.map_or(1, |record| record.ring.copies(n)));
-    let needed = session.write.unwrap_or(level).resolve(copies);
+    let needed = session.write.filter(|_| !call.is_consistent()).unwrap_or(level).resolve(copies);
     Ok(Step::Done(Reply::Integer(i64::from(needed.min(copies)) - 1)))
 }
 

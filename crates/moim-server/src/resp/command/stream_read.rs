@@ -20,7 +20,7 @@ use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::blocking::{check_key_count, has_code, is_transient};
 use super::program::Plan;
-use super::{Call, Decided, Step, data};
+use super::{Call, Decided, Step, consistent, data};
 
 /// Once a reply has this many bytes, streams of further slots are left for the client's next call.
 const GATHERED_BYTES_MAX: usize = 16 << 20;
@@ -48,6 +48,7 @@ pub(super) fn read(call: &Call<'_>) -> Decided {
     let template = connection.request(&[], Action::Get);
     let lane = |at| connection.lane_of(template.namespace, call.get(at));
     let is_one_slot = read.keys.clone().all(|at| lane(at) == lane(read.keys.start));
+    consistent::check_one_slot(call, is_one_slot)?;
     if timeout_ms.is_none() && (is_one_slot || read.member.is_none()) {
         return data::run(call);
     }

@@ -10,9 +10,9 @@ use moim_commands::table::with_full_name;
 use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
-    Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, conversation, data,
-    function, info, introspect, memory, moim, moves, object, pubsub, refused, script, server,
-    stream_read, transaction, walk,
+    Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, consistent,
+    conversation, data, function, info, introspect, memory, moim, moves, object, pubsub, refused,
+    script, server, stream_read, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -38,6 +38,7 @@ fn handler_of(name: &str, flags: Flag) -> Handler {
         "ping" => conversation::ping,
         "echo" => conversation::echo,
         "time" => server::time,
+        "moim.lock" | "moim.unlock" => consistent::lock,
         "xread" | "xreadgroup" => stream_read::read,
         _ if flags.has(Flag::BLOCKING) => blocking::pop,
         _ => data::run,
@@ -219,6 +220,9 @@ const OWN: &[Command] = commands! {
     "moim.put" -3 [WRITE DENYOOM] (1 1 1 [RW update]) Moim "0.1.0" moim::put, "Writes a value that replaces the siblings which a context covers.";
     "moim.del" -2 [WRITE] (1 1 1 [RW delete]) Moim "0.1.0" moim::del, "Deletes the siblings which a context covers.";
     "moim.level" -1 [FAST] (0 0 0) Moim "0.1.0" moim::level_command, "Returns or sets the consistency levels of this connection.";
+    "moim.token" 1 [NOSCRIPT FAST ALONE ON_CONNECTION] (0 0 0) {VARIES} Moim "0.1.0" consistent::token, "Returns the token of this connection's last answer from a consistent namespace.";
+    "moim.after" 2 [NOSCRIPT FAST ALONE NO_MULTI ON_CONNECTION] (0 0 0) Moim "0.1.0" consistent::after, "Lets any owner that has reached a token answer this connection's reads, or turns that off.";
+    "moim.watch" -2 [READONLY BLOCKING NOSCRIPT NO_MULTI] (1 1 1 [RO access]) {VARIES} Moim "0.1.0" consistent::watch::watch, "Returns the changes of a key or prefix in a consistent namespace, and can wait for them.";
     "moim.ring" -1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::ring, "Returns the ring, or the owners of a key and their copies.";
     "moim.nodes" 1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::nodes, "Lists the nodes and their state, as this node sees them.";
     "moim.info" 1 [READONLY] (0 0 0) {VARIES} Moim "0.1.0" moim::info, "Returns information about this node and the selected namespace.";

@@ -74,6 +74,20 @@ impl Walk {
         Self::of(call.connection, call.connection.request(b"", Action::Get))
     }
 
+    /// Like [`Self::new`], without the partitions that a consistent namespace with one slot does not use.
+    fn narrow(call: &Call<'_>) -> Result<Self, Reply> {
+        Self::new(call).map(Self::without_unused_groups)
+    }
+
+    /// Listing a partition of a consistent namespace needs its majority, and may make its owners elect a leader.
+    fn without_unused_groups(mut self) -> Self {
+        let (namespace, store) = (self.template.namespace, &self.server.store);
+        let slot = store.only_slot(namespace).filter(|_| store.is_consistent(namespace));
+        let only = store.record(|record| Some(record?.ring.partitions().of(slot?)));
+        self.partitions.retain(|partition| only.is_none_or(|only| only == *partition));
+        self
+    }
+
     /// The same with the namespace and levels of a request.
     pub(super) fn of(connection: &Connection, template: Request) -> Result<Self, Reply> {
         let server = &connection.server;
@@ -226,7 +240,7 @@ impl Sieve {
 }
 
 pub(super) fn keys(call: &Call<'_>) -> Decided {
-    let (pattern, walk) = (call.get(1).to_vec(), Walk::new(call)?);
+    let (pattern, walk) = (call.get(1).to_vec(), Walk::narrow(call)?);
     let bytes_max = call.server().settings.output_bytes_max;
     Ok(Step::Task(Box::pin(async move {
         let reply = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
@@ -235,7 +249,7 @@ pub(super) fn keys(call: &Call<'_>) -> Decided {
 }
 
 pub(super) fn dbsize(call: &Call<'_>) -> Decided {
-    let walk = Walk::new(call)?;
+    let walk = Walk::narrow(call)?;
     Ok(Step::Task(Box::pin(
         async move { walk.size().await.map_or_else(|error| error, Reply::count) },
     )))
@@ -243,7 +257,7 @@ pub(super) fn dbsize(call: &Call<'_>) -> Decided {
 
 /// Some key near a random place. Every key may come up, those behind a large gap more often.
 pub(super) fn randomkey(call: &Call<'_>) -> Decided {
-    let walk = Walk::new(call)?;
+    let walk = Walk::narrow(call)?;
     let server = Rc::clone(call.server());
     Ok(Step::Task(Box::pin(async move {
         let drawn = server.draw();
@@ -267,7 +281,7 @@ pub(super) fn randomkey(call: &Call<'_>) -> Decided {
 /// `FLUSHDB [ASYNC|SYNC]`: deletes what it finds while it walks. What is written meanwhile may stay.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
     check_flush(call.arguments)?;
-    let mut walk = Walk::new(call)?;
+    let mut walk = Walk::narrow(call)?;
     Ok(Step::Task(Box::pin(async move {
         walk.pass_over_empty().await;
         walk.delete_all().await.map_or_else(|error| error, |()| Reply::OK)
@@ -283,14 +297,15 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
     };
     let namespaces = call.server().store.namespaces(ids);
     Ok(Step::Task(Box::pin(async move {
-        let counts = walk.counts(&namespaces).await;
+        let counts = walk.current_counts(&namespaces).await;
+        let mut has_deleted = false;
         for (namespace, counts) in namespaces.into_iter().zip(counts) {
             let mut walk = walk.clone();
             walk.template.namespace = namespace;
             if let Some(counts) = counts {
                 walk.partitions.retain(|partition| counts.contains_key(partition));
             }
-            if let Err(error) = walk.delete_all().await {
+            if let Err(error) = walk.without_unused_groups().delete(&mut has_deleted).await {
                 return error;
             }
         }
@@ -300,21 +315,37 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
 
 impl Walk {
     pub(super) async fn delete_all(&self) -> Result<(), Reply> {
-        self.each_page(async |keys| {
-            let delete = |key| Request {
-                key,
-                action: Action::Delete { context: None },
-                ..self.template.clone()
-            };
-            for outcome in self.store().all_silently(keys.into_iter().map(delete).collect()).await {
-                if let Outcome::Failed(failure) = outcome {
-                    let namespace = self.template.namespace;
-                    return Err(failure::reply(&failure, namespace, self.store()));
-                }
+        self.delete(&mut false).await
+    }
+
+    /// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
+    /// reports the command as not done.
+    async fn delete(&self, has_deleted: &mut bool) -> Result<(), Reply> {
+        let (namespace, store) = (self.template.namespace, self.store());
+        let delete = |key| Request {
+            key,
+            action: Action::Delete { context: None },
+            ..self.template.clone()
+        };
+        let delete_page = async |keys: Vec<Bytes>| {
+            let mut first_error = None;
+            for outcome in store.all_silently(keys.into_iter().map(delete).collect()).await {
+                let Outcome::Failed(failure) = outcome else {
+                    *has_deleted = true;
+                    continue;
+                };
+                let error = failure::reply(&failure, namespace, store);
+                *has_deleted |= failure::is_in_doubt(&error);
+                first_error.get_or_insert(error);
             }
-            Ok(ControlFlow::Continue(()))
-        })
-        .await
+            first_error.map_or(Ok(ControlFlow::Continue(())), Err)
+        };
+        match self.each_page(delete_page).await {
+            Err(error) if *has_deleted && store.is_consistent(namespace) => {
+                Err(failure::done_in_part(&error))
+            }
+            result => result,
+        }
     }
 }
 
@@ -329,7 +360,7 @@ struct ScanOptions {
 pub(super) fn scan(call: &Call<'_>) -> Decided {
     let cursor = cursor(call.get(1)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
     let mut options = scan_options(call)?;
-    let walk = Walk::new(call)?;
+    let walk = Walk::narrow(call)?;
     Ok(Step::Task(Box::pin(async move {
         let (next, mut keys) = match walk.scan(cursor, options.count).await {
             Err(error) => return error,

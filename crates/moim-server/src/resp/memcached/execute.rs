@@ -5,6 +5,8 @@
 //! | a read that changes no expiry | one quorum read from this node |
 //! | `set` without a CAS token | one quorum write from this node |
 //! | any other | a program in the queue of the key's slot |
+//!
+//! In a consistent namespace every `set` is a program too, so that its expiry starts from the leader's clock.
 
 use std::rc::Rc;
 
@@ -44,7 +46,7 @@ pub(crate) fn execute(
     if text::is_noreply(verb, line) {
         connection.flow.borrow_mut().mute(number);
     }
-    let request = verb.parse(line, connection.server.store.now().wall_ms).map_err(Reply::error);
+    let request = verb.parse(line).map_err(Reply::error);
     request.and_then(|request| decide(connection, request, data)).unwrap_or_else(Step::Done)
 }
 
@@ -157,10 +159,15 @@ fn job(
     style: Style,
 ) -> Job {
     let mut request = connection.request(key, Action::Get);
+    let is_consistent = connection.server.store.is_consistent(request.namespace);
+    let mut operation = Operation { has_durations: true, ..operation };
+    if !is_consistent {
+        operation = operation.starting_at(connection.server.store.now().wall_ms);
+    }
     let mut shape = ItemShape { operation, style, cas_of_put: 0 };
     match operation.access() {
         Access::Read if !reports_misses(connection, &request) => {}
-        Access::Overwrite => {
+        Access::Overwrite if !is_consistent => {
             let mut item = ItemMeta::of_flags(operation.flags);
             if operation.wants_cas {
                 item = ItemMeta::with_random_nonce(operation.flags, connection.server.draw());
@@ -170,7 +177,7 @@ fn job(
             let expiry = operation.expiry.unwrap_or(Expiry::Default);
             request.action = Action::Put { value, expiry, context: None };
         }
-        Access::Read | Access::Update => {
+        Access::Read | Access::Overwrite | Access::Update => {
             let command = operation.command(key, data);
             let code = code_of(connection, request.namespace, vec![command], false);
             let program = Program::new(vec![request.key.clone()], code, Vec::new());

@@ -59,10 +59,10 @@ fn check_line(verb: Verb, line: Arguments<'_>) -> Parsed<()> {
     }
 }
 
-pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<ItemRequest<'_>> {
+pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<ItemRequest<'_>> {
     check_line(verb, line)?;
     let tokens = line.tail(if verb == Verb::MetaSet { data_bytes(line).map(|_| 3)? } else { 2 });
-    let flags = Flags::parse(line.get(1), tokens, now_ms).map_err(|error| match verb {
+    let flags = Flags::parse(line.get(1), tokens).map_err(|error| match verb {
         Verb::MetaDelete | Verb::MetaArithmetic => "CLIENT_ERROR invalid or duplicate flag",
         _ => error,
     })?;
@@ -83,7 +83,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Item
 
 impl Flags {
     /// An unknown or repeated flag ends the parsing. Of several flags with bad values, the last is reported.
-    fn parse(key: &[u8], tokens: Arguments<'_>, now_ms: u64) -> Parsed<Self> {
+    fn parse(key: &[u8], tokens: Arguments<'_>) -> Parsed<Self> {
         let (mut flags, mut error) = (Self::default(), None);
         for (&letter, value) in tokens.skip(0).filter_map(<[u8]>::split_first) {
             if letter >= 127 || flags.has(letter) {
@@ -93,7 +93,7 @@ impl Flags {
                 return Err("CLIENT_ERROR invalid flag");
             }
             flags.letters |= 1 << letter;
-            error = flags.read(letter, value, key, now_ms).err().or(error);
+            error = flags.read(letter, value, key).err().or(error);
         }
         error.map_or(Ok(flags), Err)
     }
@@ -102,18 +102,18 @@ impl Flags {
         self.letters >> letter & 1 != 0
     }
 
-    fn read(&mut self, letter: u8, value: &[u8], key: &[u8], now_ms: u64) -> Parsed<()> {
+    fn read(&mut self, letter: u8, value: &[u8], key: &[u8]) -> Parsed<()> {
         match (letter, value) {
             (b'b', _) => {
                 let decoded = STANDARD.decode(key).or(Err("CLIENT_ERROR error decoding key"))?;
                 self.decoded_key = Some(decoded);
             }
             (b'T' | b'N', _) => {
-                self.last_expiry = Some(expiry(value, now_ms).ok_or(BAD_TOKEN)?);
+                self.last_expiry = Some(expiry(value).ok_or(BAD_TOKEN)?);
                 *(if letter == b'T' { &mut self.expiry } else { &mut self.create }) =
                     self.last_expiry;
             }
-            (b'R', _) if expiry(value, now_ms).is_none() => return Err(BAD_TOKEN),
+            (b'R', _) if expiry(value).is_none() => return Err(BAD_TOKEN),
             (b'F', _) => self.stored = number(value).ok_or(BAD_FORMAT)?,
             (b'C', _) => self.cas = Some(number(value).ok_or(BAD_TOKEN)?),
             (b'M', [mode]) => self.mode = Some(*mode),

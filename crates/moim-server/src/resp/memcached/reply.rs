@@ -115,6 +115,13 @@ impl ItemShape {
                 Kind::Append | Kind::Prepend => Ok(Answer::NotStored),
                 _ => Err(Reply::error(TOO_LARGE)),
             },
+            // `gat` may have changed the expiry of its other keys.
+            Outcome::Failed(failure @ Failure::NoQuorum { .. })
+                if matches!(self.style, Style::Listed { .. })
+                    && self.operation.expiry.is_some() =>
+            {
+                Err(failure::done_in_part(&failed(failure)))
+            }
             Outcome::Failed(failure) => Err(failed(failure)),
             _ => Err(mismatch()),
         }

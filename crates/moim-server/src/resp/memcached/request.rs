@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use moim_commands::memcached::{Operation, number};
+use moim_commands::memcached::{Operation, RELATIVE_SECONDS_MAX, number};
 use moim_commands::{Arguments, Expiry};
 
 use super::reply::Style;
@@ -10,9 +10,6 @@ use super::{meta, text};
 
 /// The longest key, as in memcached.
 const KEY_BYTES_MAX: usize = 250;
-
-/// An expiry of more seconds than this is a Unix time.
-const RELATIVE_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 
 /// The error for an unknown command, or for a wrong number of arguments.
 pub(super) const ERROR: &str = "ERROR";
@@ -81,19 +78,19 @@ impl Verb {
     pub(crate) fn data_bytes(self, line: Arguments<'_>) -> Option<usize> {
         match self {
             Self::Set | Self::Add | Self::Replace | Self::Append | Self::Prepend | Self::Cas => {
-                text::storage(self, line, 0).ok().map(|(_, bytes)| bytes)
+                text::storage(self, line).ok().map(|(_, bytes)| bytes)
             }
             Self::MetaSet => meta::data_bytes(line).ok(),
             _ => None,
         }
     }
 
-    pub(super) fn parse(self, line: Arguments<'_>, now_ms: u64) -> Parsed<Request<'_>> {
+    pub(super) fn parse(self, line: Arguments<'_>) -> Parsed<Request<'_>> {
         match self {
             Self::MetaGet | Self::MetaSet | Self::MetaDelete | Self::MetaArithmetic => {
-                meta::parse(self, line, now_ms).map(Request::Item)
+                meta::parse(self, line).map(Request::Item)
             }
-            _ => text::parse(self, line, now_ms),
+            _ => text::parse(self, line),
         }
     }
 }
@@ -154,11 +151,12 @@ pub(super) fn length(token: &[u8]) -> Parsed<usize> {
 }
 
 /// Parses an expiry in seconds. Zero stands for the namespace's default, and a negative number has expired already.
-pub(super) fn expiry(token: &[u8], now_ms: u64) -> Option<Expiry> {
+/// A relative expiry stays a duration until [`Operation::starting_at`].
+pub(super) fn expiry(token: &[u8]) -> Option<Expiry> {
     Some(match u64::try_from(number::<i64>(token)?) {
         Err(_negative) => Expiry::At(1),
         Ok(0) => Expiry::Default,
-        Ok(seconds @ ..=RELATIVE_SECONDS_MAX) => Expiry::At(now_ms + seconds * 1_000),
+        Ok(seconds @ ..=RELATIVE_SECONDS_MAX) => Expiry::At(seconds * 1_000),
         // Redis commands report deadlines as signed milliseconds.
         Ok(unix_seconds) => {
             Expiry::At(unix_seconds.checked_mul(1_000).filter(|ms| i64::try_from(*ms).is_ok())?)
@@ -178,13 +176,13 @@ mod tests {
         for (text, expected) in [
             ("0", Some(Expiry::Default)),
             ("-1", Some(Expiry::At(1))),
-            ("+2592000", Some(Expiry::At(2_592_000_005))),
+            ("+2592000", Some(Expiry::At(2_592_000_000))),
             ("2592001", Some(Expiry::At(2_592_001_000))),
             ("4102444800", Some(Expiry::At(4_102_444_800_000))),
             ("9223372036854776", None),
             ("1.0", None),
         ] {
-            assert_eq!(expiry(text.as_bytes(), 5), expected, "{text}");
+            assert_eq!(expiry(text.as_bytes()), expected, "{text}");
         }
     }
 
@@ -208,7 +206,7 @@ mod tests {
             let line = OwnedArguments::of(&[vec![name.as_bytes().to_vec()], tokens].concat());
             let verb = Verb::of(name.as_bytes());
             text::is_noreply(verb, line.borrow());
-            match verb.parse(line.borrow(), 1_000) {
+            match verb.parse(line.borrow()) {
                 Ok(Request::Item(request)) => {
                     let stores = matches!(request.operation.kind, Set | Add | Replace | Append | Prepend);
                     prop_assert_eq!(verb.data_bytes(line.borrow()).is_some(), stores);

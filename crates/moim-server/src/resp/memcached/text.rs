@@ -37,12 +37,12 @@ pub(super) fn is_noreply(verb: Verb, line: Arguments<'_>) -> bool {
         && !is_key
 }
 
-pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Request<'_>> {
+pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<Request<'_>> {
     if !token_counts(verb).contains(&line.len()) {
         return Err(ERROR);
     }
     let operation = match verb {
-        Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => return retrieval(verb, line, now_ms),
+        Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => return retrieval(verb, line),
         Verb::FlushAll => return flush(line),
         Verb::Stats => return stats(line).map(Request::Stats),
         // These have no effect, because Moim has its own log level and never evicts.
@@ -54,7 +54,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Requ
         Verb::MetaNoop => return Ok(Request::Constant("MN")),
         Verb::Quit => return Ok(Request::Quit),
         Verb::Set | Verb::Add | Verb::Replace | Verb::Append | Verb::Prepend | Verb::Cas => {
-            storage(verb, line, now_ms)?.0
+            storage(verb, line)?.0
         }
         Verb::Incr | Verb::Decr => {
             key(line.get(1))?;
@@ -64,7 +64,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Requ
         }
         Verb::Touch => {
             key(line.get(1))?;
-            let expiry = Some(expiry(line.get(2), now_ms).ok_or(BAD_EXPIRY)?);
+            let expiry = Some(expiry(line.get(2)).ok_or(BAD_EXPIRY)?);
             Operation { expiry, ..Operation::new(Kind::Get) }
         }
         Verb::Delete => delete(line)?,
@@ -76,13 +76,13 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Requ
 }
 
 /// Parses `<verb> <key> <flags> <expiry> <length> [<token>] [noreply]`, and also returns the length.
-pub(super) fn storage(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<(Operation, usize)> {
+pub(super) fn storage(verb: Verb, line: Arguments<'_>) -> Parsed<(Operation, usize)> {
     if !token_counts(verb).contains(&line.len()) {
         return Err(ERROR);
     }
     key(line.get(1))?;
     let flags = number(line.get(2)).ok_or(BAD_FORMAT)?;
-    let expiry = Some(expiry(line.get(3), now_ms).ok_or(BAD_FORMAT)?);
+    let expiry = Some(expiry(line.get(3)).ok_or(BAD_FORMAT)?);
     let storing = |kind| Operation { flags, expiry, ..Operation::new(kind) };
     let operation = match verb {
         Verb::Add => storing(Kind::Add),
@@ -97,9 +97,9 @@ pub(super) fn storage(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<(O
     Ok((operation, length(line.get(4))?))
 }
 
-fn retrieval(verb: Verb, line: Arguments<'_>, now_ms: u64) -> Parsed<Request<'_>> {
+fn retrieval(verb: Verb, line: Arguments<'_>) -> Parsed<Request<'_>> {
     let touches = matches!(verb, Verb::Gat | Verb::Gats);
-    let expiry = touches.then(|| expiry(line.get(1), now_ms).ok_or(BAD_EXPIRY)).transpose()?;
+    let expiry = touches.then(|| expiry(line.get(1)).ok_or(BAD_EXPIRY)).transpose()?;
     let keys = line.tail(1 + usize::from(touches));
     keys.skip(0).try_for_each(|token| key(token).map(drop))?;
     let wants_cas = matches!(verb, Verb::Gets | Verb::Gats);

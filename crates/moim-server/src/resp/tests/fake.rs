@@ -22,9 +22,10 @@ use moim_node::api::{
     Action, CountsPage, Expiry, Failure, Found, Inspection, Intent, KeysPage, NotReady,
     PartitionValues, Queue, ReplicaCopy, ReplicaError,
 };
+use moim_node::consistent::{Change, ChangeKind, Changes, Operation, Token};
 use moim_node::keyspace::key_hash;
 use moim_node::membership::{FeatureLevel, MemberInfo, Record};
-use moim_node::namespace::{Conflict, Namespace, Namespaces};
+use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::program::{Program, Watched, outcome_of};
 use moim_node::pubsub::{ChannelEvent, ChannelRequest, Subscriptions};
 use moim_node::status::{MemberState, PeerState, PeerView};
@@ -63,6 +64,12 @@ pub(crate) struct FakeNode {
     /// The keys of the first requests, in the order in which they were answered.
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
+    /// The token of the request whose callback is running.
+    pub(crate) reply_token: Cell<Option<Token>>,
+    /// The tokens that requests have carried.
+    pub(crate) tokens_received: RefCell<Vec<Token>>,
+    /// The most requests that were in progress at once.
+    pub(crate) most_in_progress: Cell<usize>,
     filling: Cell<bool>,
     pub(crate) subscriptions: RefCell<Subscriptions>,
     pub(crate) channel_listener: ChannelListener,
@@ -78,10 +85,13 @@ impl std::fmt::Debug for FakeNode {
 struct State {
     objects: BTreeMap<(NamespaceId, Bytes), Object>,
     writes: u64,
+    /// The writes of strings in consistent namespaces.
+    log: Vec<(NamespaceId, Change)>,
 }
 
 impl FakeNode {
-    /// Node 1 of three, with the namespaces `0` to `15`, `carts` (siblings) and `short` (a default expiry).
+    /// Node 1 of three, with the namespaces `0` to `15`, `carts` (siblings), `short` (a default expiry), `jobs`
+    /// (consistent) and `locks` (consistent, one slot).
     pub(crate) fn new() -> Rc<Self> {
         let mut numbered = Namespace::new("0");
         numbered.max_pair_bytes = Some(1 << 20);
@@ -90,6 +100,8 @@ impl FakeNode {
         let mut short = Namespace::new("short");
         short.ttl_ms = Some(60_000);
         (carts.max_pair_bytes, short.max_pair_bytes) = (Some(10_240), Some(10_240));
+        let jobs = Namespace::new("jobs").consistent();
+        let locks = Namespace { slots: Slots::One, ..Namespace::new("locks").consistent() };
         Rc::new(Self {
             wall_ms: Cell::new(BEGIN_MS),
             state: RefCell::default(),
@@ -97,13 +109,16 @@ impl FakeNode {
             late: RefCell::default(),
             work: Notify::new(),
             record: RefCell::new(Rc::new(record(1))),
-            namespaces: Namespaces::new(&numbered, vec![carts, short]).unwrap(),
+            namespaces: Namespaces::new(&numbered, vec![carts, short, jobs, locks]).unwrap(),
             peers: RefCell::new(vec![PeerState::Up; 2]),
             ready: Cell::new(true),
             scripts: OnceCell::new(),
             has_first_release: Cell::new(false),
             answered: RefCell::default(),
             programs_run: Cell::new(0),
+            reply_token: Cell::new(None),
+            tokens_received: RefCell::default(),
+            most_in_progress: Cell::new(0),
             filling: Cell::new(false),
             subscriptions: RefCell::default(),
             channel_listener: ChannelListener::default(),
@@ -126,14 +141,14 @@ impl FakeNode {
                         | Action::Keys { .. }
                         | Action::Count { .. }
                 ) {
-                    reply(self.answer(&request));
+                    self.conclude(&request, reply);
                 } else {
                     self.late.borrow_mut().push_back((request, reply));
                     self.work.notify_one();
                 }
             }
             for (request, reply) in late {
-                reply(self.answer(&request));
+                self.conclude(&request, reply);
             }
             tokio::task::yield_now().await;
         }
@@ -141,7 +156,30 @@ impl FakeNode {
 
     pub(crate) fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
         self.queue.borrow_mut().push_back((request, reply));
+        let in_progress = self.queue.borrow().len() + self.late.borrow().len();
+        self.most_in_progress.update(|most| most.max(in_progress));
         self.work.notify_one();
+    }
+
+    /// Runs a request and its callback. A token's stamp is the number of writes so far.
+    fn conclude(&self, request: &Request, reply: Box<dyn FnOnce(Outcome)>) {
+        let outcome = self.answer(request);
+        let has_token =
+            |it: &&Namespace| it.is_consistent() && !matches!(outcome, Outcome::Failed(_));
+        let token = self.namespaces.get(request.namespace).filter(has_token).map(|policy| Token {
+            namespace: policy.id().0,
+            partition: self
+                .record
+                .borrow()
+                .ring
+                .partitions()
+                .of(policy.slot_of(&request.key))
+                .get(),
+            stamp: Hlc::from_u64(self.state.borrow().writes),
+        });
+        self.reply_token.set(token);
+        reply(outcome);
+        self.reply_token.set(None);
     }
 
     /// Answers at once, for this node's subscribers alone.
@@ -299,8 +337,28 @@ impl Work<'_> {
             Action::Count { from } => Ok(Outcome::Counts(self.counts(record, *from))),
             Action::Objects { .. } => unreachable!("no Redis command reads pages of objects"),
             Action::Heat => Ok(Outcome::Heat(Vec::new())),
+            Action::Consistent(operation) => Ok(self.changes(operation)),
         };
         answered.unwrap_or_else(Outcome::Failed)
+    }
+
+    /// Answers a watch at once, as if its wait were over.
+    fn changes(&self, operation: &Operation) -> Outcome {
+        let Operation::Changes(watch) = operation else {
+            unreachable!("no Redis command has a precondition")
+        };
+        let (key, position) = (&self.request.key, Hlc::from_u64(self.state.writes));
+        let is_wanted = |(namespace, change): &&(NamespaceId, Change)| {
+            *namespace == self.request.namespace
+                && change.stamp > watch.after.unwrap_or(position)
+                && (change.key == key || watch.is_prefix && change.key.starts_with(key))
+        };
+        let changes = self.state.log.iter().filter(is_wanted).map(|(_, it)| it.clone()).collect();
+        Outcome::Changes(Changes { changes, position })
+    }
+
+    fn partition_of(&self, record: &Record, key: &[u8]) -> Partition {
+        record.ring.partitions().of(self.namespace.slot_of(key))
     }
 
     fn place(&self) -> (NamespaceId, Bytes) {
@@ -365,6 +423,11 @@ impl Work<'_> {
         context: Option<&Context>,
     ) -> Result<Outcome, Failure> {
         let version = self.version(content, expires_ms);
+        if self.namespace.is_consistent() {
+            let kind = version.value().cloned().map_or(ChangeKind::Deleted, ChangeKind::Set);
+            let (stamp, key) = (Hlc::from_u64(self.state.writes), self.request.key.clone());
+            self.state.log.push((self.request.namespace, Change { stamp, key, kind }));
+        }
         let written = version.written;
         let object = match self.namespace.conflict {
             Conflict::Lww => Object::Lww(version),
@@ -450,6 +513,9 @@ impl Work<'_> {
         let mut keys = Keys::new(
             self.namespace.rules(self.namespace.slot_of(&self.request.key), FeatureLevel::LATEST),
         );
+        if self.namespace.is_consistent() {
+            keys.set_fencing_number(self.state.writes + 1);
+        }
         let outcome = loop {
             keys.begin(self.wall_ms);
             let outcome = run(&mut keys);
@@ -503,7 +569,7 @@ impl Work<'_> {
         for ((namespace, key), object) in &self.state.objects {
             if *namespace == self.request.namespace {
                 for version in object.version_headers().filter(|it| it.is_live(self.wall_ms)) {
-                    let slices = held.entry(record.ring.partition_of(key)).or_default();
+                    let slices = held.entry(self.partition_of(record, key)).or_default();
                     *slices.entry(Slice::of(&version)).or_default() += 1;
                 }
             }
@@ -524,7 +590,7 @@ impl Work<'_> {
         };
         let held = self.state.objects.iter().filter(|((namespace, key), object)| {
             *namespace == self.request.namespace
-                && record.ring.partition_of(key) == partition
+                && self.partition_of(record, key) == partition
                 && object.created_ms(self.wall_ms).is_some()
         });
         let mut keys: Vec<_> = held.map(|((_, key), _)| (key_hash(key), key.clone())).collect();
@@ -559,6 +625,13 @@ fn failure_of(request: &Request) -> Option<Failure> {
         b"!founding" => Failure::NotReady(NotReady::Founding { met: 1, expected: 3 }),
         b"!stopping" => Failure::NotReady(NotReady::Stopping),
         b"!stopped" => Failure::Stopped("no space left on device".to_owned()),
+        b"!noquorum" | b"!noquorum2" => Failure::NoQuorum { owners: 3, reachable: 1 },
+        b"!undeletable" if matches!(request.action, Action::Delete { .. }) => {
+            Failure::NoQuorum { owners: 3, reachable: 1 }
+        }
+        b"!novote" => Failure::NoQuorum { owners: 3, reachable: 2 },
+        b"!undecided" => Failure::Undecided { waited_ms: 1_000 },
+        b"!gone" => Failure::HistoryGone,
         b"!namespace" => Failure::NoSuchNamespace,
         _ => return None,
     })

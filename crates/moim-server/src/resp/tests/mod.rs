@@ -3,6 +3,7 @@
 mod abuse;
 mod atomicity;
 mod blocking;
+mod consistent;
 mod conversation;
 pub(super) mod fake;
 mod harness;

@@ -19,6 +19,8 @@ pub(super) struct Target<'a> {
     existing: Option<Namespace>,
     /// Whether the backup's policy replaces the existing one.
     takes_policy: bool,
+    /// Whether the operator has named the namespace with `--into`.
+    is_chosen: bool,
     pub(super) files: Vec<&'a DataFile>,
     /// The text of the restore mark. It names the source, so only the same command continues.
     pub(super) mark: String,
@@ -39,10 +41,15 @@ impl<'a> Target<'a> {
     }
 
     /// The backup's policy as far as it can apply to an existing namespace. The number of copies
-    /// belongs to the cluster, and the other two settings cannot be undone.
+    /// belongs to the cluster, and the conflict rule, the mode and the slots cannot be undone.
     fn merged_policy(&self, existing: &Namespace) -> Namespace {
         let slots = if existing.slots == "one" { &existing.slots } else { &self.policy.slots };
+        let levels = if existing.mode == self.policy.mode { &self.policy } else { existing };
         Namespace {
+            mode: existing.mode.clone(),
+            r: levels.r.clone(),
+            w: levels.w.clone(),
+            sloppy: levels.sloppy,
             n: existing.n.clone(),
             next_n: existing.next_n.clone(),
             conflict: existing.conflict.clone(),
@@ -76,6 +83,7 @@ impl<'a> Target<'a> {
         };
         let name = &self.policy.name;
         let differs = self.merged_policy(existing) != *existing;
+        self.check_mode(existing, job)?;
         if self.files.is_empty() {
             self.takes_policy = self.takes_policy && differs && is_empty(database, name, job)?;
             return Ok(());
@@ -103,6 +111,24 @@ impl<'a> Target<'a> {
         }
         self.takes_policy &= differs;
         Ok(())
+    }
+
+    /// Checks an existing namespace's mode. Keys move to another mode only if the operator has asked for that.
+    fn check_mode(&self, existing: &Namespace, job: &Job) -> Result<()> {
+        let (name, mode, saved) = (&existing.name, &existing.mode, &self.policy.mode);
+        if mode == saved {
+            return Ok(());
+        }
+        let difference =
+            format!("namespace '{name}' has mode={mode}, but the backup has mode={saved}");
+        if self.is_chosen || self.files.is_empty() {
+            job.progress.note(&format!("warning: {difference}; the namespace keeps its mode"));
+            return Ok(());
+        }
+        Err(Error::failed(format!(
+            "{difference}; restore into a new namespace with -n NAME --into OTHER, or accept this mode with -n {name} \
+             --into {name}"
+        )))
     }
 
     fn define(&self, database: &dyn Database, job: &Job) -> Result<()> {
@@ -146,6 +172,7 @@ pub(super) fn plan<'a>(
             existing: existing.iter().find(|policy| policy.name == *name).cloned(),
             // A numbered namespace always exists, so its settings are no choice of the operator.
             takes_policy: *name == saved.policy.name && name.parse::<u8>().is_ok(),
+            is_chosen: options.into.is_some(),
             files: files_of(&saved.segments).collect(),
             mark: match &options.namespace {
                 Some(source) => format!("{}/{source}", manifest.id),

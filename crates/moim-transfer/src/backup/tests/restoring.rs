@@ -112,3 +112,20 @@ fn an_older_backup_is_chosen_by_its_id() {
     world.restore(&RestoreOptions { id: Some(id), ..everything() }).unwrap();
     assert_eq!(world.target.snapshot(), old);
 }
+
+#[test]
+fn a_restore_keeps_the_mode_unless_the_operator_chooses_another() {
+    let world = World::new();
+    world.source.contents.borrow_mut().policies.get_mut("carts").unwrap().mode =
+        "consistent".to_owned();
+    world.create().unwrap();
+    world.target.define_namespace(&policy("carts")).unwrap();
+    let error = world.restore(&everything()).unwrap_err().to_string();
+    assert!(error.contains("has mode=available, but the backup has mode=consistent"), "{error}");
+    for (into, is_consistent) in [("new", true), ("carts", false)] {
+        world.restore(&only("carts", into)).unwrap();
+        let target = world.target.snapshot();
+        assert_eq!(target.policies[into].is_consistent(), is_consistent);
+        assert_eq!(target.records.keys().filter(|(namespace, _)| namespace == into).count(), 5);
+    }
+}

@@ -189,8 +189,11 @@ fn place(nodes: &Nodes) -> String {
 /// Returns the flag that defines a namespace.
 fn namespace(it: &document::Namespace) -> String {
     let document::Namespace { name, n, r, w, conflict, sloppy, .. } = it;
-    let mut text =
-        format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}");
+    let mut text = if it.is_consistent() {
+        format!("--namespace {name}:mode=consistent,slots={},n={n}", it.slots)
+    } else {
+        format!("--namespace {name}:conflict={conflict},sloppy={sloppy},n={n},r={r},w={w}")
+    };
     let pair_bytes = Some(it.max_pair_bytes).filter(|bytes| *bytes != document::PAIR_BYTES_DEFAULT);
     for (key, value) in
         [("ttl_ms", it.ttl_ms), ("max_ttl_ms", it.max_ttl_ms), ("max_pair_bytes", pair_bytes)]
@@ -238,6 +241,15 @@ mod tests {
             max_ttl_ms: None,
             max_pair_bytes: 1,
         };
+        let locks = document::Namespace {
+            mode: "consistent".to_owned(),
+            slots: "one".to_owned(),
+            ..carts.clone()
+        };
+        assert_eq!(
+            namespace(&locks),
+            "--namespace carts:mode=consistent,slots=one,n=3,max_pair_bytes=1"
+        );
         let mut namespaces = document::Namespaces { namespaces: vec![carts], configured: None };
         let mut nodes = three();
         let here = command(&nodes, &namespaces, Some(200));

@@ -1,8 +1,10 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
 //! A transaction whose keys share a slot is one program: the slot's owner compares the watched keys and runs the commands
-//! in one step. Any other transaction is divided into steps (`steps`).
+//! in one step. Any other transaction is divided into steps (`steps`). In a consistent namespace, all commands
+//! with keys must be in one of those steps.
 
+mod atomic;
 mod split;
 mod steps;
 
@@ -23,6 +25,7 @@ use super::super::encode::Reply;
 use super::super::failure;
 use super::super::order::Role;
 use super::super::session::{Transaction, WATCHED_MAX, Watched};
+use super::super::store::Store;
 use super::program::{Plan, keys_max};
 use super::{Call, Decided, Step, access, data, script, table};
 
@@ -87,7 +90,7 @@ pub(super) fn watch(call: &Call<'_>) -> Decided {
 }
 
 /// What these keys hold now.
-async fn look(connection: &Connection, reads: Vec<Request>) -> Result<Vec<Watched>, Reply> {
+async fn look(connection: &Rc<Connection>, reads: Vec<Request>) -> Result<Vec<Watched>, Reply> {
     let store = &connection.server.store;
     let since_ms = store.now().wall_ms;
     // Copies of their own: keys of requests share memory that is larger than they are.
@@ -106,7 +109,9 @@ async fn look(connection: &Connection, reads: Vec<Request>) -> Result<Vec<Watche
             _ => Err(mismatch()),
         }
     };
-    store.for_each(reads, take).await?;
+    // These reads advance the token of `MOIM.AFTER`. Otherwise a later read could return an older value than the watched one.
+    let submit = |store: &Store, read, reply| store.submit(read, connection.noting_token(reply));
+    store.for_each_by(reads, &submit, take).await?;
     Ok(all)
 }
 

@@ -26,6 +26,7 @@ use super::super::super::session::Watched;
 use super::super::across::Writes;
 use super::super::program::{Plan, code_of, keys_max, rules_of};
 use super::super::{Command, access, function, moves, run_at_once, script, table};
+use super::atomic;
 use super::split::Split;
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
@@ -36,7 +37,7 @@ const WIDENINGS_MAX: usize = 8;
 
 /// How a queued command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     /// In a program on this slot.
     Slot(LaneId),
     /// In any program, as it names no keys.
@@ -47,21 +48,21 @@ enum Kind {
     Connection,
 }
 
-struct Item {
+pub(super) struct Item {
     command: OwnedArguments,
-    row: &'static Command,
+    pub(super) row: &'static Command,
     /// Has the namespace and the levels that hold for the command.
-    template: Request,
-    kind: Kind,
+    pub(super) template: Request,
+    pub(super) kind: Kind,
     /// The SHA-1 and text of the script that it calls.
-    text: Option<(String, Bytes)>,
-    reply: Option<Reply>,
+    pub(super) text: Option<(String, Bytes)>,
+    pub(super) reply: Option<Reply>,
     /// Set if the main step has run the command for some of its keys; `command` then has the others.
     split: Option<(Split, Bytes)>,
 }
 
 impl Item {
-    fn keys(&self) -> Vec<&[u8]> {
+    pub(super) fn keys(&self) -> Vec<&[u8]> {
         let arguments = self.command.borrow();
         match self.kind {
             Kind::Connection => {
@@ -128,6 +129,9 @@ impl Execution<'_> {
             let item = self.prepare(command).await?;
             self.items.push(item);
         }
+        if let Some(members) = atomic::members(self.connection, &self.items, &watched)? {
+            return self.run_atomic_step(members, watched).await;
+        }
         let home = self.home(&watched);
         let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
         let is_home = |it: &Watched| Some(self.connection.lane_of(it.namespace, &it.key)) == home;
@@ -163,6 +167,24 @@ impl Execution<'_> {
                 }
                 None => self.answer(at, Reply::Encoded(reply)),
             }
+        }
+        Ok(())
+    }
+
+    /// The main step in a consistent namespace. Without commands, the comparison of the watched keys was that step.
+    async fn run_atomic_step(
+        &mut self,
+        members: Vec<usize>,
+        watched: Vec<Watched>,
+    ) -> Result<(), Reply> {
+        if members.is_empty() {
+            return Ok(());
+        }
+        let members: Vec<_> = members.into_iter().map(|at| (at, None)).collect();
+        let watched = watched.into_iter().map(|it| (it.key, it.seen)).collect();
+        let reply = self.plan(&members, watched)?.run(self.connection).await;
+        for ((at, _), reply) in members.into_iter().zip(elements(&reply).ok_or(reply)?) {
+            self.answer(at, Reply::Encoded(reply));
         }
         Ok(())
     }

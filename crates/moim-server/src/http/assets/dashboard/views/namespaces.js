@@ -94,19 +94,26 @@ function columns(overview) {
       cell: (row) => size(row.usage?.bytes),
     },
     { title: "N", cell: ({ first }) => [first.n, first.next_n].flatMap(copiesInWords).join(" → ") },
-    { title: "R", cell: ({ first }) => first.r },
-    { title: "W", cell: ({ first }) => first.w },
-    { title: words.conflict, cell: ({ first }) => conflicts(first) },
-    { title: words.sloppy, cell: ({ first }) => (first.sloppy ? words.yes : words.no) },
+    { title: words.mode, cell: ({ first }) => lookUp(words.modes, first.mode) ?? first.mode },
+    { title: "R", cell: ({ first }) => ifAvailable(first, first.r) },
+    { title: "W", cell: ({ first }) => ifAvailable(first, first.w) },
+    {
+      title: words.conflict,
+      cell: ({ first }) => ifAvailable(first, lookUp(words.conflicts, first.conflict) ?? first.conflict),
+    },
+    { title: words.sloppy, cell: ({ first }) => ifAvailable(first, first.sloppy ? words.yes : words.no) },
     { title: words.ttl, cell: ({ first }) => (first.ttl_ms === null ? NONE : duration(first.ttl_ms)) },
     { title: text().tiles.copies, cell: copies },
   ];
 }
 
-/** @param {Namespace} namespace */
-function conflicts({ mode, conflict }) {
-  const name = mode === "available" ? conflict : mode;
-  return lookUp(text().namespaces.conflicts, name) ?? name;
+/**
+ * Hides a setting that a consistent namespace does not have.
+ * @param {Namespace} namespace
+ * @param {string} setting
+ */
+function ifAvailable({ mode }, setting) {
+  return mode === "available" ? setting : NONE;
 }
 
 /** @param {Namespace["next_n"]} copies */

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
 
 use crate::api::Outcome;
-use crate::coordinator::Origin;
 use crate::message::Message;
 use crate::options::Mutation;
 use crate::program::Program;
@@ -29,17 +28,17 @@ const GENERATION_MS: u64 = 60_000;
 /// The nodes that wait for each key. When a generation begins, the notes of the last but one are
 /// dropped.
 #[derive(Debug, Default)]
-pub(super) struct WakeUps {
+pub(crate) struct WakeUps {
     current: BTreeSet<(WaitedKeyHash, NodeId)>,
     previous: BTreeSet<(WaitedKeyHash, NodeId)>,
     began_mono_ms: u64,
 }
 
 impl WakeUps {
-    /// Notes the keys of a program that has run, if it wants a wake-up and has returned no elements.
-    pub(super) fn note(
+    /// Notes the keys of a program that has run for a client of `node`, if it wants a wake-up and has returned no elements.
+    pub(crate) fn note(
         &mut self,
-        (origin, namespace): (&Origin, NamespaceId),
+        (node, namespace): (NodeId, NamespaceId),
         program: &Program,
         outcome: &Outcome,
         turn: &Turn,
@@ -48,7 +47,6 @@ impl WakeUps {
         if !program.code.wants_wake_up || has_elements(outcome) || is_dropped {
             return;
         }
-        let node = if let Origin::Forwarded(node, _) = origin { *node } else { turn.own() };
         for key in &program.keys {
             self.age(turn.now.mono_ms);
             self.current.insert((WaitedKeyHash::of(namespace, key), node));
@@ -65,7 +63,7 @@ impl WakeUps {
 
     /// Wakes the nodes that wait for these keys. A step calls this when it starts to write, because
     /// a program that comes back at once waits in the slot's queue until the step has ended.
-    pub(super) fn wake<'a>(
+    pub(crate) fn wake<'a>(
         &mut self,
         namespace: NamespaceId,
         keys: impl Iterator<Item = &'a Bytes>,

@@ -6,6 +6,8 @@
 //! As a result, a scan cursor is just a partition and a hash and needs no state in the server,
 //! picking a random key takes one seek, and a Merkle leaf is one contiguous range.
 
+mod groups;
+
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,6 +18,11 @@ use moim_core::merkle::{Cell, CellId, Place, Slice, Trees};
 use moim_core::object::{Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
+
+pub(crate) use self::groups::{
+    LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
+    group_row, groups_range, split_group_deadline,
+};
 
 /// The length of the prefix before the user's key.
 pub const PREFIX_BYTES: usize = 2 + 4 + 4;
@@ -424,7 +431,14 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
     if expires_ms == 0 || expires_ms > due_ms {
         return Reclaim::Keep;
     }
-    match Object::decode(Bytes::copy_from_slice(encoded)).map(|object| object.reclaim(due_ms)) {
+    let reclaim = |object: Object| {
+        if groups::is_logged(&object) {
+            moim_core::object::Reclaim::Keep
+        } else {
+            object.reclaim(due_ms)
+        }
+    };
+    match Object::decode(Bytes::copy_from_slice(encoded)).map(reclaim) {
         Ok(moim_core::object::Reclaim::Shrink(header)) => {
             Reclaim::Replace(header.encode().to_vec())
         }

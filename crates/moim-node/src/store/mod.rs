@@ -11,6 +11,8 @@
 //!
 //! The store does not judge whether a write is valid. The replica does that.
 
+mod logged;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -89,6 +91,9 @@ pub(crate) struct Store {
     dropped: Option<DroppedTrees>,
     /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
     pinned: BTreeMap<Bytes, u32>,
+    /// The memory that the logs of consistent groups take. It counts towards `bytes_max`.
+    pub(crate) log_bytes: u64,
+    logged: logged::Logged,
 }
 
 /// A batch that is not durable yet.
@@ -120,6 +125,8 @@ impl Store {
             trees: Trees::default(),
             dropped: None,
             pinned: BTreeMap::new(),
+            log_bytes: 0,
+            logged: logged::Logged::default(),
         }
     }
 
@@ -131,6 +138,7 @@ impl Store {
         let is_dropped =
             |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
         self.large.forget_all(is_dropped);
+        self.logged.outdate(is_dropped);
         self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
         for (from, to) in keyspace::data_ranges(places.iter().copied()) {
             let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));
@@ -404,6 +412,7 @@ impl Store {
         stats: &mut NodeStats,
     ) {
         self.purge();
+        self.logged.end_delay();
         self.write_rows(|rows, writes| rows.discard(|_, until_ms| until_ms <= mono_ms, writes));
         if let Some(passed_ms) = self.trees.take_passed() {
             for write in keyspace::passed_writes(passed_ms) {
@@ -501,7 +510,7 @@ impl Store {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.bytes() + self.indexed.bytes() + self.large.bytes()
+        self.cache.bytes() + self.indexed.bytes() + self.large.bytes() + self.log_bytes
     }
 
     pub(crate) fn objects(&self) -> u64 {

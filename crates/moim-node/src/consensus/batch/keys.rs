@@ -1,0 +1,251 @@
+//! A batch's view of the keys: it loads them, shows them to commands, and records their changes.
+
+use bytes::Bytes;
+use moim_commands::{Edit, Held, NewValue, Value};
+use moim_core::NodeId;
+use moim_core::clock::{Actor, Dot, Epoch, Hlc};
+use moim_core::object::{Author, Collection, Content, Contents, Header, Object, Stamp, Version};
+use moim_storage::Family;
+
+use super::Batch;
+use crate::api::Effect;
+use crate::consensus::shared::{Context, Read};
+use crate::group::{LoggedChange, LoggedKind};
+use crate::keyspace::LOGGED_SERIAL;
+use crate::program::KEPT_BYTES_MAX;
+use crate::store::CacheLookup;
+use crate::stored::StoredObject;
+use crate::target::Target;
+use crate::turn::{Task, Turn};
+
+/// How long the elements of a large collection may wait for memory before the batch fails, in milliseconds.
+const LOAD_MS_MAX: u64 = 60_000;
+
+/// The approximate bytes that a change takes in an entry besides its key and value.
+const CHANGE_BYTES: u64 = 64;
+
+/// One key of a batch.
+#[derive(Debug)]
+pub(super) struct Key {
+    pub(super) target: Target,
+    /// The object before the batch.
+    pub(super) stored: Option<Header>,
+    /// Its elements, if it is a large collection and they were needed.
+    pub(super) elements: Option<Collection>,
+    /// The object after the commands so far. A changed collection is not encoded yet, and neither is an omitted string.
+    pub(super) current: Option<StoredObject>,
+    pub(super) is_changed: bool,
+}
+
+impl Key {
+    pub(super) fn header(&self) -> Option<&Header> {
+        self.current.as_ref().map(|current| &current.header)
+    }
+
+    /// Whether the batch has dropped the key's string, because it had already loaded too many bytes.
+    pub(super) fn is_omitted(&self) -> bool {
+        self.current
+            .as_ref()
+            .is_some_and(|it| matches!(it.header, Header::Lww(_)) && it.encoded.is_empty())
+    }
+
+    /// Gives the stored large collection its elements.
+    fn fill(&mut self, whole: Collection) {
+        debug_assert!(!self.is_changed, "a changed collection has its elements");
+        if let Some(current) = &mut self.current {
+            current.header = Header::Collection(whole.clone());
+        }
+        self.elements = Some(whole);
+    }
+}
+
+impl Batch {
+    /// Starts to load a key, unless the batch has it or it belongs to another group.
+    pub(super) fn want(&mut self, key: &[u8], cx: &mut Context<'_>) {
+        let (place, turn) = (self.place, &mut *cx.turn);
+        if self.keys.contains_key(key)
+            || turn.placement.partition_of(place.namespace, key) != Some(place.partition)
+        {
+            return;
+        }
+        let target = Target::new(place.namespace, key, place.partition);
+        let (key, data_key) = (target.shared_key(), target.data_key.clone());
+        self.keys.insert(
+            key.clone(),
+            Key { target, stored: None, elements: None, current: None, is_changed: false },
+        );
+        if self.base.keys == 0 {
+            return;
+        }
+        if let CacheLookup::Ready(stored, _) = turn.store.look(&data_key, &mut turn.stats) {
+            return self.set_loaded(&key, stored);
+        }
+        turn.stats.cache_misses += 1;
+        self.awaited += 1;
+        let id = turn.store.next_read();
+        cx.shared.reads.insert(id, Read::Key(place, self.number, key));
+        turn.effects.push(Effect::Load(id, Family::Data, data_key));
+    }
+
+    /// Takes a key that was read from disk. `result` is `None` if the read has failed.
+    pub(in crate::consensus) fn on_loaded(
+        &mut self,
+        key: &Bytes,
+        result: Option<Option<Bytes>>,
+        turn: &mut Turn,
+    ) {
+        self.awaited -= 1;
+        let decoded = result.map(|found| found.map(StoredObject::decode).transpose());
+        turn.stats.undecodable += u64::from(matches!(decoded, Some(Err(_))));
+        let (Some(Ok(stored)), Some(Key { target, .. })) = (decoded, self.keys.get(key)) else {
+            self.has_failed = true;
+            return;
+        };
+        // A batch ends when an entry is applied, so the key has not changed since the read began.
+        turn.store.note_loaded(&target.data_key, stored.clone(), true);
+        turn.store.end_load(&target.data_key);
+        self.set_loaded(key, stored);
+    }
+
+    fn set_loaded(&mut self, key: &[u8], mut stored: Option<StoredObject>) {
+        let Some(slot) = self.keys.get_mut(key) else { return };
+        if let Some(StoredObject { header: Header::Lww(_), encoded }) = &mut stored {
+            self.loaded_bytes += encoded.len() as u64;
+            if self.loaded_bytes > KEPT_BYTES_MAX {
+                encoded.clear();
+            }
+        }
+        (slot.stored, slot.current) = (stored.as_ref().map(|it| it.header.clone()), stored);
+    }
+
+    /// Starts to load the elements of a key, if it is a large collection that lacks them. Returns whether it was one.
+    pub(super) fn want_elements(&mut self, key: &Bytes, cx: &mut Context<'_>) -> bool {
+        let Some(slot) = self.keys.get(key) else { return false };
+        let Some(stub) = slot.header().and_then(Header::stub) else { return false };
+        let (op, until_ms) = (cx.turn.next_op(), cx.turn.now.mono_ms + LOAD_MS_MAX);
+        cx.shared.loads.insert(op, (self.place, self.number, key.clone()));
+        let wanted = Box::new((slot.target.clone(), stub.clone(), until_ms));
+        cx.turn.tasks.push_back(Task::Fetch(op, cx.turn.own(), wanted));
+        self.awaited += 1;
+        true
+    }
+
+    pub(in crate::consensus) fn on_elements(&mut self, key: &Bytes, whole: Option<Collection>) {
+        self.awaited -= 1;
+        match (self.keys.get_mut(key), whole) {
+            (Some(slot), Some(whole))
+                if slot.header().is_some_and(|it| it.digest() == whole.digest()) =>
+            {
+                slot.fill(whole);
+            }
+            _ => self.has_failed = true,
+        }
+    }
+
+    /// The state that a command sees. `kept_bytes` counts the memory of the keys that the command has got so far.
+    pub(super) fn held(&mut self, key: &[u8], kept_bytes: &mut u64, turn: &mut Turn) -> Held {
+        let Some(slot) = self.keys.get_mut(key) else { return Held::Missing };
+        turn.store.note_read(&slot.target.data_key, turn.uptime_ms());
+        if let Some(large) = slot.header().and_then(Header::large).filter(|it| !it.is_indexed()) {
+            let whole = if large.has_elements() {
+                Some(large.clone())
+            } else {
+                turn.store.large.find(large.digest())
+            };
+            if let Some(whole) = whole {
+                slot.fill(turn.store.large.indexed(&slot.target.data_key, &whole));
+            }
+        }
+        match slot.header() {
+            Some(Header::Lww(version)) if slot.is_omitted() => {
+                Held::Omitted { expires_ms: version.expires_ms }
+            }
+            // Commands judge expiry themselves, so nothing is hidden here.
+            _ => turn.store.found(slot.current.as_ref(), 0).held_within(kept_bytes),
+        }
+    }
+
+    /// Records the edits of one command. They all get the same stamp.
+    pub(super) fn record(&mut self, edits: Vec<Edit>, turn: &mut Turn) {
+        let mut stamp = None;
+        for Edit { key, value, .. } in edits {
+            let is_stored = self.keys.get(&key).is_some_and(|slot| slot.current.is_some());
+            let value = match value {
+                NewValue::Collection(contents) if contents.is_empty() => NewValue::Deleted,
+                value => value,
+            };
+            if value == NewValue::Deleted && !is_stored {
+                continue;
+            }
+            let stamp = *stamp.get_or_insert_with(|| self.stamp(turn));
+            match value {
+                NewValue::Deleted => self.change(&key, stamp, None, LoggedKind::Deleted),
+                NewValue::String(value) => self.set_string(&key, stamp, value),
+                NewValue::Collection(contents) => self.set_collection(&key, stamp, contents, turn),
+            }
+        }
+    }
+
+    fn set_string(&mut self, key: &[u8], stamp: Hlc, value: Value) {
+        let held = self.keys.get(key).and_then(Key::header);
+        let version = Version {
+            written: stamp,
+            dot: Dot { actor: actor(stamp, 0), counter: 1 },
+            created_ms: held.and_then(|held| held.created_ms(0)).unwrap_or_else(|| stamp.millis()),
+            expires_ms: value.expires_ms,
+            content: Content::Value(value.bytes),
+            base: None,
+            item: value.item,
+        };
+        let stored = StoredObject::new(Object::Lww(version));
+        let kind = LoggedKind::String(stored.encoded.clone());
+        self.bytes += stored.encoded.len() as u64;
+        self.change(key, stamp, Some(stored), kind);
+    }
+
+    /// Stores a collection as the work of one writer, which is named after the key and the stamp that created it.
+    fn set_collection(&mut self, key: &[u8], stamp: Hlc, contents: Contents, turn: &Turn) {
+        let Some(slot) = self.keys.get(key) else { return };
+        let held = slot.header().filter(|_| !contents.is_new());
+        let kept = match held {
+            Some(Header::Collection(held)) => held.writers().next().map(|(actor, _)| actor),
+            _ => None,
+        };
+        let author = Author {
+            time: stamp,
+            wall_ms: 0,
+            complete: Hlc::ZERO,
+            floor: Stamp { written: Hlc::ZERO, dot: Dot::LAST },
+            independent: held.is_none(),
+            kept,
+            fresh: actor(stamp, moim_core::fingerprint(&slot.target.data_key)),
+        };
+        let is_large = turn.store.large.is_large(contents.bytes(), held);
+        self.bytes += contents.written().memory_bytes() + contents.changes() * CHANGE_BYTES;
+        self.bytes += if is_large || slot.is_changed { 0 } else { contents.bytes() };
+        let mut revised = Collection::revise(held, &contents, &author).indexed_after(contents);
+        if is_large && revised.can_be_large() {
+            revised = revised.large_after(held.and_then(Header::large), turn.own(), 0).0;
+        }
+        let stored = StoredObject { header: Header::Collection(revised), encoded: Bytes::new() };
+        self.change(key, stamp, Some(stored), LoggedKind::Collection);
+    }
+
+    pub(super) fn change(
+        &mut self,
+        key: &[u8],
+        stamp: Hlc,
+        new: Option<StoredObject>,
+        kind: LoggedKind,
+    ) {
+        let Some(slot) = self.keys.get_mut(key) else { return };
+        (slot.current, slot.is_changed) = (new, true);
+        self.bytes += key.len() as u64 + CHANGE_BYTES;
+        self.changes.push(LoggedChange { stamp, key: slot.target.shared_key(), kind });
+    }
+}
+
+/// The writer of a version or a collection. Its serial tells compaction to leave the object alone.
+fn actor(stamp: Hlc, key_hash: u64) -> Actor {
+    Actor { node: NodeId(stamp.as_u64()), epoch: Epoch { run: key_hash, serial: LOGGED_SERIAL } }
+}

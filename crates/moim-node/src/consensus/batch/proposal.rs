@@ -1,0 +1,185 @@
+//! Makes an entry of a batch's effects, and does the rest of the batch's work when the entry is chosen.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::object::{Collection, Header, Location, Object};
+
+use super::Batch;
+use super::expiry::deadline_ms;
+use super::keys::Key;
+use crate::api::Failure;
+use crate::consensus::requests::Waiter;
+use crate::consensus::shared::{Context, answer_after};
+use crate::group::{Answer, Contents, Entry, LoggedKind, Reply, RowWrite, State};
+use crate::keyspace;
+use crate::pubsub::Publication;
+use crate::turn::{Task, Turn};
+use crate::wire::FRAME_BYTES_MAX;
+
+/// The size limit of an entry. It must fit into a frame.
+const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);
+
+/// The rows of a collection up to this length are deleted one by one. Deleting a range makes the engine flush sooner.
+const DELETED_SINGLY_MAX: u64 = 1_024;
+
+/// An entry that is being voted on, and everything that waits for the result.
+#[derive(Debug, Default)]
+pub(in crate::consensus) struct Proposal {
+    /// `None` if the batch has only read, so that the round only confirms the ballot.
+    pub(in crate::consensus) entry: Option<Arc<Entry>>,
+    pub(in crate::consensus) answers: Vec<(Waiter, Answer)>,
+    /// Whether the batch's sweep has left keys that are due.
+    pub(in crate::consensus) has_more_expired: bool,
+    namespace: Option<NamespaceId>,
+    /// The large collections that the entry changes, by data key.
+    large: Vec<(Bytes, Collection)>,
+    messages: Vec<Publication>,
+}
+
+impl Batch {
+    /// Ends the batch. Returns `None` if there is nothing to vote on.
+    pub(in crate::consensus) fn propose(mut self, cx: &mut Context<'_>) -> Option<Proposal> {
+        if self.needs_entry && self.time == self.base.time {
+            self.stamp(cx.turn);
+        }
+        if self.time == self.base.time {
+            return (!self.answers.is_empty())
+                .then(|| Proposal { answers: self.answers, ..Proposal::default() });
+        }
+        let (contents, large) = self.contents(cx.turn);
+        let encoded = contents.encode();
+        if encoded.len() > ENTRY_BYTES_MAX {
+            // The batch was small before its last command.
+            let (pair_bytes, limit_bytes) = (encoded.len() as u64, ENTRY_BYTES_MAX as u64);
+            if let Some((last, _)) = self.answers.pop() {
+                last.refuse(
+                    Answer::Rejected(Failure::TooLarge { pair_bytes, limit_bytes }),
+                    cx.turn,
+                );
+            }
+            self.into_waiters().for_each(|waiter| waiter.refuse(Answer::Refused, cx.turn));
+            return None;
+        }
+        let entry = Entry::decode(encoded).expect("a batch encodes only valid objects");
+        let is_due = (1..=self.now_ms()).contains(&entry.state.next_deadline_ms);
+        Some(Proposal {
+            entry: Some(Arc::new(entry)),
+            has_more_expired: is_due
+                && self.sweep.rest_ms.is_some()
+                && !contents.changes.is_empty(),
+            answers: self.answers,
+            namespace: Some(self.place.namespace),
+            large,
+            messages: self.messages,
+        })
+    }
+
+    /// Returns the entry's contents, and the large collections that it changes.
+    fn contents(&mut self, turn: &Turn) -> (Contents, Vec<(Bytes, Collection)>) {
+        let (index, record) = (self.base.index + 1, turn.placement.version());
+        let mut contents = Contents {
+            state: State { index, time: self.time, record, ..self.base },
+            before: self.base.time,
+            changes: std::mem::take(&mut self.changes),
+            replies: std::mem::take(&mut self.replies).into_iter().collect(),
+            ..Contents::default()
+        };
+        let mut large = Vec::new();
+        for (key, slot) in self.keys.iter().filter(|(_, slot)| slot.is_changed) {
+            let keys = contents.state.keys + u64::from(slot.current.is_some());
+            contents.state.keys = keys.saturating_sub(slot.stored.is_some().into());
+            let (old, new) =
+                (slot.stored.as_ref().and_then(deadline_ms), slot.header().and_then(deadline_ms));
+            if old != new {
+                let name = |deadline_ms| keyspace::group_deadline_name(deadline_ms, key);
+                contents.rows.extend(old.map(|old| RowWrite::Delete(name(old))));
+                contents.rows.extend(new.map(|new| RowWrite::Put(name(new), Bytes::new())));
+            }
+            let rows = replace_rows(slot, &mut contents.rows, turn);
+            let Some(Header::Collection(collection)) = slot.header() else { continue };
+            let stored = rows.map(|rows| collection.to_stub(Location { node: turn.own(), rows }));
+            large.extend(rows.map(|_| (slot.target.data_key.clone(), collection.clone())));
+            let stored = Object::Collection(stored.unwrap_or_else(|| collection.clone()));
+            contents.collections.push((key.clone(), stored.encode()));
+        }
+        let unswept_ms = Some(self.base.next_deadline_ms).filter(|&deadline_ms| deadline_ms > 0);
+        let swept = self.sweep.due.iter().filter_map(|key| self.keys.get(key));
+        let known = self.keys.values().filter(|slot| slot.is_changed).chain(swept);
+        let deadlines = known.filter_map(|slot| slot.header().and_then(deadline_ms));
+        let next_ms = deadlines.chain(self.sweep.rest_ms.unwrap_or(unswept_ms)).min();
+        contents.state.next_deadline_ms = next_ms.filter(|_| contents.state.keys > 0).unwrap_or(0);
+        (contents, large)
+    }
+}
+
+/// Adds the writes that turn the rows of a key's stored object into those of its current one. Returns the id of the rows if
+/// the key now holds a large collection.
+fn replace_rows(slot: &Key, writes: &mut Vec<RowWrite>, turn: &Turn) -> Option<u128> {
+    let name = |id: u128, name: &[u8]| Bytes::from([&id.to_be_bytes(), name].concat());
+    let old = slot.stored.as_ref().and_then(Header::large);
+    let old_id = old.and_then(Collection::location).map(|location| location.rows);
+    let elements = slot.elements.clone().or_else(|| turn.store.large.find(old?.digest()));
+    let new = slot.header().and_then(Header::large);
+    if let (Some(id), Some(old), Some(new)) = (old_id, &elements, new)
+        && let Some(changes) = new.rows_after(old)
+    {
+        writes.extend(changes.removed.iter().map(|row| RowWrite::Delete(name(id, row))));
+        writes.extend(
+            changes.added.into_iter().map(|(row, value)| RowWrite::Put(name(id, &row), value)),
+        );
+        return Some(id);
+    }
+    match (old_id, elements.filter(|it| it.size().elements <= DELETED_SINGLY_MAX)) {
+        (Some(id), Some(old)) => {
+            writes
+                .extend(old.rows(0, u64::MAX).iter().map(|row| RowWrite::Delete(name(id, &row.0))));
+        }
+        (Some(id), None) => writes.push(RowWrite::DeleteAll(id)),
+        (None, _) => {}
+    }
+    let new = new?;
+    let key_hash = moim_core::fingerprint(&slot.target.data_key);
+    let id = u128::from(new.written().as_u64()) << u64::BITS | u128::from(key_hash);
+    let rows = new.rows(0, u64::MAX).into_iter();
+    writes.extend(rows.map(|(row, value)| RowWrite::Put(name(id, &row), value)));
+    Some(id)
+}
+
+impl Proposal {
+    /// The proposal of an entry that an earlier leader has made.
+    pub(in crate::consensus) fn recovered(entry: Arc<Entry>) -> Self {
+        Self { entry: Some(entry), ..Self::default() }
+    }
+
+    /// Answers the requests, because the entry has been chosen and applied or the ballot has been confirmed.
+    pub(in crate::consensus) fn finish(self, cx: &mut Context<'_>) {
+        let turn = &mut *cx.turn;
+        for (data_key, whole) in &self.large {
+            turn.store.large.keep_stored(data_key, whole);
+        }
+        if let Some((entry, namespace)) = self.entry.as_ref().zip(self.namespace) {
+            let is_filled =
+                |kind: &LoggedKind| !matches!(kind, LoggedKind::Deleted | LoggedKind::Expired);
+            let filled = entry.changes.iter().filter(|change| is_filled(&change.kind));
+            cx.shared.wake_ups.wake(namespace, filled.map(|change| &change.key), turn);
+        }
+        turn.tasks.extend(self.messages.into_iter().map(Task::Publish));
+        for (waiter, answer) in self.answers {
+            if let Answer::Done(_, Reply::Current(_)) = answer {
+                // A listing follows, and reads only the disk.
+                let asker = (waiter.asker.node, waiter.asker.op);
+                answer_after(turn.store.last_batch(), asker, answer, turn);
+            } else {
+                waiter.answer(answer, turn);
+            }
+        }
+    }
+
+    /// Drops the proposal, and returns its requests in order. Its entry may still be chosen.
+    pub(in crate::consensus) fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+        let waiters = self.answers.into_iter().map(|(waiter, _)| waiter);
+        waiters.map(|waiter| Waiter { was_proposed: !waiter.is_read(), ..waiter })
+    }
+}

@@ -1,0 +1,420 @@
+//! Runs the requests of a batch, each at most once.
+//!
+//! The outcome of every request that could have written is logged with the request's id, even if it wrote nothing.
+//! Otherwise a late copy of a `SET NX` that had failed could take the lock. An entry's time is at least the stamps of its
+//! requests, so the leader searches only the entries since a request's stamp.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_commands::events::{Class, events_of_set};
+use moim_commands::program::{Need, ScriptEngine, Unfinished};
+use moim_commands::{Edit, Keys, NewValue, Refusal, Rules, Value};
+use moim_core::object::stream::IdLane;
+use moim_core::object::{Context as VersionContext, Draft, Header, Object};
+
+use super::Batch;
+use crate::api::{Action, Expiry, Failure, NotReady, Outcome, Request};
+use crate::consensus::log::Log;
+use crate::consensus::requests::Waiter;
+use crate::consensus::shared::Context;
+use crate::consensus::voters::Voters;
+use crate::consensus::watch;
+use crate::consistent::{Operation, Precondition, Watch, fencing_number};
+use crate::group::{Answer, Reply};
+use crate::namespace::PAIR_BYTES_MAX;
+use crate::program::{Program, outcome_of};
+use crate::rule::Rule;
+use crate::turn::Turn;
+use crate::wire::submission::{decode_outcome, encode_outcome};
+
+/// How often one program may run again because it used keys that it did not declare.
+const ROUNDS_MAX: u32 = 100;
+
+/// A longer outcome is not logged. If its request is repeated, the client learns only that the outcome is unknown.
+const LOGGED_OUTCOME_BYTES_MAX: usize = 1 << 20;
+
+/// The surroundings in which a request runs.
+struct Scope<'a> {
+    waiter: &'a Waiter,
+    request: &'a Request,
+    log: &'a Log,
+    voters: &'a Voters,
+}
+
+impl Batch {
+    /// Runs a request, or puts it back if it has to wait for keys.
+    pub(super) fn run_request(
+        &mut self,
+        waiter: Waiter,
+        (log, voters): (&Log, &Voters),
+        scripts: &mut dyn ScriptEngine,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(request) = waiter.submission.request.as_ref().map(Arc::clone) else {
+            return self
+                .answers
+                .push((waiter, Answer::Done(self.time, Reply::Current(cx.turn.own()))));
+        };
+        if let Some(watch) = request.action.watch() {
+            return self.run_watch(waiter, (&request.key, watch), log, cx.turn);
+        }
+        if self.results.is_empty() {
+            match self.earlier_answer(&waiter, log, cx.turn) {
+                None => {}
+                Some(answer @ Answer::Done(..)) => {
+                    return self.answers.push((Waiter { was_proposed: true, ..waiter }, answer));
+                }
+                Some(answer) => return waiter.refuse(answer, cx.turn),
+            }
+        }
+        let (scope, changes) =
+            (Scope { waiter: &waiter, request: &request, log, voters }, self.changes.len());
+        let Some(reply) = self.reply_to(&scope, scripts, cx) else {
+            return self.pending.push_front(waiter);
+        };
+        self.rounds = 0;
+        if let (Reply::Outcome(outcome), false) = (&reply, waiter.is_read())
+            && (self.changes.len() > changes || cx.turn.keeps(Rule::AllOutcomesLogged))
+        {
+            let encoded =
+                Some(encode_outcome(outcome)).filter(|it| it.len() <= LOGGED_OUTCOME_BYTES_MAX);
+            self.replies.insert(waiter.submission.id, encoded.unwrap_or_default());
+            if self.time == self.base.time || self.time < waiter.submission.stamp {
+                self.stamp(cx.turn);
+            }
+        }
+        self.answers.push((waiter, Answer::Done(self.time, reply)));
+    }
+
+    /// The answer to a request that must not run, because it has run already or might have.
+    fn earlier_answer(&self, waiter: &Waiter, log: &Log, turn: &Turn) -> Option<Answer> {
+        let (id, stamp) = (waiter.submission.id, waiter.submission.stamp);
+        if waiter.asker.until_mono_ms <= turn.now.mono_ms {
+            return Some(Answer::Refused);
+        }
+        if waiter.is_read() {
+            return None;
+        }
+        let logged = self.replies.get(&id).or_else(|| log.outcome_of(id, stamp));
+        if let Some(logged) = logged.filter(|_| turn.keeps(Rule::RunOnce)) {
+            let waited_ms = turn.options.request_timeout_ms;
+            let outcome = decode_outcome(logged.clone());
+            let outcome = outcome.unwrap_or(Outcome::Failed(Failure::Undecided { waited_ms }));
+            return Some(Answer::Done(self.time, Reply::Outcome(outcome)));
+        }
+        let is_too_old = stamp <= log.start() && turn.keeps(Rule::HistoryReaches);
+        let is_too_new =
+            stamp > self.clock.max(self.time.next()) && turn.keeps(Rule::EntryAfterStamps);
+        if is_too_old || is_too_new {
+            return Some(Answer::Restamp(self.clock.max(self.base.time.next())));
+        }
+        let is_switching = turn.placement.is_switching(self.place.namespace);
+        is_switching.then_some(Answer::Rejected(Failure::NotReady(NotReady::Switching)))
+    }
+
+    fn run_watch(
+        &mut self,
+        waiter: Waiter,
+        (key, mut watch): (&[u8], Watch),
+        log: &Log,
+        turn: &Turn,
+    ) {
+        let has_waited = waiter.has_waited && !self.is_local;
+        if has_waited {
+            watch.after = watch.after.max(Some(waiter.submission.stamp));
+        }
+        let answer = watch::read(log, self.base.time, (key, watch), turn);
+        let has_nothing = matches!(&answer, Answer::Done(position, Reply::Outcome(Outcome::Changes(it)))
+            if it.changes.is_empty() && *position >= self.base.time);
+        if has_nothing
+            && watch.wait_ms > 0
+            && watch.after.is_some()
+            && !has_waited
+            && !self.is_local
+        {
+            self.watchers.push(waiter);
+        } else {
+            self.bytes += if has_nothing { 0 } else { super::BYTES_MAX / 64 };
+            self.answers.push((waiter, answer));
+        }
+    }
+
+    /// Runs a request. Returns `None` if it has to wait for keys.
+    fn reply_to(
+        &mut self,
+        scope: &Scope<'_>,
+        scripts: &mut dyn ScriptEngine,
+        cx: &mut Context<'_>,
+    ) -> Option<Reply> {
+        let key = &scope.request.key;
+        let outcome = match &scope.request.action {
+            Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
+            Action::Pipeline(programs) => {
+                while let Some(program) = programs.get(self.results.len()) {
+                    let outcome = self.run_program(program, scope, scripts, cx)?;
+                    // A program that returned a `Need` is sent again, and later programs must not overtake it.
+                    let needs =
+                        matches!(&outcome, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
+                    self.results.push(outcome);
+                    self.rounds = 0;
+                    if needs || self.is_full(cx) {
+                        break;
+                    }
+                }
+                Outcome::Pipeline(std::mem::take(&mut self.results))
+            }
+            Action::Update(update) => {
+                self.run_command(std::slice::from_ref(key), scope, cx, |keys| {
+                    update.apply(keys, key)
+                })?
+            }
+            _ if !self.expire_for_command(key, cx) => return None,
+            Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.turn),
+            Action::Delete { .. } => self.write(None, scope, cx.turn),
+            Action::Consistent(operation) => match &**operation {
+                Operation::WriteIf { value, condition } => {
+                    let value = value.as_ref().map(|(value, expiry)| (value, *expiry));
+                    self.write_if(value, condition, scope, cx.turn)
+                }
+                Operation::Changes(_) => unreachable!("watches do not run as commands"),
+            },
+            _ => return Some(self.read(key, cx.turn)),
+        };
+        Some(Reply::Outcome(outcome))
+    }
+
+    fn read(&mut self, key: &[u8], turn: &mut Turn) -> Reply {
+        let Some(slot) = self.keys.get(key) else { return Reply::Object(None, self.now_ms()) };
+        if slot.is_omitted() {
+            let limit = crate::program::KEPT_BYTES_MAX;
+            let failure = Failure::Overloaded { queue: crate::api::Queue::UpdatesPerSlot, limit };
+            return Reply::Outcome(Outcome::Failed(failure));
+        }
+        turn.store.note_read(&slot.target.data_key, turn.uptime_ms());
+        let encoded = slot.current.as_ref().map(|current| match &current.header {
+            Header::Collection(it) if slot.is_changed => Object::Collection(it.clone()).encode(),
+            _ => current.encoded.clone(),
+        });
+        self.bytes += encoded.as_ref().map_or(0, |encoded| encoded.len() as u64 / 4);
+        Reply::Object(encoded, self.now_ms())
+    }
+
+    /// Sets or deletes the request's key.
+    fn write(
+        &mut self,
+        value: Option<(&Draft, Expiry)>,
+        scope: &Scope<'_>,
+        turn: &mut Turn,
+    ) -> Outcome {
+        let ttl = turn
+            .placement
+            .policy(self.place.namespace)
+            .map(|policy| policy.ttl())
+            .unwrap_or_default();
+        let now_ms = self.now_ms();
+        let value = value.map(|(draft, expiry)| {
+            let bytes = Bytes::copy_from_slice(draft.value());
+            Value { item: draft.item(), ..Value::new(bytes, ttl.deadline(expiry, now_ms)) }
+        });
+        let value = value.filter(|value| !(1..=now_ms).contains(&value.expires_ms));
+        let (key, value) =
+            (scope.request.key.clone(), value.map_or(NewValue::Deleted, NewValue::String));
+        let edits = vec![Edit { key, value, independent: true, changed: true, increments: None }];
+        if let Some(failure) = lack_of_room(&edits, scope.voters, turn) {
+            return Outcome::Failed(failure);
+        }
+        let changes = self.changes.len();
+        self.record(edits, turn);
+        let version = match self.changes.get(changes) {
+            Some(change) => change.stamp,
+            None => self.stamp(turn),
+        };
+        Outcome::Written { context: VersionContext::Lww(version), version }
+    }
+
+    fn write_if(
+        &mut self,
+        value: Option<(&Draft, Expiry)>,
+        condition: &Precondition,
+        scope: &Scope<'_>,
+        turn: &mut Turn,
+    ) -> Outcome {
+        let key = &scope.request.key;
+        let header = |batch: &Self| batch.keys.get(key).and_then(|slot| slot.header().cloned());
+        let before = header(self).filter(|header| header.created_ms(self.now_ms()).is_some());
+        let holds = match condition {
+            Precondition::Missing => before.is_none(),
+            Precondition::Exists => before.is_some(),
+            Precondition::Version(versions) => {
+                before.as_ref().is_some_and(|it| versions.contains(&it.written()))
+            }
+        };
+        if !holds {
+            return Outcome::Failed(Failure::ConditionFailed);
+        }
+        let outcome = self.write(value, scope, turn);
+        if let (Outcome::Written { .. }, Some(notifier)) =
+            (&outcome, turn.notifier(self.place.namespace))
+        {
+            let events: Vec<_> = match (value, header(self)) {
+                (Some((_, expiry)), after) => {
+                    let has_deadline = matches!(expiry, Expiry::At(_));
+                    events_of_set(before.is_some(), has_deadline, after.is_some()).collect()
+                }
+                (None, _) => before.map(|_| (Class::Generic, "del")).into_iter().collect(),
+            };
+            for (class, event) in events {
+                self.messages.extend(notifier.messages(class, event, key));
+            }
+        }
+        outcome
+    }
+
+    fn run_program(
+        &mut self,
+        program: &Program,
+        scope: &Scope<'_>,
+        scripts: &mut dyn ScriptEngine,
+        cx: &mut Context<'_>,
+    ) -> Option<Outcome> {
+        if !self.prepare_keys(&program.keys, cx) {
+            return None;
+        }
+        if !self.is_as_watched(program, scope.log, cx.turn) {
+            return Some(Outcome::Ran(None));
+        }
+        let run = |keys: &mut Keys| Outcome::Ran(Some(program.code.run(keys, scripts)));
+        let outcome = self.run_command(&program.keys, scope, cx, run)?;
+        if let (Action::Run(_), false) = (&scope.request.action, self.is_local) {
+            let waiter = (scope.waiter.client_node(), self.place.namespace);
+            cx.shared.wake_ups.note(waiter, program, &outcome, cx.turn);
+        }
+        Some(outcome)
+    }
+
+    /// Loads keys and deletes those that have expired. Returns false if the command has to wait.
+    fn prepare_keys(&mut self, keys: &[Bytes], cx: &mut Context<'_>) -> bool {
+        for key in keys {
+            self.want(key, cx);
+            if self.awaited >= super::KEYS_MAX {
+                return false;
+            }
+        }
+        self.awaited == 0 && keys.iter().all(|key| self.expire_for_command(key, cx))
+    }
+
+    /// Whether no watched key has been written since the client read it.
+    fn is_as_watched(&self, program: &Program, log: &Log, turn: &Turn) -> bool {
+        program.watched.iter().zip(program.watched_keys()).all(|(watched, key)| {
+            let Some(VersionContext::Lww(since)) = watched.context else { return false };
+            if let Some(header) = self.keys.get(key).and_then(|slot| slot.header()) {
+                return header.written() <= since;
+            }
+            // The key may have come and gone, and a deletion leaves no trace outside the log.
+            let logged = log.later_than(since).flat_map(|entry| &entry.changes);
+            let is_written =
+                logged.chain(&self.changes).any(|it| it.stamp > since && it.key == *key);
+            !turn.keeps(Rule::WatchSeesDeletions) || (since >= log.start() && !is_written)
+        })
+    }
+
+    pub(super) fn new_keys(&self, key: &[u8], pair_bytes_max: u64, turn: &Turn) -> Keys {
+        let policy = turn.placement.policy(self.place.namespace);
+        let rules = policy
+            .map_or_else(Rules::default, |it| it.rules(it.slot_of(key), turn.feature_level()));
+        let collection_bytes_max = turn.options.collection_bytes_max;
+        let rules = Rules {
+            collection_bytes_max,
+            pair_bytes_max: pair_bytes_max.min(PAIR_BYTES_MAX),
+            ..rules
+        };
+        let mut keys = Keys::new(rules).with_id_lane(IdLane::FIRST_OWNER);
+        keys.set_notifier(turn.notifier(self.place.namespace));
+        keys.allow_publishing(true);
+        keys
+    }
+
+    /// Runs one command on the keys that it names, and on those that it turns out to use. Returns `None` if it has to
+    /// wait for the disk.
+    fn run_command(
+        &mut self,
+        named: &[Bytes],
+        scope: &Scope<'_>,
+        cx: &mut Context<'_>,
+        mut command: impl FnMut(&mut Keys) -> Outcome,
+    ) -> Option<Outcome> {
+        let (mut used, waited_rounds) = (named.to_vec(), self.rounds);
+        for round in 0.. {
+            if !self.prepare_keys(&used, cx) {
+                self.rounds += 1;
+                return None;
+            }
+            let mut keys =
+                self.new_keys(&scope.request.key, scope.waiter.submission.pair_bytes_max, cx.turn);
+            let mut kept_bytes = 0;
+            for key in &used {
+                if keys.allows(key) {
+                    keys.load(key.clone(), self.held(key, &mut kept_bytes, cx.turn));
+                }
+            }
+            keys.set_fencing_number(fencing_number(self.next_stamp(cx.turn)));
+            keys.begin(self.now_ms());
+            let outcome = command(&mut keys);
+            let unread = match keys.end() {
+                Ok(()) => keys.unloaded(),
+                Err(Unfinished::Unread(unread)) => unread,
+                Err(Unfinished::Refused(refusal)) => {
+                    let is_omitted = refusal == Refusal::Omitted;
+                    let loads =
+                        used.iter().filter(|key| is_omitted && self.want_elements(key, cx)).count();
+                    return (loads == 0).then(|| outcome_of(refusal));
+                }
+            };
+            cx.shared.spend(keys.spent_ns());
+            if unread.is_empty() {
+                return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
+            }
+            if round.max(waited_rounds) >= ROUNDS_MAX {
+                break;
+            }
+            used.extend(unread);
+        }
+        Some(outcome_of(Refusal::Other(moim_commands::Reply::error(format!(
+            "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
+             nothing was changed. Name them as KEYS"
+        )))))
+    }
+
+    fn finish_command(
+        &mut self,
+        keys: Keys,
+        outcome: Outcome,
+        voters: &Voters,
+        turn: &mut Turn,
+    ) -> Outcome {
+        let edits: Vec<Edit> = keys.into_edits().collect();
+        if let Some(failure) = lack_of_room(&edits, voters, turn) {
+            return Outcome::Failed(failure);
+        }
+        self.record(edits, turn);
+        self.bytes +=
+            if let Outcome::Ran(Some(reply)) = &outcome { reply.len() as u64 / 4 } else { 0 };
+        outcome
+    }
+}
+
+/// The failure for edits that add data while no majority of the owners has room for it.
+fn lack_of_room(edits: &[Edit], voters: &Voters, turn: &Turn) -> Option<Failure> {
+    let adds = |edit: &Edit| match &edit.value {
+        NewValue::Deleted => false,
+        NewValue::String(_) => true,
+        NewValue::Collection(contents) => contents.adds_elements(),
+    };
+    if !turn.is_any_full() || !edits.iter().any(adds) {
+        return None;
+    }
+    let has_room = voters.is_quorum(|owner| turn.can_ask(owner) && !turn.is_full(owner));
+    let node = voters.all().find(|&owner| turn.is_full(owner) && !has_room)?;
+    Some(Failure::DiskFull { node, limit_percent: turn.options.disk_used_percent_max })
+}

@@ -1,0 +1,203 @@
+//! An owner that is behind fetches the entries that it lacks. If no other owner's log reaches back, it takes a copy.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+
+use super::Consensus;
+use super::group::Group;
+use super::shared::Context;
+use crate::group::{Entry, GroupMessage};
+use crate::owners::Owners;
+use crate::turn::Turn;
+
+/// The most groups that fetch entries at once, and the most that are being copied.
+const FETCHES_MAX: usize = 32;
+const COPIES_MAX: usize = 16;
+
+/// One answer takes no further entry once it has this many bytes.
+const ENTRIES_BYTES: usize = 1 << 20;
+
+/// A fetch that has no answer after this many milliseconds goes to the next owner.
+const ANSWER_MS: u64 = 500;
+
+/// Limits the number of groups that transfer data at once.
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    active: BTreeSet<Place>,
+    /// The groups that wait. Those whose leader needs them come first.
+    waiting: BTreeSet<(bool, Place)>,
+}
+
+impl Slots {
+    pub(super) fn request(&mut self, place: Place, is_urgent: bool) {
+        if !self.active.contains(&place) {
+            self.waiting.insert((!is_urgent, place));
+        }
+    }
+
+    pub(super) fn release(&mut self, place: Place) {
+        self.active.remove(&place);
+    }
+
+    fn grant(&mut self, active_max: usize) -> Option<Place> {
+        let (_, place) = (self.active.len() < active_max).then(|| self.waiting.pop_first())??;
+        self.waiting.remove(&(true, place));
+        self.active.insert(place);
+        Some(place)
+    }
+}
+
+/// The entries that an owner is known to lack.
+#[derive(Debug)]
+pub(super) struct Lag {
+    /// The highest index that another owner is known to have applied.
+    pub(super) index: u64,
+    source: NodeId,
+    /// When the source's answer is overdue, if it has been asked.
+    until_mono_ms: Option<u64>,
+    /// The owners that could not help.
+    tried: Owners,
+    /// An owner that is ahead, but whose log does not reach back.
+    holder: Option<NodeId>,
+    is_urgent: bool,
+}
+
+impl Consensus {
+    /// Starts the fetches and copies for which there is room.
+    pub(super) fn start_transfers(&mut self, turn: &mut Turn) {
+        while let Some(place) = self.shared.fetches.grant(FETCHES_MAX) {
+            if self.with_group(place, turn, Group::fetch).is_none() {
+                self.shared.fetches.release(place);
+            }
+        }
+        while let Some(place) = self.shared.copies.grant(COPIES_MAX) {
+            if self.with_group(place, turn, Group::start_copy).is_none() {
+                self.shared.copies.release(place);
+            }
+        }
+    }
+}
+
+impl Group {
+    /// Records that `source` has applied this index. The fetch is urgent if a leader waits for it.
+    pub(super) fn note_ahead(
+        &mut self,
+        source: NodeId,
+        index: u64,
+        is_urgent: bool,
+        cx: &mut Context<'_>,
+    ) {
+        if source == cx.turn.own() {
+            return;
+        }
+        if !self.has_keys() {
+            return self.want_copy(source, is_urgent, cx);
+        }
+        if index <= self.applied() || self.abstains(cx.turn) {
+            return;
+        }
+        let lag = self.lag.get_or_insert_with(|| {
+            let tried = Owners::new();
+            Box::new(Lag { index, source, until_mono_ms: None, tried, holder: None, is_urgent })
+        });
+        (lag.index, lag.is_urgent) = (lag.index.max(index), lag.is_urgent || is_urgent);
+        cx.shared.fetches.request(self.place, is_urgent);
+    }
+
+    /// Asks the source for the next entries, or ends the fetch if there are none.
+    fn fetch(&mut self, cx: &mut Context<'_>) {
+        let (applied, may_fetch) = (self.applied(), self.has_keys() && !self.abstains(cx.turn));
+        let Some(lag) = self.lag.as_mut().filter(|lag| lag.index > applied && may_fetch) else {
+            return self.end_fetch(cx);
+        };
+        lag.until_mono_ms = Some(cx.turn.now.mono_ms + ANSWER_MS);
+        cx.send(lag.source, self.place, GroupMessage::Fetch(applied));
+        cx.tick(self.place);
+    }
+
+    pub(super) fn end_fetch(&mut self, cx: &mut Context<'_>) {
+        self.lag = None;
+        cx.shared.fetches.release(self.place);
+    }
+
+    /// Sends the entries after an index, as far as the log has them.
+    pub(super) fn on_fetch(&mut self, from: NodeId, after: u64, cx: &mut Context<'_>) {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for entry in self.log.after(after).filter(|_| self.has_keys()) {
+            bytes += entry.encoded().len();
+            if bytes > ENTRIES_BYTES && !entries.is_empty() {
+                break;
+            }
+            entries.push(Arc::clone(entry));
+        }
+        let applied = if self.has_keys() { self.applied() } else { 0 };
+        cx.send(from, self.place, GroupMessage::Entries(entries, applied));
+    }
+
+    pub(super) fn on_entries(
+        &mut self,
+        from: NodeId,
+        entries: &[Arc<Entry>],
+        index: u64,
+        cx: &mut Context<'_>,
+    ) {
+        if !self.has_keys() {
+            return self.replay(from, entries, index, cx);
+        }
+        for entry in entries {
+            // A different predecessor means that the histories differ, as after restoring disks from different moments.
+            if entry.state.index == self.applied() + 1 && entry.before != self.hard.applied.time {
+                return self.want_copy(from, true, cx);
+            }
+            self.apply(entry, cx);
+        }
+        let applied = self.applied();
+        if let Some((round, entry)) = self.early.take_if(|(_, it)| it.state.index <= applied + 1)
+            && entry.state.index > applied
+        {
+            self.on_accept(round, Some(entry), cx);
+        }
+        let is_awaited = |lag: &&mut Box<Lag>| lag.source == from && lag.until_mono_ms.is_some();
+        let Some(lag) = self.lag.as_mut().filter(is_awaited) else {
+            return self.note_ahead(from, index, false, cx);
+        };
+        lag.index = lag.index.max(index);
+        if !entries.is_empty() || lag.index <= applied {
+            (lag.tried, lag.holder) = (Owners::new(), None);
+            return self.fetch(cx);
+        }
+        // The last entry always stays in a log. A source that is only one ahead has answered an earlier question.
+        if index > applied + 1 {
+            lag.holder = Some(from);
+        }
+        self.try_next_source(cx);
+    }
+
+    fn try_next_source(&mut self, cx: &mut Context<'_>) {
+        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        let Some(lag) = &mut self.lag else { return };
+        lag.tried.push(lag.source);
+        if let Some(&next) = others.iter().find(|owner| !lag.tried.contains(owner)) {
+            lag.source = next;
+            return self.fetch(cx);
+        }
+        let (holder, index, is_urgent) = (lag.holder, lag.index, lag.is_urgent);
+        self.end_fetch(cx);
+        if let Some(holder) = holder.filter(|_| index > self.applied() + 1) {
+            self.want_copy(holder, is_urgent, cx);
+        }
+    }
+
+    pub(super) fn watch_fetch(&mut self, cx: &mut Context<'_>) {
+        let Some(lag) = &self.lag else { return };
+        let Some(until_ms) = lag.until_mono_ms else { return };
+        if until_ms <= cx.turn.now.mono_ms || !cx.turn.can_ask(lag.source) {
+            self.try_next_source(cx);
+        } else {
+            cx.tick(self.place);
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Replaces an owner's keys by a copy, while the group goes on choosing entries.
+//!
+//! The owner marks the copy on disk, drops its keys, and keeps its votes. It then takes pages from an owner that is
+//! ahead. The pages are read at different moments, so after each page it applies the entries up to that page's moment.
+//! Entries only set and delete, so the result is the state after the last of them. The source's log therefore only has to
+//! last for one page, however long the copy takes. Meanwhile the owner neither accepts entries nor leads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_storage::{Family, Write};
+
+use super::acceptor::put_object;
+use super::group::Group;
+use super::hard_state::HardState;
+use super::shared::{Context, Read};
+use crate::api::{ListedPage, ReadId};
+use crate::group::{Entry, GroupMessage, Page, State};
+use crate::keyspace;
+use crate::message::OpId;
+use crate::rule::Rule;
+
+/// A page is assumed to have this many bytes for each key.
+const KEY_BYTES: u64 = 128;
+
+/// A question that has no answer after this many milliseconds goes to the next owner.
+const ANSWER_MS: u64 = 1_000;
+
+/// A copy gives up its slot after this many questions in a row have failed. It starts again when an owner is heard from.
+const FAILURES_MAX: usize = 8;
+
+/// A copy pauses while this part of `unsynced_bytes_max` waits for the disk.
+const UNSYNCED_PART: u64 = 4;
+
+/// A copy that is wanted or in progress.
+#[derive(Debug)]
+pub(super) struct Copy {
+    source: NodeId,
+    step: Step,
+    /// Where the next page starts, or `None` after the last page.
+    next: Option<Bytes>,
+    /// The last entry that was applied on top of the pages, once there is a page.
+    replayed: Option<u64>,
+    /// The highest index that a page may reflect.
+    until: u64,
+    last: Option<Arc<Entry>>,
+    failures: usize,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// The copy waits for a slot.
+    Queued,
+    /// The keys are dropped when the listings before this one have ended.
+    Draining(ReadId),
+    /// The next question is asked on the next tick.
+    Paused,
+    /// The copy waits for this page until this time.
+    Page(OpId, u64),
+    /// The copy waits for entries until this time.
+    Entries(u64),
+}
+
+/// A page that is being read for another owner.
+#[derive(Debug)]
+pub(super) struct PageRead {
+    asker: (NodeId, OpId),
+    generation: u64,
+    before: State,
+    /// Where the next page starts if this one reaches the end of its range.
+    then: Option<Bytes>,
+}
+
+/// The owner that takes the copy.
+impl Group {
+    /// Queues a copy, unless one is in progress.
+    pub(super) fn want_copy(&mut self, source: NodeId, is_urgent: bool, cx: &mut Context<'_>) {
+        if self.abstains(cx.turn) {
+            return;
+        }
+        if self.copy.is_none() {
+            self.refuse_all(cx);
+            self.end_fetch(cx);
+            self.early = None;
+            let (step, next) = (Step::Queued, Some(Bytes::new()));
+            let copy =
+                Copy { source, step, next, replayed: None, until: 0, last: None, failures: 0 };
+            self.copy = Some(Box::new(copy));
+        }
+        cx.shared.copies.request(self.place, is_urgent);
+    }
+
+    pub(super) fn start_copy(&mut self, cx: &mut Context<'_>) {
+        let Some(copy) = &mut self.copy else { return cx.shared.copies.release(self.place) };
+        copy.step = Step::Draining(cx.turn.store.next_read());
+        self.watch_copy(cx);
+    }
+
+    /// Marks the copy on disk, and drops the keys and the log.
+    pub(super) fn drop_keys(&mut self, cx: &mut Context<'_>) {
+        let has_any = self.hard.is_copying || self.applied() > 0;
+        if !cx.turn.keeps(Rule::CopyKeepsVotes) {
+            self.hard = HardState::default();
+        }
+        self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
+        self.hard.store(self.place, &mut cx.turn.store);
+        self.log.clear(&mut cx.turn.store.log_bytes);
+        self.generation = cx.shared.next_number();
+        if has_any {
+            cx.turn.store.drop_places(BTreeSet::from([self.place]));
+            // Later writes go into another batch, so that the removal does not cover them.
+            cx.turn.end_batch();
+        }
+    }
+
+    pub(super) fn watch_copy(&mut self, cx: &mut Context<'_>) {
+        let Some(copy) = &self.copy else { return };
+        match copy.step {
+            Step::Queued => return,
+            Step::Draining(id) if cx.turn.is_listing_before(id) => {}
+            Step::Draining(_) => {
+                self.drop_keys(cx);
+                self.continue_copy(cx);
+            }
+            Step::Paused => self.continue_copy(cx),
+            Step::Page(_, until_ms) | Step::Entries(until_ms) => {
+                if until_ms <= cx.turn.now.mono_ms || !cx.turn.can_ask(copy.source) {
+                    self.change_source(cx);
+                }
+            }
+        }
+        cx.tick(self.place);
+    }
+
+    /// Asks for whatever the copy needs next, or ends it.
+    fn continue_copy(&mut self, cx: &mut Context<'_>) {
+        let abstains = self.abstains(cx.turn);
+        let Some(copy) = &mut self.copy else { return };
+        let (turn, until_ms) = (&cx.turn, cx.turn.now.mono_ms + ANSWER_MS);
+        if abstains || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
+        {
+            copy.step = Step::Paused;
+        } else if let Some(replayed) = copy.replayed.filter(|&replayed| replayed < copy.until) {
+            copy.step = Step::Entries(until_ms);
+            cx.send(copy.source, self.place, GroupMessage::Fetch(replayed));
+        } else if let Some(next) = copy.next.clone() {
+            let op = cx.turn.next_op();
+            copy.step = Step::Page(op, until_ms);
+            cx.send(copy.source, self.place, GroupMessage::WantPage(op, next));
+        } else if let Some(last) = copy.last.take() {
+            self.end_copy(cx);
+            self.hard.is_copying = false;
+            self.arrive_at(&last, cx);
+            cx.turn.stats.groups_copied += 1;
+        }
+    }
+
+    pub(super) fn end_copy(&mut self, cx: &mut Context<'_>) {
+        self.copy = None;
+        cx.shared.copies.release(self.place);
+    }
+
+    fn change_source(&mut self, cx: &mut Context<'_>) {
+        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        let Some(copy) = &mut self.copy else { return };
+        copy.failures += 1;
+        let after = others.iter().position(|&owner| owner == copy.source).map_or(0, |at| at + 1);
+        match others.get(after).or(others.first()) {
+            Some(&source) if copy.failures < FAILURES_MAX => {
+                (copy.source, copy.step) = (source, Step::Paused);
+                cx.tick(self.place);
+            }
+            _ => self.end_copy(cx),
+        }
+    }
+
+    pub(super) fn on_page(&mut self, op: OpId, page: Option<Page>, cx: &mut Context<'_>) {
+        let is_awaited = |copy: &&mut Box<Copy>| matches!(copy.step, Step::Page(it, _) if it == op);
+        let Some(copy) = self.copy.as_mut().filter(is_awaited) else { return };
+        let (place, applied, replayed) =
+            (self.place, self.hard.applied, copy.replayed.unwrap_or(0));
+        let is_own = |key: &Bytes| keyspace::group_ranges(place).iter().any(|it| it.contains(key));
+        let is_usable = |page: &Page| {
+            let is_later = page.before.progress() > applied.progress();
+            let are_own = page.rows.iter().map(|(key, _)| key).chain(&page.next).all(is_own);
+            is_later && are_own && page.before.index >= replayed.max(1)
+        };
+        let Some(page) = page.filter(is_usable) else { return self.change_source(cx) };
+        for (key, value) in page.rows {
+            let key = Bytes::copy_from_slice(&key);
+            if keyspace::place_of_row(&key).is_some() {
+                let value = Bytes::copy_from_slice(&value);
+                cx.turn.store.write(Write::Put { family: Family::Data, key, value });
+            } else {
+                put_object(key, &value, cx.turn);
+            }
+        }
+        // The entry of the first page is applied too, so that the log has a last entry.
+        copy.replayed.get_or_insert(page.before.index - 1);
+        copy.until = copy.until.max(page.after).max(page.before.index);
+        (copy.next, copy.failures) = (page.next, 0);
+        self.continue_copy(cx);
+    }
+
+    /// Applies entries on top of the pages. `index` is the one that their sender has applied.
+    pub(super) fn replay(
+        &mut self,
+        from: NodeId,
+        entries: &[Arc<Entry>],
+        index: u64,
+        cx: &mut Context<'_>,
+    ) {
+        let is_awaited =
+            |copy: &&Copy| copy.source == from && matches!(copy.step, Step::Entries(_));
+        let Some(start) = self.copy.as_deref().filter(is_awaited).and_then(|copy| copy.replayed)
+        else {
+            return;
+        };
+        let mut last = None;
+        for (entry, next) in entries.iter().filter(|it| it.state.index > start).zip(start + 1..) {
+            if entry.state.index != next {
+                break;
+            }
+            if cx.turn.keeps(Rule::Replay) {
+                self.write_keys(entry, cx);
+            } else {
+                self.append(entry, cx);
+            }
+            last = Some(Arc::clone(entry));
+        }
+        let Some(copy) = &mut self.copy else { return };
+        if let Some(last) = last {
+            (copy.replayed, copy.last) = (Some(last.state.index), Some(last));
+            self.continue_copy(cx);
+        } else if entries.is_empty() && index > start {
+            // The source's log has moved on, so the pages so far are useless.
+            self.end_copy(cx);
+            self.want_copy(from, true, cx);
+        } else if entries.is_empty() {
+            self.change_source(cx);
+        }
+    }
+}
+
+/// The owner that supplies the copy.
+impl Group {
+    pub(super) fn on_want_page(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        start: &Bytes,
+        cx: &mut Context<'_>,
+    ) {
+        let [keys, rows] = keyspace::group_ranges(self.place);
+        let start = if start.is_empty() { &keys.start } else { start };
+        let range = match () {
+            () if !self.has_keys() || self.applied() == 0 => None,
+            () if keys.contains(start) => Some((&keys.end, Some(rows.start.clone()))),
+            () => rows.contains(start).then_some((&rows.end, None)),
+        };
+        let Some((end, then)) = range else {
+            return cx.send(from, self.place, GroupMessage::Page(op, None));
+        };
+        let (generation, before) = (self.generation, self.hard.applied);
+        let read = Read::Page(self.place, PageRead { asker: (from, op), generation, before, then });
+        let limit = cx.turn.options.catch_up_page_bytes.div_ceil(KEY_BYTES);
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        cx.shared.list(read, (Family::Data, start.clone(), end.clone()), limit, cx.turn);
+    }
+
+    pub(super) fn send_page(
+        &mut self,
+        read: &PageRead,
+        page: Option<ListedPage>,
+        cx: &mut Context<'_>,
+    ) {
+        let is_same = self.has_keys() && self.generation == read.generation;
+        let page = page.filter(|_| is_same && self.applied() >= read.before.index);
+        let page = page.map(|ListedPage { entries: mut rows, more }| {
+            let (mut bytes, listed) = (0, rows.len());
+            rows.retain(|(key, value)| {
+                let fits = bytes < cx.turn.options.catch_up_page_bytes;
+                bytes += (key.len() + value.len()) as u64;
+                fits
+            });
+            let last = rows.last().filter(|_| more || rows.len() < listed);
+            let next = last.map(|(key, _)| keyspace::after(key)).or_else(|| read.then.clone());
+            Page { rows, next, before: read.before, after: self.applied() }
+        });
+        cx.send(read.asker.0, self.place, GroupMessage::Page(read.asker.1, page));
+    }
+}

@@ -1,0 +1,119 @@
+//! The part of a group's state that an owner keeps on disk.
+//!
+//! It is stored in the meta family, whose writes are synced whatever `node.durability` says. Next to it are two slots
+//! for entries, chosen by the parity of the index. One has the last applied entry, and the other the accepted one.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::merkle::Place;
+use moim_storage::{Family, Write};
+
+use crate::api::BatchId;
+use crate::group::{Ballot, Entry, State};
+use crate::keyspace;
+use crate::store::Store;
+use crate::wire::consensus::{ballot, flag, option, put_ballot, put_option};
+
+const FORMAT: u8 = 1;
+
+/// An owner's votes, and how far it has applied the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct HardState {
+    pub(super) promised: Ballot,
+    /// The entry that was accepted for the index after `applied`.
+    pub(super) accepted: Option<(Ballot, Arc<Entry>)>,
+    pub(super) applied: State,
+    /// If votes were lost with a disk, the version of a record that names the new disk. Otherwise 0.
+    pub(super) lost_until: u64,
+    /// Whether the keys are being replaced by a copy.
+    pub(super) is_copying: bool,
+}
+
+impl HardState {
+    /// Adds the state to this turn's batch, and returns the batch. Its entries must have been stored.
+    pub(super) fn store(&self, place: Place, store: &mut Store) -> BatchId {
+        let key = keyspace::group_key(place, None);
+        store.write(Write::Put { family: Family::Meta, key, value: self.encode() })
+    }
+
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(96);
+        out.put_u8(FORMAT);
+        put_ballot(&mut out, self.promised);
+        self.applied.put(&mut out);
+        out.put_varint(self.lost_until);
+        out.put_u8(self.is_copying.into());
+        put_option(&mut out, self.accepted.as_ref(), |out, (ballot, entry)| {
+            put_ballot(out, *ballot);
+            out.put_varint(entry.state.index);
+        });
+        out.into()
+    }
+
+    /// Decodes a state and the entries in its slots. Returns it with the last applied entry.
+    pub(super) fn decode(
+        encoded: Bytes,
+        slots: &[Bytes],
+    ) -> Result<(Self, Option<Arc<Entry>>), DecodeError> {
+        let entries = slots.iter().map(|slot| Entry::decode(slot.clone()).map(Arc::new));
+        let entries = entries.collect::<Result<Vec<_>, _>>()?;
+        let find = |index| entries.iter().find(|entry| entry.state.index == index).cloned();
+        let mut reader = Reader::new(encoded);
+        if reader.u8("format")? != FORMAT {
+            return Err(DecodeError::Invalid("format of a group"));
+        }
+        let (promised, applied) = (ballot(&mut reader)?, State::take(&mut reader)?);
+        let (lost_until, is_copying) = (reader.varint("record version")?, flag(&mut reader)?);
+        let accepted = option(&mut reader, |reader| {
+            let (ballot, entry) = (ballot(reader)?, find(reader.varint("index")?));
+            Ok((ballot, entry.ok_or(DecodeError::Invalid("accepted entry"))?))
+        })?;
+        reader.finish()?;
+        let last = find(applied.index).filter(|entry| entry.state == applied && !is_copying);
+        Ok((Self { promised, accepted, applied, lost_until, is_copying }, last))
+    }
+}
+
+/// Adds an entry to this turn's batch.
+pub(super) fn store_entry(place: Place, entry: &Entry, store: &mut Store) {
+    let key = keyspace::group_key(place, Some(entry.state.index % 2 == 1));
+    store.write(Write::Put { family: Family::Meta, key, value: entry.encoded().clone() });
+}
+
+/// Deletes a group's state and its entries.
+pub(super) fn delete(place: Place, store: &mut Store) {
+    for slot in [None, Some(false), Some(true)] {
+        store.write(Write::Delete { family: Family::Meta, key: keyspace::group_key(place, slot) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NodeId;
+
+    use super::*;
+    use crate::group::Contents;
+
+    fn entry(index: u64) -> Arc<Entry> {
+        let state = State { index, record: 3, keys: 7, ..State::default() };
+        Arc::new(Entry::decode(Contents { state, ..Contents::default() }.encode()).unwrap())
+    }
+
+    #[test]
+    fn a_state_is_decoded_with_the_entries_in_its_slots() {
+        let ballot = Ballot { record: 3, round: 9, node: NodeId(4), run: 5 };
+        let (last, next) = (entry(6), entry(7));
+        let state = HardState {
+            promised: ballot,
+            accepted: Some((ballot, next.clone())),
+            applied: last.state,
+            lost_until: 2,
+            is_copying: false,
+        };
+        let slots = [last.encoded().clone(), next.encoded().clone()];
+        assert_eq!(HardState::decode(state.encode(), &slots), Ok((state.clone(), Some(last))));
+        assert!(HardState::decode(state.encode(), &slots[..1]).is_err(), "a vote is missing");
+    }
+}

@@ -1,0 +1,121 @@
+//! Read-only views of the groups: counts of keys, summaries for backups, and the status.
+
+use moim_core::NamespaceId;
+use moim_core::merkle::{Cell, Place, Slice};
+use moim_core::ring::Partition;
+
+use super::Consensus;
+use super::group::Group;
+use super::voters::Voters;
+use crate::api::ReplicaError;
+use crate::consistent::GroupsView;
+use crate::message::ValueSums;
+use crate::turn::Turn;
+
+impl Group {
+    /// Whether this owner has every entry that it has voted for.
+    fn is_witness(&self) -> bool {
+        self.has_keys() && self.hard.lost_until == 0
+    }
+
+    /// The number of keys, and a sum that is equal on owners with the same keys. An accepted entry may have been chosen,
+    /// so an owner that has one agrees with no other.
+    fn cell(&self, turn: &Turn) -> Cell {
+        let (applied, accepted) = (self.hard.applied, self.hard.accepted.as_ref());
+        let count = accepted.map_or(0, |(_, entry)| entry.state.keys).max(applied.keys);
+        let own = accepted.map_or(0, |_| turn.own().0 | 1 << 63);
+        if count == 0 { Cell::default() } else { Cell { sum: applied.time.as_u64() ^ own, count } }
+    }
+}
+
+impl Consensus {
+    /// Whether this node's counts can be part of a majority's.
+    fn may_count(&self, turn: &Turn) -> bool {
+        self.shared.is_disk_named && !turn.copies.is_rejoining() && turn.halted.is_none()
+    }
+
+    /// Whether a group's keys on this node's disk are those of one state.
+    pub(crate) fn has_keys(&self, place: Place, turn: &Turn) -> bool {
+        let has_keys = self.groups.get(&place).is_none_or(|group| group.has_keys());
+        has_keys && self.ownership.is_loaded() && turn.placement.owns_group(place)
+    }
+
+    /// The number of keys in each partition from `first` on.
+    pub(crate) fn value_sums(
+        &self,
+        namespace: NamespaceId,
+        first: Partition,
+        turn: &Turn,
+    ) -> Result<ValueSums, ReplicaError> {
+        let groups = self.groups.range(Place { partition: first, namespace }..).map(|(_, it)| it);
+        let groups = groups.filter(|group| group.place.namespace == namespace);
+        let policy = turn.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        let groups = groups.filter(|it| turn.placement.is_in_force(it.place.partition, policy));
+        if !self.may_count(turn) || !groups.clone().all(|group| group.is_witness()) {
+            return Err(ReplicaError::NotReady);
+        }
+        let sums = groups.map(|group| (group.place.partition, Slice::NEVER, group.cell(turn)));
+        Ok(ValueSums { sums: sums.filter(|(.., cell)| cell.count > 0).collect(), next: None })
+    }
+
+    /// The summary of each partition in a range that this node can vouch for.
+    pub(crate) fn roots(
+        &self,
+        namespace: NamespaceId,
+        (first, last): (Partition, Partition),
+        turn: &Turn,
+    ) -> Vec<(Partition, Cell)> {
+        let range = turn.partitions_in_force().all().filter(|at| (first..=last).contains(at));
+        let policy = turn.placement.policy(namespace).filter(|_| self.may_count(turn));
+        let owned = range.filter(|&at| policy.is_some_and(|it| turn.placement.is_in_force(at, it)));
+        let root = |partition| match self.groups.get(&Place { partition, namespace }) {
+            Some(group) => group.is_witness().then(|| (partition, group.cell(turn))),
+            None => Some((partition, Cell::default())),
+        };
+        owned.filter_map(root).collect()
+    }
+
+    /// Whether a namespace may get keys on this node without a new request.
+    pub(crate) fn has_unapplied_writes(&self, namespace: NamespaceId, turn: &Turn) -> bool {
+        let is_busy = |group: &Group| {
+            let is_leading = group.lead.as_ref().is_some_and(|lead| !lead.is_idle());
+            is_leading || group.hard.accepted.is_some() || !group.has_keys()
+        };
+        let mut groups = self.groups.values().filter(|group| group.place.namespace == namespace);
+        turn.placement.is_consistent(namespace)
+            && (!self.ownership.is_loaded() || groups.any(|group| is_busy(group)))
+    }
+
+    /// The number of groups in which this node cannot vote yet, as long as it is catching up after its start.
+    pub(crate) fn catching_up(&self) -> Option<u32> {
+        let is_loading = self.ownership.is_used() && !self.ownership.is_loaded();
+        let groups = u32::try_from(self.groups.len()).unwrap_or(u32::MAX).max(1);
+        self.upkeep.starting.map(|(late, _)| late.min(groups)).or_else(|| is_loading.then_some(1))
+    }
+
+    /// The groups in which this node's promises do not count.
+    pub(crate) fn without_vote(&self, turn: &Turn) -> impl Iterator<Item = Place> {
+        turn.placement.owned_groups().filter(|place| {
+            !self.shared.is_disk_named
+                || self.groups.get(place).is_some_and(|it| it.hard.lost_until > 0)
+        })
+    }
+
+    pub(crate) fn view(&self, turn: &Turn) -> GroupsView {
+        let mut view = GroupsView { log_bytes: turn.store.log_bytes, ..GroupsView::default() };
+        view.without_vote = self.without_vote(turn).count() as u64;
+        for place in turn.placement.owned_groups() {
+            view.owned += 1;
+            let has_majority = Voters::of(place, turn).is_quorum(|owner| turn.can_ask(owner));
+            view.without_majority += u64::from(!has_majority);
+        }
+        for group in self.groups.values() {
+            let lag = group.lag.as_ref().map_or(0, |lag| lag.index.saturating_sub(group.applied()));
+            view.led += u64::from(group.lead.is_some());
+            view.behind += u64::from(lag > 0);
+            view.lag_entries += lag;
+            view.copying += u64::from(!group.has_keys());
+        }
+        view
+    }
+}

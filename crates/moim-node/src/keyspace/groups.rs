@@ -1,0 +1,79 @@
+//! The persisted keys of consistent groups.
+//!
+//! A group's objects and rows have the usual keys. Its index of deadlines consists of the rows with id 0, named
+//! `deadline (u64) | key`. Its votes and entries are in the meta family, under `group/ | partition | namespace`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use moim_core::merkle::Place;
+use moim_core::object::Object;
+
+use super::{PLACE_BYTES, ROWS, data_range, rows_of_trees, rows_range};
+
+/// The start of the meta keys of all groups. The key itself exists while a loss of votes is not marked in the groups yet.
+pub(crate) const META_GROUPS: &[u8] = b"group/";
+
+/// The serial in the epoch of every object that a group has written.
+pub(crate) const LOGGED_SERIAL: u32 = u32::MAX;
+
+const DEADLINES: [u8; 16] = [0; 16];
+
+fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
+    let ([a, b], [c, d, e, f]) =
+        (place.partition.get().to_be_bytes(), place.namespace.0.to_be_bytes());
+    [a, b, c, d, e, f]
+}
+
+/// Returns the meta key of a group's state, or of its slot for entries with an even or an odd index.
+pub(crate) fn group_key(place: Place, is_odd: Option<bool>) -> Bytes {
+    [META_GROUPS, &place_bytes(place), is_odd.map(u8::from).as_slice()].concat().into()
+}
+
+/// Returns the start and exclusive end of the meta keys of all groups.
+pub(crate) fn groups_range() -> (Bytes, Bytes) {
+    (Bytes::from_static(META_GROUPS), [META_GROUPS, &[0xff; 2]].concat().into())
+}
+
+/// Returns the ranges of a group's objects and of its rows.
+pub(crate) fn group_ranges(place: Place) -> [Range<Bytes>; 2] {
+    let (from, to) = data_range(place.partition, place.namespace, 0);
+    let rows = rows_of_trees(&from, &to);
+    [from..to, rows.0..rows.1]
+}
+
+/// Returns the persisted key of a group's row.
+pub(crate) fn group_row(place: Place, name: &[u8]) -> Bytes {
+    [ROWS, &place_bytes(place), name].concat().into()
+}
+
+/// Returns the name of the row which says that a key or one of its fields expires at this Unix millisecond.
+pub(crate) fn group_deadline_name(deadline_ms: u64, key: &[u8]) -> Bytes {
+    [&DEADLINES[..], &deadline_ms.to_be_bytes(), key].concat().into()
+}
+
+/// Returns the start and exclusive end of a group's deadline rows from this Unix millisecond on.
+pub(crate) fn group_deadlines(place: Place, from_ms: u64) -> (Bytes, Bytes) {
+    (
+        group_row(place, &group_deadline_name(from_ms, &[])),
+        rows_range(&group_row(place, &DEADLINES)).1,
+    )
+}
+
+/// Splits the persisted key of a deadline row into its time and the user's key.
+pub(crate) fn split_group_deadline(row: &Bytes) -> Option<(u64, Bytes)> {
+    let start = ROWS.len() + PLACE_BYTES + DEADLINES.len();
+    let time = row.get(start..)?.first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*time), row.slice(start + 8..)))
+}
+
+/// Whether a group has written the object. Such an object expires only through the group's log.
+pub(super) fn is_logged(object: &Object) -> bool {
+    match object {
+        Object::Lww(version) => version.dot.actor.epoch.serial == LOGGED_SERIAL,
+        Object::Collection(it) => {
+            it.writers().any(|(actor, _)| actor.epoch.serial == LOGGED_SERIAL)
+        }
+        Object::Siblings(_) => false,
+    }
+}

@@ -1,0 +1,78 @@
+//! Connects the consistent groups to the rest of the node: their messages, and the listings and counts of their keys.
+
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+
+use super::Node;
+use crate::api::ReplicaError;
+use crate::group::ConsensusMessage;
+use crate::message::Message;
+use crate::objects::{Answer, Part};
+
+impl Node {
+    /// Lets the groups follow the cluster record and the name of this node's disk.
+    pub(super) fn follow_groups(&mut self) {
+        self.consensus.follow(self.ring_change.disk(), &mut self.turn);
+    }
+
+    /// Discards all votes, because the disk was lost or is an old copy.
+    pub(super) fn forget_votes(&mut self) {
+        self.ring_change.forget_votes(&mut self.turn);
+        self.consensus.note_lost_votes(&mut self.turn);
+    }
+
+    pub(super) fn on_consensus(&mut self, from: NodeId, message: ConsensusMessage) {
+        let turn = &mut self.turn;
+        match message {
+            // A duplicate of an attempt that was refused must not run.
+            ConsensusMessage::Submit(op, submission) => {
+                if from == turn.own() || self.coordinator.is_new_forward(from, op) {
+                    self.consensus.on_submit(from, op, submission, turn);
+                }
+            }
+            ConsensusMessage::Answer(op, answer) => {
+                if let Some(answer) = self.consensus.on_answer(op, answer, turn) {
+                    self.coordinator.on_answer(op, answer, turn);
+                }
+            }
+            ConsensusMessage::Group(place, message) => {
+                self.consensus.on_message(from, place, message, turn)
+            }
+            ConsensusMessage::Progress(groups) => self.consensus.on_progress(from, groups, turn),
+        }
+    }
+
+    /// Returns the reply to a question about many keys, if the groups give it instead of the replica.
+    pub(super) fn overview_of_groups(&self, message: &Message) -> Option<Message> {
+        let (turn, consensus) = (&self.turn, &self.consensus);
+        let is_consistent = |namespace| turn.placement.is_consistent(namespace);
+        let lacks_keys = |partition, namespace| {
+            is_consistent(namespace) && !consensus.has_keys(Place { partition, namespace }, turn)
+        };
+        match *message {
+            Message::Count { op, namespace, from, .. } if is_consistent(namespace) => {
+                Some(Message::CountReply {
+                    op,
+                    result: consensus.value_sums(namespace, from, turn),
+                })
+            }
+            Message::Keys { op, namespace, partition, .. } if lacks_keys(partition, namespace) => {
+                Some(Message::KeysReply { op, result: Err(ReplicaError::NotReady) })
+            }
+            Message::Objects { op, ref question } => {
+                let (namespace, first) = (question.namespace, question.first);
+                let result = match question.part {
+                    Part::Roots if is_consistent(namespace) => Ok(Answer::Partitions(
+                        consensus.roots(namespace, (first, question.last), turn),
+                    )),
+                    Part::Objects(_) | Part::Digests(_) if lacks_keys(first, namespace) => {
+                        Err(ReplicaError::NotReady)
+                    }
+                    _ => return None,
+                };
+                Some(Message::ObjectsReply { op, result: Box::new(result) })
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The rules of the consensus protocol, which the simulator switches off one at a time to prove that it would notice.
+
+macro_rules! rules {
+    ($($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
+        /// A rule of the consensus protocol. [`Mutation::Without`](crate::options::Mutation) switches it off.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Rule {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Rule {
+            /// All rules.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// The rule's name on the simulator's command line.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+rules! {
+    /// An owner accepts no entry under a ballot below the one that it has promised.
+    Promise "promise",
+    /// A vote is durable before it is sent.
+    DurableVotes "durable-votes",
+    /// A new leader first applies every entry that a member of its majority has applied.
+    CurrentLeader "current-leader",
+    /// A new leader proposes again an entry that its majority has accepted for the next index.
+    Recovery "recovery",
+    /// Of several such entries, it proposes the one with the highest ballot.
+    HighestBallot "highest-ballot",
+    /// An owner accepts an entry only after it has applied the previous one.
+    InOrder "in-order",
+    /// An owner applies the entry that it has accepted only if that was chosen under the same ballot.
+    SameBallot "same-ballot",
+    /// The keys and the applied index change in one batch.
+    OneBatch "one-batch",
+    /// A read is answered only after a majority has confirmed the leader's ballot.
+    ConfirmedReads "confirmed-reads",
+    /// That confirmation begins after the read has arrived.
+    FreshConfirmations "fresh-confirmations",
+    /// A leader looks for a request in its log before it runs the request.
+    RunOnce "run-once",
+    /// A leader does not run a request that is older than its log.
+    HistoryReaches "history-reaches",
+    /// An entry's time is not below the stamps of its requests.
+    EntryAfterStamps "entry-after-stamps",
+    /// The reply of a command that could have written is logged even if it wrote nothing.
+    AllOutcomesLogged "all-outcomes-logged",
+    /// A request is reported as not done only if no attempt can have been proposed.
+    Doubt "doubt",
+    /// The stamps of a group grow, whatever the leader's clock says.
+    IncreasingVersions "increasing-versions",
+    /// A key that is found expired is deleted by an entry.
+    ExpiryIsWritten "expiry-is-written",
+    /// `WATCH` remembers the time of the log, and not that of a clock.
+    WatchByLogTime "watch-by-log-time",
+    /// `EXEC` searches the log for writes of a watched key that is missing.
+    WatchSeesDeletions "watch-sees-deletions",
+    /// While a partition moves, a quorum includes a majority of its current owners.
+    CurrentOwnersVote "current-owners-vote",
+    /// While a partition moves, a quorum includes a majority of its next owners.
+    NextOwnersVote "next-owners-vote",
+    /// An owner votes only on ballots of the cluster record that it has adopted.
+    SameRecord "same-record",
+    /// A move ends only when the next owners have applied an entry that was made under its record.
+    MoveWaits "move-waits",
+    /// A node that has lost its disk does not vote until a record names its new disk.
+    NamedDisk "named-disk",
+    /// Its promises count only after it has applied an entry that was made under such a record.
+    LostVotes "lost-votes",
+    /// The entries that were chosen while pages were copied are applied on top of the pages.
+    Replay "replay",
+    /// A copy in progress is marked on disk.
+    MarkedCopy "marked-copy",
+    /// An owner keeps its votes while its keys are replaced by a copy.
+    CopyKeepsVotes "copy-keeps-votes",
+    /// An owner answers a read with a token only if it has applied the token's entry.
+    TokenReached "token-reached",
+    /// A watcher whose position has left the log is told so.
+    ReportedGaps "reported-gaps",
+}

@@ -1,0 +1,88 @@
+//! The writes of consistent groups. They replace a key without reading it, are not counted in the Merkle trees, and may
+//! wait a moment for a batch that has to be synced anyway.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_storage::{Family, Write};
+
+use super::Store;
+use crate::cache::CachedObject;
+use crate::stored::StoredObject;
+
+/// The state that the store keeps for such writes.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    /// The keys that the replica is reading from disk, and whether each has been overwritten since.
+    reads: BTreeMap<Bytes, bool>,
+    /// The number of writes in the current batch that may wait, and the time until which they may.
+    delayed: (usize, u64),
+}
+
+impl Logged {
+    pub(super) fn outdate(&mut self, is_dropped: impl Fn(&Bytes) -> bool) {
+        self.reads.iter_mut().for_each(|(key, is_outdated)| *is_outdated |= is_dropped(key));
+    }
+
+    pub(super) fn end_delay(&mut self) {
+        self.delayed.0 = 0;
+    }
+}
+
+impl Store {
+    /// Sets or deletes a key. The rows of a large collection are the caller's business.
+    pub(crate) fn overwrite(&mut self, key: Bytes, stored: Option<StoredObject>) {
+        self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);
+        self.large.forget(&key);
+        let value = stored.as_ref().map(|stored| stored.encoded.clone());
+        stored.iter().for_each(|stored| self.note_size(stored));
+        let (object, batch) = (CachedObject::of(stored), self.next_batch);
+        if let Some(at) = self.find(&key) {
+            self.cache.replace(at, object);
+            self.cache.get_mut(at).batch = batch;
+            self.cache.note_use(at);
+        } else {
+            self.cache.insert(&key, object, batch);
+        }
+        self.write(match value {
+            Some(value) => Write::Put { family: Family::Data, key, value },
+            None => Write::Delete { family: Family::Data, key },
+        });
+        self.evict();
+    }
+
+    /// Records that the replica has started to read a key of a consistent group.
+    pub(crate) fn watch_read(&mut self, key: Bytes) {
+        self.logged.reads.insert(key, false);
+    }
+
+    /// Ends the replica's read of a key. Returns whether its result may be outdated.
+    pub(crate) fn was_overwritten(&mut self, key: &Bytes) -> bool {
+        self.logged.reads.remove(key) == Some(true)
+    }
+
+    /// The number of writes in the current batch.
+    pub(crate) fn batch_len(&self) -> usize {
+        self.batch.len()
+    }
+
+    /// Lets the writes after the first `start` wait until this time, unless the batch has other writes. Returns whether a
+    /// turn must be scheduled for that time.
+    pub(crate) fn allow_delay(&mut self, start: usize, until_mono_ms: u64) -> bool {
+        let (count, until_ms) = &mut self.logged.delayed;
+        if *count != start || self.batch.len() < start {
+            return false;
+        }
+        *count = self.batch.len();
+        if start == 0 {
+            *until_ms = until_mono_ms;
+        }
+        start == 0
+    }
+
+    /// Whether the current batch need not be committed yet.
+    pub(crate) fn is_delayed(&self, mono_ms: u64) -> bool {
+        let (count, until_ms) = self.logged.delayed;
+        count > 0 && count == self.batch.len() && mono_ms < until_ms
+    }
+}
