@@ -107,6 +107,7 @@ impl Cluster {
 
                     Effect::Disconnect(..)
                     | Effect::Channels(_)
+                    | Effect::Token(..)
                     | Effect::Introduced(_)
                     | Effect::Learned(_)
                     | Effect::Adopted(_)

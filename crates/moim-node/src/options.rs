@@ -433,7 +433,14 @@ pub enum Mutation {
     Without(crate::rule::Rule),
 }
 
-/// Every mutation, for the simulator's sweep.
+impl Mutation {
+    /// Every mutation, including one for each rule of the consensus protocol.
+    pub fn all() -> impl Iterator<Item = Self> {
+        MUTATIONS.into_iter().chain(crate::rule::Rule::ALL.iter().copied().map(Self::Without))
+    }
+}
+
+/// The mutations that affect available namespaces.
 pub const MUTATIONS: [Mutation; 60] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,

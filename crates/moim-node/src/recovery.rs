@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use moim_core::NodeId;
+use moim_core::merkle::Place;
 
 use crate::api::ReplicaError;
 use crate::membership::MemberInfo;
@@ -50,6 +51,8 @@ pub struct RecoveryPlan {
 pub struct NamespaceRisk {
     /// The name of the namespace.
     pub name: String,
+    /// Whether the namespace is consistent.
+    pub is_consistent: bool,
     /// The partitions in which it can have keys.
     pub partitions: u64,
     /// The partitions of which no survivor has a copy.
@@ -164,6 +167,8 @@ pub struct Standing {
     pub is_busy: bool,
     /// The members that it was connected to within [`LOST_AFTER_MS`].
     pub in_contact: BTreeSet<NodeId>,
+    /// The consistent groups in which it has lost its votes with its disk.
+    pub without_vote: BTreeSet<Place>,
 }
 
 /// The state of a node that was removed or fenced while it may have held the only copy of some

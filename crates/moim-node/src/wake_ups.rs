@@ -102,13 +102,11 @@ mod tests {
     use super::*;
     use crate::api::Effect;
     use crate::coordinator::tests::turn;
-    use crate::message::OpId;
 
     fn note(wake_ups: &mut WakeUps, node: u64, reply: &'static str, turn: &Turn) {
         let code = Code::single(OwnedArguments::of(&["blpop", "a", "b", "0"]));
         let program = Program::of(Code { wants_wake_up: true, ..code }, []);
-        let origin = Origin::Forwarded(NodeId(node), OpId(1));
-        wake_ups.note((&origin, NamespaceId(0)), &program, &Outcome::Ran(Some(reply.into())), turn);
+        wake_ups.note((NodeId(node), NamespaceId(0)), &program, &Outcome::Ran(Some(reply.into())), turn);
     }
 
     fn woken(

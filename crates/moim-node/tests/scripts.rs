@@ -289,7 +289,7 @@ impl World {
             Effect::Disconnect(peer, why) => {
                 writeln!(self.out, "{id} disconnects {}: {why}", peer.0).unwrap();
             }
-            Effect::Introduced(_) | Effect::Channels(_) => {}
+            Effect::Introduced(_) | Effect::Channels(_) | Effect::Token(..) => {}
             Effect::Learned(settings) => {
                 machine.namespaces = settings.namespaces;
                 writeln!(self.out, "{id} adopts the cluster's settings").unwrap();
@@ -459,6 +459,7 @@ impl World {
                 "written".to_owned()
             }
             Outcome::Idle { seconds } => format!("unread for {seconds} s"),
+            Outcome::Changes(changes) => format!("{changes:?}"),
             Outcome::Ran(None) => "changed meanwhile".to_owned(),
             Outcome::Pipeline(outcomes) => {
                 let shown = outcomes.into_iter().map(|outcome| self.show(key, outcome));

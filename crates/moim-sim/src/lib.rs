@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`profile`], [`plan`], [`nemesis`] | the kinds of runs, the parameters of one run, and its faults |
+//! | [`groups`] | the parameters of a run on a consistent namespace |
 //! | `world` | machines, network, clients and faults, driven by one event queue |
 //! | `workload` | the requests that clients send |
 //! | [`step`] | programs on several keys of one slot |
@@ -35,6 +36,7 @@ pub mod check;
 pub mod collection;
 pub mod freshness;
 pub mod gossip;
+pub mod groups;
 pub mod history;
 pub mod nemesis;
 pub mod plan;

@@ -28,6 +28,8 @@ pub enum Fault {
     TwoAway,
     /// Messages are lost, repeated and overtaken.
     Noise,
+    /// Some links lose one kind of message of the consensus protocol.
+    PickyLinks,
     /// A node crashes and starts again.
     Crash,
     /// All nodes crash and start again.

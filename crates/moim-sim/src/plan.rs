@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::groups::{self, Groups};
 use crate::history::{CENTRES, Needed};
 use crate::nemesis::{Fault, Nemesis};
 use crate::profile::{Profile, Shape};
@@ -87,6 +88,8 @@ pub enum Workload {
     /// They change hashes, sets, sorted sets and lists. A seed never draws this workload, so that the kept seeds
     /// repeat their runs. Sweeps ask for it.
     Collections,
+    /// They use a consistent namespace. A seed never draws this workload either.
+    Consistent,
 }
 
 impl Workload {
@@ -97,6 +100,7 @@ impl Workload {
             Self::Rivals => "rivals",
             Self::Steps => "steps",
             Self::Collections => "collections",
+            Self::Consistent => "consistent",
         }
     }
 }
@@ -111,11 +115,11 @@ impl FromStr for Workload {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = [Self::Usual, Self::Rivals, Self::Steps, Self::Collections]
+        let found = [Self::Usual, Self::Rivals, Self::Steps, Self::Collections, Self::Consistent]
             .into_iter()
             .find(|of| of.name() == name);
         found.ok_or_else(|| {
-            format!("unknown workload '{name}': use usual, rivals, steps or collections")
+            format!("unknown workload '{name}': use usual, rivals, steps, collections or consistent")
         })
     }
 }
@@ -225,6 +229,8 @@ pub struct Plan {
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
     pub by_centre: [u8; CENTRES],
+    /// The consistent namespace, if the run has one.
+    pub groups: Option<Groups>,
 }
 
 /// Members come and go as well, and namespaces may have other copies.
@@ -250,6 +256,7 @@ fn draw_workload(
     let drawn = if rivals.chance(RIVALS) { Workload::Rivals } else { Workload::Usual };
     let drawn = if random.fork("steps").chance(STEPS) { Workload::Steps } else { drawn };
     match profile {
+        _ if wanted == Some(Workload::Consistent) => Workload::Consistent,
         Profile::Contention if wanted == Some(Workload::Collections) => Workload::Collections,
         Profile::Contention => Workload::Rivals,
         // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
@@ -270,7 +277,7 @@ fn draw_shape(
             Shape { n: 3, r: 2, w: 2, ..shape }
         }
         (_, Workload::Rivals) => shape.at_other_levels(rivals),
-        (_, Workload::Usual | Workload::Steps | Workload::Collections) => shape,
+        _ => shape,
     }
 }
 
@@ -292,7 +299,8 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
 
 /// In half of the runs with collections, a few elements make a collection large.
 fn draw_threshold(workload: Workload, random: &mut Random) -> Option<u64> {
-    (workload == Workload::Collections && random.chance(500)).then(|| *random.pick(&[0, 30, 60]))
+    let has_collections = matches!(workload, Workload::Collections | Workload::Consistent);
+    (has_collections && random.chance(500)).then(|| *random.pick(&[0, 30, 60]))
 }
 
 /// Whether a profile is about ring changes, so that every run of it has some.
@@ -303,6 +311,21 @@ fn needs_changes(profile: Profile) -> bool {
 impl Plan {
     /// Draws a plan.
     pub fn draw(settings: &Settings, random: &mut Random) -> Self {
+        if settings.workload != Some(Workload::Consistent) {
+            return Self::draw_cluster(settings, random);
+        }
+        let of_groups = &mut random.fork("groups");
+        let drawn = Groups::draw_profile(of_groups);
+        let profile = settings.profile.unwrap_or(drawn);
+        let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
+        let ring_changes = settings.ring_changes.or(Some(has_changes));
+        let settings = Settings { profile: Some(profile), ring_changes, ..*settings };
+        let mut plan = Self::draw_cluster(&settings, random);
+        Groups::add_to(&mut plan, of_groups);
+        plan
+    }
+
+    fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
         // Drawn in any case: naming the profile that a seed draws must not change its run.
         let drawn = Profile::draw(random);
         let profile = settings.profile.unwrap_or(drawn);
@@ -369,6 +392,7 @@ impl Plan {
             upgrades,
             tight: profile != Profile::Calm && random.chance(150),
             by_centre: draw_centres(&shape, random),
+            groups: None,
             shape,
             nemesis,
         }
@@ -452,6 +476,9 @@ impl Plan {
         }
         if let Some(bytes) = self.large_collection_bytes {
             (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
+        }
+        if let Some(groups) = self.groups {
+            options = groups.limit(options);
         }
         if !self.tight {
             return options;

@@ -15,7 +15,7 @@ use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
-use crate::world::World;
+use crate::world::{GroupsAct, World};
 
 /// Founding takes a few round trips; this is generous, in microseconds.
 const FOUNDING_US_MAX: u64 = 20_000_000;
@@ -153,6 +153,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::ForgottenByElement => "forgotten-by-element",
         Mutation::IdsShareLane => "ids-share-lane",
         Mutation::WakeUpsDropped => "wake-ups-dropped",
+        Mutation::Without(rule) => rule.name(),
     }
 }
 
@@ -160,6 +161,9 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
 pub fn run(settings: Settings) -> Report {
     let mut stage = Stage::new(&settings);
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        if stage.world.plan.workload == Workload::Consistent {
+            return stage.play_groups(&settings);
+        }
         stage.play();
         stage.play_last_act(&settings);
     }));
@@ -181,6 +185,8 @@ pub(crate) struct Stage {
     pub(crate) audit_from: u64,
     /// When clients had made their last request and clocks were right again, in microseconds.
     pub(crate) worked_until_us: u64,
+    /// The number of requests in a consistent namespace, and of those that got a reply.
+    requests_in_groups: (usize, usize),
 }
 
 impl Stage {
@@ -193,6 +199,7 @@ impl Stage {
             keys,
             audit_from: u64::MAX,
             worked_until_us: 0,
+            requests_in_groups: (0, 0),
         }
     }
 
@@ -224,7 +231,7 @@ impl Stage {
         let mut of_backups = Random::new(settings.seed).fork("backups");
         let played = match settings.draw_recovery() {
             _ if !self.findings.violations.is_empty() => return,
-            Some(random) => self.world.play_disaster(random),
+            Some(random) => self.world.play_disaster(random).map(drop),
             None if of_pubsub.chance(PUBSUB_RUNS) => self.world.play_pubsub(of_pubsub),
             None if self.world.plan.workload == Workload::Collections => {
                 self.world.play_queues(Random::new(settings.seed).fork("queues"))
@@ -233,6 +240,24 @@ impl Stage {
             None if of_backups.chance(BACKUP_RUNS) => self.world.play_backups(of_backups),
             None => return,
         };
+        self.note_end(played);
+    }
+
+    /// Plays a whole run on a consistent namespace.
+    fn play_groups(&mut self, settings: &Settings) {
+        if self.found().is_none() {
+            return;
+        }
+        let mut act = GroupsAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
+        let mut played = act.play();
+        self.requests_in_groups = act.requests();
+        if let (Ok(()), Some(random)) = (&played, settings.draw_recovery()) {
+            played = act.recover(random);
+        }
+        self.note_end(played);
+    }
+
+    fn note_end(&mut self, played: Result<(), (Property, String)>) {
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
         if let Some((property, what)) = broken.or_else(|| played.err()) {
             self.fail(property, what);
@@ -368,15 +393,15 @@ impl Stage {
     }
 
     fn report(self, settings: Settings) -> Report {
-        let Self { mut world, findings, .. } = self;
+        let Self { mut world, findings, requests_in_groups: (sent, answered), .. } = self;
         world.count_spoilt();
         let history = &world.history;
         Report {
             settings,
             profile: world.plan.profile,
             nodes: world.plan.nodes,
-            operations: history.len(),
-            acknowledged: history.len()
+            operations: sent + history.len(),
+            acknowledged: answered + history.len()
                 - history.iter().filter(|operation| operation.has_failed()).count(),
             simulated_us: world.now_us(),
             violations: findings.violations,

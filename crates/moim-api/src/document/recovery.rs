@@ -37,6 +37,8 @@ pub struct RecoveryMember {
 pub struct NamespaceRisk {
     /// The name of the namespace.
     pub name: String,
+    /// Whether the namespace is consistent. Missing writes then break its guarantees.
+    pub consistent: bool,
     /// The partitions in which it can have keys.
     pub partitions: u64,
     /// The partitions of which no survivor has a copy.

@@ -1,5 +1,7 @@
 //! Read-only views of the groups: counts of keys, summaries for backups, and the status.
 
+use std::collections::BTreeMap;
+
 use moim_core::NamespaceId;
 use moim_core::merkle::{Cell, Place, Slice};
 use moim_core::ring::Partition;
@@ -9,6 +11,7 @@ use super::group::Group;
 use super::voters::Voters;
 use crate::api::ReplicaError;
 use crate::consistent::GroupsView;
+use crate::heat::Fitness;
 use crate::message::ValueSums;
 use crate::turn::Turn;
 
@@ -99,6 +102,16 @@ impl Consensus {
             !self.shared.is_disk_named
                 || self.groups.get(place).is_some_and(|it| it.hard.lost_until > 0)
         })
+    }
+
+    /// Adds the votes and the keys of the groups to this node's report before a ring change.
+    pub(crate) fn add_to(&self, mut fitness: Fitness, turn: &Turn) -> Fitness {
+        let mut keys = BTreeMap::<NamespaceId, u64>::new();
+        for group in self.groups.values().filter(|group| group.hard.applied.keys > 0) {
+            *keys.entry(group.place.namespace).or_default() += group.hard.applied.keys;
+        }
+        fitness.keys.extend(keys);
+        Fitness { lacks_group_votes: self.without_vote(turn).next().is_some(), ..fitness }
     }
 
     pub(crate) fn view(&self, turn: &Turn) -> GroupsView {

@@ -31,7 +31,7 @@ fn info(number: u64) -> MemberInfo {
 }
 
 /// The state of the first of three members, connected to the other two.
-pub(super) fn turn() -> Turn {
+pub(crate) fn turn() -> Turn {
     turn_of(3, Namespaces::default())
 }
 

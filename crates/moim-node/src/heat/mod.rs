@@ -101,6 +101,8 @@ pub struct Fitness {
     pub is_filled: bool,
     /// Whether it can vote on the cluster record.
     pub has_vote: bool,
+    /// Whether it has lost its vote in some consistent group with its disk, and has not regained it.
+    pub lacks_group_votes: bool,
     /// The disk usage above which it rejects new values.
     pub disk_limit_percent: u8,
     /// The number of queued changes that a cancellation would withdraw.

@@ -299,7 +299,8 @@ impl Node {
                 self.coordinator.on_objects_reply(from, op, *result, turn);
             }
             Message::Heat { op } => {
-                self.coordinator.on_heat(from, op, self.ring_change.fitness(turn), turn);
+                let fitness = self.consensus.add_to(self.ring_change.fitness(turn), turn);
+                self.coordinator.on_heat(from, op, fitness, turn);
             }
             Message::HeatReply { report, .. } if turn.joins() => {
                 self.ring_change.on_report(from, report);

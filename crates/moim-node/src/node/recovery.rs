@@ -30,7 +30,8 @@ impl Node {
         match message {
             RecoveryMessage::Ask { op, holds } => {
                 let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
-                self.recovery.on_ask(from, (op, holds), own, turn);
+                let without_vote = self.consensus.without_vote(turn).collect();
+                self.recovery.on_ask(from, (op, holds), own, without_vote, turn);
             }
             RecoveryMessage::Answer { op, standing } => {
                 self.recovery.on_answer(from, op, standing, turn);

@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::NodeId;
-use moim_core::ring::Member;
+use moim_core::merkle::Place;
+use moim_core::ring::{Member, Partition};
 
 use super::plan::layout_copies;
 use crate::membership::{Damage, MemberInfo, Record};
@@ -30,13 +31,15 @@ impl Survey {
     pub(super) fn check(
         &self,
         record: &Record,
+        namespaces: &Namespaces,
         named: Option<&BTreeSet<NodeId>>,
     ) -> Result<(), RecoveryRefused> {
         let voters = record.voters();
         let can_vote =
             |node: &&NodeId| self.outdated.contains(node) || self.has_disk(record, **node);
         let reachable = voters.iter().filter(can_vote).count();
-        if 2 * reachable > voters.len() {
+        let is_closed = |policy: &Namespace| self.has_closed_group(record, policy);
+        if 2 * reachable > voters.len() && !namespaces.all().any(is_closed) {
             return Err(RecoveryRefused::MajorityReachable { reachable, voters: voters.len() });
         }
         if let Some(&node) = self.outdated.first() {
@@ -65,6 +68,26 @@ impl Survey {
         }
         let has_owner = record.ring.members().iter().any(|it| self.survives(record, it.node));
         if has_owner { Ok(()) } else { Err(RecoveryRefused::NoOwner) }
+    }
+
+    /// Whether a group of a consistent namespace lacks a majority of its owners.
+    fn has_closed_group(&self, record: &Record, policy: &Namespace) -> bool {
+        let is_closed = |partition| {
+            let owners = record.ring.holders_of(partition, &policy.n);
+            let owners = owners.filter(|&owner| !record.is_fenced(owner));
+            let place = Place { partition, namespace: policy.id() };
+            let missing = owners.clone().filter(|&owner| self.lacks(record, owner, place));
+            owners.clone().count() > 0 && 2 * missing.count() >= owners.count()
+        };
+        policy.is_consistent() && partitions(record, policy).any(is_closed)
+    }
+
+    /// Whether an owner is lost, or has lost the keys or the votes that it had in a place.
+    fn lacks(&self, record: &Record, owner: NodeId, place: Place) -> bool {
+        let standing = self.standings.get(&owner);
+        !self.survives(record, owner)
+            || !self.has_disk(record, owner)
+            || standing.is_some_and(|standing| standing.without_vote.contains(&place))
     }
 
     /// Whether a member has answered, and has not been removed before.
@@ -128,12 +151,12 @@ impl Survey {
     }
 
     fn risk(&self, record: &Record, policy: &Namespace) -> NamespaceRisk {
-        let is_missing = |node| !self.survives(record, node) || !self.has_disk(record, node);
-        let home = policy.only_slot().map(|slot| record.ring.partitions().of(slot));
-        let name = policy.name.clone();
-        let mut risk = NamespaceRisk { name, partitions: 0, without_copy: 0, may_lack_writes: 0 };
-        for at in record.ring.partitions().all().filter(|&at| home.is_none_or(|home| home == at)) {
+        let (name, is_consistent) = (policy.name.clone(), policy.is_consistent());
+        let mut risk = NamespaceRisk { name, is_consistent, partitions: 0, without_copy: 0, may_lack_writes: 0 };
+        for at in partitions(record, policy) {
             risk.partitions += 1;
+            let place = Place { partition: at, namespace: policy.id() };
+            let is_missing = |owner| self.lacks(record, owner, place);
             match Damage::of((&record.ring, &policy.n), at, policy, is_missing) {
                 Damage::None => {}
                 Damage::Writes => risk.may_lack_writes += 1,
@@ -142,4 +165,10 @@ impl Survey {
         }
         risk
     }
+}
+
+/// The partitions in which a namespace can have keys.
+fn partitions(record: &Record, policy: &Namespace) -> impl Iterator<Item = Partition> {
+    let home = policy.only_slot().map(|slot| record.ring.partitions().of(slot));
+    record.ring.partitions().all().filter(move |&at| home.is_none_or(|home| home == at))
 }

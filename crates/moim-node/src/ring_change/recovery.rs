@@ -1,5 +1,5 @@
 //! Forced recovery: the members that are left after a majority is lost make themselves a cluster
-//! again.
+//! again. The majority may be that of the cluster, or that of a consistent group.
 //!
 //! No vote is possible, so the survivors must be unanimous instead.
 //!
@@ -18,6 +18,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
+use moim_core::merkle::Place;
 
 use super::forced::Survey;
 use crate::membership::{RECOVERY_SINCE, Record, recovered_version};
@@ -102,6 +103,7 @@ impl Recovery {
         leader: NodeId,
         (op, holds): (OpId, bool),
         (disk, is_adopting): (u64, bool),
+        without_vote: BTreeSet<Place>,
         turn: &mut Turn,
     ) {
         let Some(record) = turn.record().filter(|record| !record.excludes(leader)) else { return };
@@ -113,7 +115,7 @@ impl Recovery {
             self.hold = Some(Hold { leader, op, until_mono_ms: turn.now.mono_ms + HOLD_MS });
         }
         let in_contact = in_contact(record, turn);
-        let standing = Standing { version: record.version, disk, is_busy, in_contact };
+        let standing = Standing { version: record.version, disk, is_busy, in_contact, without_vote };
         turn.send_plain(
             leader,
             Message::Recovery(Box::new(RecoveryMessage::Answer { op, standing })),
@@ -138,7 +140,7 @@ impl Recovery {
             |it: &mut Attempt| it.survey.awaited.is_empty() || it.until_mono_ms <= turn.now.mono_ms;
         let Attempt { request, op, survey, .. } = self.attempt.take_if(is_over)?;
         let (record, namespaces) = (turn.record()?, turn.placement.namespaces());
-        if let Err(refused) = survey.check(record, request.lost.as_ref()) {
+        if let Err(refused) = survey.check(record, namespaces, request.lost.as_ref()) {
             let asked = survey.standings.keys().chain(&survey.awaited);
             for &node in asked.filter(|_| !request.is_dry_run) {
                 turn.send_plain(node, Message::Recovery(Box::new(RecoveryMessage::Release { op })));

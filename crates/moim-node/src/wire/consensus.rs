@@ -200,7 +200,7 @@ fn page(reader: &mut Reader) -> Result<Page, DecodeError> {
     })
 }
 
-fn put_place(out: &mut Vec<u8>, place: Place) {
+pub(super) fn put_place(out: &mut Vec<u8>, place: Place) {
     out.put_u16(place.partition.get());
     out.put_u32(place.namespace.0);
 }

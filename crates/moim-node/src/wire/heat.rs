@@ -62,7 +62,8 @@ pub(super) fn put(out: &mut Vec<u8>, report: &HeatReport) {
 }
 
 fn put_fitness(out: &mut Vec<u8>, fitness: &Fitness) {
-    out.put_u8(u8::from(fitness.is_filled) | u8::from(fitness.has_vote) << 1);
+    let flags = u8::from(fitness.is_filled) | u8::from(fitness.has_vote) << 1;
+    out.put_u8(flags | u8::from(fitness.lacks_group_votes) << 2);
     out.put_u8(fitness.disk_limit_percent);
     out.put_varint(fitness.queued_changes);
     let keys = &fitness.keys[..fitness.keys.len().min(REPORTED_NAMESPACES_MAX)];
@@ -79,8 +80,8 @@ fn fitness(reader: &mut Reader) -> Result<Fitness, DecodeError> {
     let count = reader.count("number of namespaces", REPORTED_NAMESPACES_MAX)?;
     let namespace = |_| Ok((NamespaceId(reader.u32("namespace")?), reader.varint("keys")?));
     let keys = (0..count).map(namespace).collect::<Result<_, DecodeError>>()?;
-    let (is_filled, has_vote) = (flags & 1 != 0, flags & 2 != 0);
-    Ok(Fitness { is_filled, has_vote, disk_limit_percent, queued_changes, keys })
+    let (is_filled, has_vote, lacks_group_votes) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+    Ok(Fitness { is_filled, has_vote, lacks_group_votes, disk_limit_percent, queued_changes, keys })
 }
 
 pub(super) fn take(reader: &mut Reader) -> Result<HeatReport, DecodeError> {

@@ -17,6 +17,8 @@ mod catch_up;
 mod channels;
 mod cluster;
 pub(crate) mod consensus;
+#[cfg(test)]
+mod consensus_samples;
 mod count;
 mod exchange;
 mod gossip;

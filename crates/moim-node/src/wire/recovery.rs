@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::MEMBERS_MAX;
 
-use super::namespace;
+use super::{consensus, namespace};
 use crate::keyspace;
 use crate::membership::{LOSSES_MAX, Loss};
 use crate::message::OpId;
@@ -26,6 +26,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
             out.put_u64(standing.disk);
             out.put_u8(u8::from(standing.is_busy));
             put_nodes(out, &standing.in_contact);
+            out.put_varint(standing.without_vote.len() as u64);
+            for &place in &standing.without_vote {
+                consensus::put_place(out, place);
+            }
         }
         RecoveryMessage::Release { op } => {
             out.put_u64(op.0);
@@ -41,7 +45,10 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
         2 => {
             let (version, disk) = (reader.u64("version")?, reader.u64("disk")?);
             let is_busy = reader.u8("busy")? != 0;
-            let standing = Standing { version, disk, is_busy, in_contact: nodes(reader)? };
+            let in_contact = nodes(reader)?;
+            let groups = 0..reader.count("groups", reader.remaining())?;
+            let without_vote = groups.map(|_| consensus::place(reader)).collect::<Result<_, _>>()?;
+            let standing = Standing { version, disk, is_busy, in_contact, without_vote };
             Ok(RecoveryMessage::Answer { op, standing })
         }
         3 => Ok(RecoveryMessage::Release { op }),

@@ -99,6 +99,12 @@ fn failures() -> Vec<Failure> {
         Failure::Stopped("full".to_owned()),
         Failure::NoSuchNamespace,
         Failure::BadContext,
+        Failure::NoQuorum { owners: 3, reachable: 1 },
+        Failure::Undecided { waited_ms: 1_000 },
+        Failure::ConditionFailed,
+        Failure::HistoryGone,
+        Failure::NotConsistent,
+        Failure::NotReady(NotReady::NeedsUpgrade),
         Failure::Update(UpdateError::NotFinite),
     ]
 }
@@ -276,7 +282,9 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
 }
 
 fn recovery(op: OpId) -> [Message; 4] {
-    let standing = Standing { version: 3, disk: 4, is_busy: true, in_contact: [NodeId(7)].into() };
+    let place = Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
+    let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
+    let standing = Standing { version: 3, disk: 4, is_busy: true, in_contact, without_vote };
     let ask = |holds| RecoveryMessage::Ask { op, holds };
     [
         ask(false),
@@ -350,6 +358,7 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(of_connections());
     all.extend(of_backups(op, partition));
     all.extend(recovery(op));
+    all.extend(consensus_samples::messages(op, outcomes(&key), request(Action::Get)));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,
         request: Box::new(request(action)),
@@ -436,6 +445,7 @@ fn heat_report(partition: Partition) -> HeatReport {
         keys: vec![key.clone(), key],
         partitions: vec![(partition, 300)],
         fitness: Some(crate::heat::Fitness {
+            lacks_group_votes: true,
             is_filled: false,
             has_vote: true,
             disk_limit_percent: 90,

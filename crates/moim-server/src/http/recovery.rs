@@ -135,6 +135,7 @@ fn describe(plan: &RecoveryPlan, recovered: bool) -> Recovery {
     };
     let risks = plan.namespaces.iter().map(|risk| NamespaceRisk {
         name: risk.name.clone(),
+        consistent: risk.is_consistent,
         partitions: risk.partitions,
         without_copy: risk.without_copy,
         may_lack_writes: risk.may_lack_writes,

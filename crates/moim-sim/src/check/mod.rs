@@ -15,6 +15,7 @@
 //! | [`bank`] | programs on several keys: isolation, and the order of a pipeline |
 //! | [`elements`] | collections: added elements stay, removed ones stay away, and increments add up |
 //! | [`queues`] | streams, blocking pops and a counter: nothing acknowledged is lost, and ids are unique |
+//! | [`consistent`] | consistent namespaces: requests on several keys are linearizable, and watchers miss nothing |
 //! | [`visits`] | hashes with deadlines: a refreshed key keeps its fields |
 //!
 //! The guarantees depend on the levels of the requests involved ([`Levels`]). If the quorums of a
@@ -24,6 +25,7 @@
 pub mod bank;
 pub mod bundle;
 pub mod cart;
+pub mod consistent;
 pub mod counter;
 pub mod deadline;
 pub mod delivery;
@@ -135,6 +137,8 @@ pub enum Property {
     ExpiriesAreAnnounced,
     /// A backup has each write that was acknowledged before it began, or a later one, and no deleted or expired value.
     BackupsAreComplete,
+    /// A watcher of a consistent namespace gets each write once and in order, or is told that its position has left the log.
+    WatchersSeeEveryWrite,
     /// A listing of keys has every live key, and no other.
     ListingsAreRight,
     /// A node starts with whatever its disk kept, and never panics.
@@ -186,6 +190,7 @@ impl Property {
             Self::MessagesArriveInOrder => "messages arrive once and in order",
             Self::ExpiriesAreAnnounced => "expiries are announced once and on time",
             Self::BackupsAreComplete => "backups are complete",
+            Self::WatchersSeeEveryWrite => "watchers see every write once",
             Self::ListingsAreRight => "listings are right",
             Self::NodesRun => "nodes run",
         }

@@ -264,6 +264,7 @@ impl Cluster {
             Effect::Reply(id, outcome) => drop(self.answers.insert(id, outcome)),
             Effect::Disconnect(..)
             | Effect::Channels(_)
+            | Effect::Token(..)
             | Effect::Introduced(_)
             | Effect::Learned(_)
             | Effect::Adopted(_)

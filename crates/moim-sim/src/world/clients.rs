@@ -81,7 +81,7 @@ impl World {
     }
 
     /// Whether clients go to a node: not before it has joined, and no more when it has said that it leaves.
-    fn takes_requests(&self, node: usize) -> bool {
+    pub(super) fn takes_requests(&self, node: usize) -> bool {
         self.servers[node].is_up() && self.servers[node].is_member()
     }
 
@@ -354,10 +354,15 @@ impl World {
 
     /// The same for any request.
     pub(super) fn begin_request(&mut self, coordinator: usize, request: Request) -> u64 {
-        self.looks += 1;
-        let look = LOOKS_FROM + self.looks;
+        let look = self.next_look();
         self.hand(coordinator, Input::Request(request_id(look), request));
         look
+    }
+
+    /// Returns a new number for a request that is not in the history.
+    pub(super) fn next_look(&mut self) -> u64 {
+        self.looks += 1;
+        LOOKS_FROM + self.looks
     }
 
     /// What each owner of a key holds, as `coordinator` hears it.
@@ -498,6 +503,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         | Outcome::Keys(_)
         | Outcome::Counts(_)
         | Outcome::Objects(_)
+        | Outcome::Changes(_)
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),
     }
 }
@@ -528,10 +534,10 @@ fn vector_of(context: Context) -> VersionVector {
 }
 
 /// Whether a failure says that nothing was done. A write that too few replicas took may still be on some.
-fn is_definite(failure: &Failure) -> bool {
+pub(super) fn is_definite(failure: &Failure) -> bool {
     match failure {
         Failure::Unavailable { intent, .. } => *intent == Intent::Read,
-        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Stopped(_) => false,
+        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } | Failure::Stopped(_) => false,
         Failure::Overloaded { .. }
         | Failure::DiskFull { .. }
         | Failure::TooLarge { .. }
@@ -539,6 +545,10 @@ fn is_definite(failure: &Failure) -> bool {
         | Failure::NotReady(_)
         | Failure::NoSuchNamespace
         | Failure::BadContext
+        | Failure::NoQuorum { .. }
+        | Failure::ConditionFailed
+        | Failure::HistoryGone
+        | Failure::NotConsistent
         | Failure::Update(_) => true,
     }
 }

@@ -108,6 +108,7 @@ impl World {
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
+            Effect::Token(request, token) => drop(self.tokens.insert(request.0, token)),
             Effect::Channels(event) => match *event {
                 moim_node::pubsub::ChannelEvent::WakeUp(keys) => self.wake_ups.push((node, keys)),
                 other => self.channel_events.push(other),

@@ -10,6 +10,7 @@
 //! | `queue` | the event queue |
 //! | `server` | a machine and its node |
 //! | `disk`, `clock`, `network` | the simulated hardware and its failures |
+//! | `kinds` | the kinds of messages that a link can lose selectively |
 //! | `logged` | running the real storage engine alongside a disk |
 //! | `delivery` | turning events into inputs, and effects into events |
 //! | `clients` | sending requests and recording replies |
@@ -18,6 +19,7 @@
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
+//! | `consistent` | using a consistent namespace during faults |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
@@ -37,6 +39,7 @@ mod clients;
 mod clock;
 mod clocks;
 mod commands;
+mod consistent;
 mod delivery;
 mod disaster;
 pub(crate) mod disk;
@@ -44,6 +47,7 @@ mod expiry;
 mod fallbacks;
 mod faults;
 mod holders;
+mod kinds;
 mod logged;
 mod network;
 mod old_disks;
@@ -62,7 +66,7 @@ use moim_core::NodeId;
 use moim_node::api::ReadId;
 use moim_node::membership::{Hello, Record};
 use moim_node::message::Message;
-use moim_node::namespace::{Conflict, Namespace, Namespaces};
+use moim_node::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_node::options::Options;
 use moim_node::{Input, Outcome, Request, RequestId};
 
@@ -72,6 +76,7 @@ use crate::random::Random;
 use crate::trace::Trace;
 use crate::workload::Client;
 use clock::Clock;
+pub(crate) use consistent::Act as GroupsAct;
 use faults::Sequel;
 use network::{Connection, Link, Manners, Network};
 use old_disks::OldDisks;
@@ -85,6 +90,9 @@ pub(crate) const CARTS: &str = "carts";
 /// The names of the same, with others that stand in for owners.
 pub(crate) const SLOPPY: &str = "sloppy";
 pub(crate) const SLOPPY_CARTS: &str = "sloppy-carts";
+
+/// The name of the consistent namespace.
+const GROUPS: &str = "groups";
 
 /// The name of the one that nobody uses.
 const IDLE: &str = "idle";
@@ -170,6 +178,8 @@ pub(crate) struct World {
     /// Requests outside of the history so far, and the answers that nobody has taken yet.
     looks: u64,
     looked: std::collections::BTreeMap<u64, Outcome>,
+    /// The tokens of those answers.
+    tokens: std::collections::BTreeMap<u64, moim_node::consistent::Token>,
     /// The wake-ups that the clients have not taken yet, each with the node that received it.
     wake_ups: Vec<(usize, Vec<moim_node::pubsub::WaitedKeyHash>)>,
     /// The events of pub/sub that the clients have not taken yet.
@@ -256,6 +266,7 @@ impl World {
             reclaimed_ms: 0,
             looks: 0,
             looked: std::collections::BTreeMap::new(),
+            tokens: std::collections::BTreeMap::new(),
             wake_ups: Vec::new(),
             channel_events: Vec::new(),
             unheld: Vec::new(),
@@ -484,7 +495,7 @@ impl World {
 }
 
 /// The numbered namespaces, and one with siblings, and both once more but sloppy, all at the levels of the plan; and an
-/// idle one with more copies, if the plan has it.
+/// idle one with more copies and a consistent one, if the plan has them.
 fn namespaces(plan: &Plan) -> Namespaces {
     let numbered = Namespace {
         n: plan.copies(),
@@ -503,7 +514,11 @@ fn namespaces(plan: &Plan) -> Namespaces {
         named(SLOPPY, Conflict::Lww, true),
         named(SLOPPY_CARTS, Conflict::Siblings, true),
     ];
-    let all = used.into_iter().chain(idle).collect();
+    let groups = plan.groups.map(|groups| {
+        let slots = if groups.has_one_slot { Slots::One } else { Slots::ByKey };
+        Namespace { n: groups.owners.into(), slots, ..Namespace::new(GROUPS) }.consistent()
+    });
+    let all = used.into_iter().chain(idle).chain(groups).collect();
     Namespaces::new(&numbered, all).expect("namespaces that can be told apart")
 }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use moim_node::message::Message;
 
+use super::kinds::Kind;
 use crate::random::Random;
 
 /// One connection of a pair of nodes; a new one gets a new number.
@@ -69,6 +70,9 @@ pub(crate) struct Network {
     slow_us: BTreeMap<Link, u64>,
     /// The microseconds by which a scenario delays a message. Later messages overtake it.
     scripted_us: fn(&Message) -> u64,
+    /// The links that lose one kind of message, by the number of the filter.
+    filters: BTreeMap<u64, (Vec<Link>, Kind)>,
+    last_filter: u64,
     /// Broken connections whose messages on the way vanished with them.
     vanished: BTreeSet<Connection>,
 }
@@ -88,6 +92,8 @@ impl Network {
             busy_until_us: BTreeMap::new(),
             slow_us: BTreeMap::new(),
             scripted_us: |_| 0,
+            filters: BTreeMap::new(),
+            last_filter: 0,
             vanished: BTreeSet::new(),
         }
     }
@@ -97,6 +103,19 @@ impl Network {
         self.manners = Manners { loss: 0, repetition: 0, overtaking: 0, ..self.manners };
         self.quiet();
         self.slow_us.clear();
+        self.filters.clear();
+    }
+
+    /// Makes links lose all messages of one kind. Returns the number of the filter.
+    pub(crate) fn filter(&mut self, links: Vec<Link>, kind: Kind) -> u64 {
+        self.last_filter += 1;
+        self.filters.insert(self.last_filter, (links, kind));
+        self.last_filter
+    }
+
+    /// Removes a filter.
+    pub(crate) fn unfilter(&mut self, filter: u64) {
+        self.filters.remove(&filter);
     }
 
     /// Of a thousand messages so many are lost, repeated and overtaken, beside those that always are.
@@ -155,7 +174,8 @@ impl Network {
         connection: Connection,
         message: Message,
     ) -> Vec<Delivery> {
-        if self.connection(link) != Some(connection) {
+        let drops = |(links, kind): &(Vec<Link>, Kind)| kind.has(&message) && links.contains(&link);
+        if self.connection(link) != Some(connection) || self.filters.values().any(drops) {
             return Vec::new();
         }
         match self.cuts.get(&link) {

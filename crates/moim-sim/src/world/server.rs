@@ -224,7 +224,8 @@ impl Server {
         let is_voter = |record: &Record| record.ring.member(self.id()).is_some();
         let votes = |node: &Node| node.has_vote() || !node.record().is_some_and(is_voter);
         let whole = |node: &Node| {
-            node.readiness().is_ok() && node.stats().unfilled_partitions == 0 && votes(node)
+            let is_filled = node.stats().unfilled_partitions == 0;
+            node.readiness().is_ok() && is_filled && votes(node) && node.groups().without_vote == 0
         };
         self.node.as_ref().is_some_and(whole)
     }

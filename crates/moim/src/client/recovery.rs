@@ -135,13 +135,15 @@ fn report(recovery: &Recovery) -> String {
     lines.extend(recovery.lost.iter().map(|it| member(fenced, it)));
     // Most namespaces have the same owners, and so the same risk.
     let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for NamespaceRisk { name, partitions, without_copy, may_lack_writes } in &recovery.namespaces {
-        let risk = (*without_copy, *may_lack_writes, *partitions);
+    for risk in &recovery.namespaces {
+        let NamespaceRisk { name, consistent, partitions, without_copy, may_lack_writes } = risk;
+        let risk = (*without_copy, *may_lack_writes, *consistent, *partitions);
         alike.entry(risk).or_default().push(print::visible(name.as_bytes()));
     }
-    for ((without_copy, may_lack_writes, partitions), names) in alike.into_iter().rev() {
+    for ((without_copy, may_lack_writes, consistent, partitions), names) in alike.into_iter().rev() {
         let plural = if names.len() == 1 { "" } else { "s" };
-        lines.push(format!("namespace{plural} {}:\n", names.join(", ")));
+        let mode = if consistent { "consistent " } else { "" };
+        lines.push(format!("{mode}namespace{plural} {}:\n", names.join(", ")));
         if without_copy > 0 {
             lines.push(format!(
                 "  {without_copy} of {partitions} partitions have no surviving copy: their keys are missing\n"
@@ -155,6 +157,10 @@ fn report(recovery: &Recovery) -> String {
         if without_copy + may_lack_writes == 0 {
             lines.push(
                 "  the survivors have every write that reached the namespace's level\n".to_owned(),
+            );
+        } else if consistent {
+            lines.push(
+                "  if acknowledged writes are lost, a lock may be granted twice and a counter may repeat a number\n".to_owned(),
             );
         }
     }
@@ -174,6 +180,7 @@ mod tests {
         };
         let risk = |name: &str, without_copy, may_lack_writes| NamespaceRisk {
             name: name.to_owned(),
+            consistent: name == "locks",
             partitions: 256,
             without_copy,
             may_lack_writes,
@@ -186,6 +193,7 @@ mod tests {
                 risk("0", 0, 9),
                 risk("1", 0, 9),
                 risk("all", 0, 0),
+                risk("locks", 0, 9),
                 risk("one", 7, 0),
             ],
         };
@@ -195,6 +203,9 @@ survivor: b at b:7946 (has lost its disk, and gets its vote back)
 to fence: c at c:7946
 namespace one:
   7 of 256 partitions have no surviving copy: their keys are missing
+consistent namespace locks:
+  9 of 256 partitions may lack writes and deletions that only lost copies acknowledged
+  if acknowledged writes are lost, a lock may be granted twice and a counter may repeat a number
 namespaces 0, 1:
   9 of 256 partitions may lack writes and deletions that only lost copies acknowledged
 namespace all:

@@ -24,6 +24,8 @@ const SWEPT_KEYS_MAX: usize = 512;
 /// The progress of a batch's sweep.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
+    /// Whether an owner's clock says that a key has expired, and the leader's does not.
+    pub(super) is_early: bool,
     /// The keys that are due, and the number of them that have been examined.
     pub(super) due: Vec<Bytes>,
     examined: usize,
@@ -39,6 +41,7 @@ pub(super) fn deadline_ms(header: &Header) -> Option<u64> {
 impl Batch {
     pub(super) fn begin_sweep(&mut self, cx: &mut Context<'_>) {
         if !(1..=self.now_ms()).contains(&self.base.next_deadline_ms) {
+            self.sweep.is_early = true;
             return;
         }
         let (from, to) = keyspace::group_deadlines(self.place, self.base.next_deadline_ms);

@@ -45,7 +45,8 @@ impl Batch {
             self.stamp(cx.turn);
         }
         if self.time == self.base.time {
-            return (!self.answers.is_empty())
+            // The votes bring new readings of the owners' clocks, which may show that the sweep is due after all.
+            return (!self.answers.is_empty() || self.sweep.is_early)
                 .then(|| Proposal { answers: self.answers, ..Proposal::default() });
         }
         let (contents, large) = self.contents(cx.turn);

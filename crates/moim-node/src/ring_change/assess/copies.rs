@@ -55,6 +55,10 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
         }
         found.is_data_elsewhere &= lost == 0 && at_risk == 0;
         let (name, all) = (group.name(), group.partitions.len());
+        if policy.is_consistent() {
+            // The check of majorities covers both cases.
+            continue;
+        }
         if lost > 0 {
             let absent: Vec<_> =
                 absent.iter().filter_map(|it| proposal.before.member(*it).cloned()).collect();

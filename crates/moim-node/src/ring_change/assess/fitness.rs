@@ -19,7 +19,7 @@ const SAMPLED_PARTITIONS_MAX: usize = 256;
 const SAMPLED_PLACES_MAX: usize = 8;
 
 impl RingChange {
-    /// Returns the facts about this node that other members check before a change.
+    /// Returns the facts about this node that other members check before a change. The consistent groups add theirs.
     pub(crate) fn fitness(&self, turn: &Turn) -> Fitness {
         let (trees, owned) = (turn.store.trees(), turn.placement.owned().count() as u64);
         let sampled = owned.clamp(1, SAMPLED_PARTITIONS_MAX as u64);
@@ -34,6 +34,7 @@ impl RingChange {
         Fitness {
             is_filled: turn.copies.has_all() && turn.halted.is_none(),
             has_vote: self.has_vote(turn) && turn.halted.is_none(),
+            lacks_group_votes: false,
             disk_limit_percent: turn.options.disk_used_percent_max,
             queued_changes: self.withdrawable(turn) as u64,
             keys: keys.into_iter().map(|(namespace, sum)| (namespace, sum / sampled)).collect(),

@@ -9,12 +9,14 @@
 //! | file | checks |
 //! |---|---|
 //! | `copies` | lost copies, fewer copies, unreachable levels, zones and data centres |
+//! | `majorities` | the majorities of consistent groups |
 //! | `room` | the disk space of the members that receive data |
 //! | `share` | whether a server's share can follow its new weight |
 //! | `fitness` | the report that this node gives to others |
 
 mod copies;
 mod fitness;
+mod majorities;
 mod room;
 mod share;
 
@@ -86,7 +88,7 @@ struct Proposal<'a> {
     progress: &'a BTreeMap<NodeId, MoveProgress>,
 }
 
-/// Namespaces with the same placement and levels, before and after the change. They are checked
+/// Namespaces with the same mode, placement and levels, before and after the change. They are checked
 /// together.
 struct Group<'a> {
     /// The first one's policy. `before` is `None` if the change creates it.
@@ -136,6 +138,7 @@ fn assess(
         Assessment { plan: plan::moves(before, after, configured), ..Assessment::default() };
     proposal.check_members(&mut found);
     copies::check(&proposal, &groups, &mut found);
+    majorities::check(&proposal, &groups, &mut found);
     room::check(&proposal, &groups, &mut found);
     share::check(&proposal, &mut found);
     found
@@ -211,7 +214,7 @@ impl Proposal<'_> {
             let before = self.namespaces_before.get(after.id());
             let home = after.only_slot().map(|slot| all_partitions.of(slot));
             let policy = |it: &Namespace| {
-                (it.n.clone(), it.next_n.clone(), it.r.to_string(), it.w.to_string())
+                (it.n.clone(), it.next_n.clone(), it.r.to_string(), it.w.to_string(), it.is_consistent())
             };
             let group =
                 groups.entry((home, before.map(policy), policy(after))).or_insert_with(|| {

@@ -48,6 +48,7 @@ impl Cluster {
             fitness: Some(Fitness {
                 is_filled: true,
                 has_vote: true,
+                lacks_group_votes: false,
                 disk_limit_percent: 90,
                 queued_changes: 0,
                 keys: vec![(NamespaceId(0), 2_250)],
@@ -254,4 +255,22 @@ fn a_share_that_cannot_follow_its_weight_is_explained() {
     Cluster::new("a a b c", Vec::new()).expect(weigh(50), &[], &["out of zone 'c'"]);
     let three = Cluster::new("a a a", Vec::new());
     three.expect(Change::Weight(NodeId(1), 50), &[], &["every machine holds every key"]);
+}
+
+#[test]
+fn a_removal_must_leave_every_consistent_group_a_majority() {
+    let cluster = |n| Cluster::new("a a a a a", vec![named("locks", n).consistent()]).kill(&[5]);
+    let refusals = |cluster: Cluster| cluster.assess(Change::Remove(NodeId(5))).refusals;
+    let is_refused = |cluster| match &refusals(cluster)[..] {
+        [refusal] => refusal.contains("of the consistent namespace 'locks' would have no majority"),
+        _ => false,
+    };
+    let without_votes = |cluster: Cluster| {
+        cluster.edit(|node, report| report.fitness.as_mut().unwrap().lacks_group_votes = node == 4)
+    };
+    assert_eq!(refusals(cluster("3")), [""; 0]);
+    assert_eq!(refusals(cluster("5").kill(&[4])), [""; 0]);
+    assert!(is_refused(cluster("3").kill(&[4])));
+    assert!(is_refused(without_votes(cluster("3"))));
+    assert!(is_refused(cluster("1")));
 }

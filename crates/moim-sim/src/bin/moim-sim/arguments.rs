@@ -2,7 +2,7 @@
 //! dependency.
 
 use moim_core::ring::MEMBERS_MAX;
-use moim_node::options::{MUTATIONS, Mutation};
+use moim_node::options::Mutation;
 use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::mutation_name;
@@ -32,9 +32,9 @@ Options:
   --operations N    The number of client requests in a run [default: 2000].
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
-                    (programs on several keys) or collections (hashes, sets, sorted sets and lists)
-                    [default: one of the first three, chosen by the seed; a sweep uses collections
-                    for every eighth seed].
+                    (programs on several keys), collections (hashes, sets, sorted sets and lists) or
+                    consistent (a consistent namespace) [default: one of the first three, chosen by
+                    the seed; a sweep uses each of the last two for every eighth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
   --mutation NAME   A deliberate bug to enable in the nodes.
@@ -156,10 +156,15 @@ impl Arguments {
         Settings { seed, operations, profile, workload, ring_changes, recovery, mutation, trace }
     }
 
-    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections.
+    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections, and
+    /// another eighth on a consistent namespace.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
-        let collections = seed.is_multiple_of(8).then_some(Workload::Collections);
-        Settings { workload: self.workload.or(collections), ..self.settings(seed) }
+        let workload = match seed % 8 {
+            0 => Some(Workload::Collections),
+            4 => Some(Workload::Consistent),
+            _ => None,
+        };
+        Settings { workload: self.workload.or(workload), ..self.settings(seed) }
     }
 }
 
@@ -186,8 +191,8 @@ fn ring(kind: &str) -> Result<bool, String> {
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
-    MUTATIONS.into_iter().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
-        let names = MUTATIONS.map(mutation_name).join(", ");
+    Mutation::all().find(|&mutation| mutation_name(mutation) == name).ok_or_else(|| {
+        let names = Mutation::all().map(mutation_name).collect::<Vec<_>>().join(", ");
         format!("unknown mutation '{name}': use one of {names}")
     })
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
 
-use moim_node::options::{MUTATIONS, Mutation, Options};
+use moim_node::options::{Mutation, Options};
 use moim_sim::check::{Property, Violation};
 use moim_sim::freshness::{Failures, Met, Mix, measure};
 use moim_sim::gossip::SENT_BYTES_PER_SECOND_MAX;
-use moim_sim::plan::Settings;
+use moim_sim::plan::{Settings, Workload};
 use moim_sim::profile::Profile;
 use moim_sim::run::{Report, mutation_name, run};
 use moim_sim::sessions;
@@ -91,7 +91,7 @@ pub(crate) fn twice(arguments: &Arguments) -> bool {
 pub(crate) fn mutations(arguments: &Arguments) -> bool {
     let wanted = |mutation: &Mutation| arguments.mutation.is_none_or(|only| only == *mutation);
     let mut all_caught = true;
-    for mutation in MUTATIONS.into_iter().filter(wanted) {
+    for mutation in Mutation::all().filter(wanted) {
         all_caught &= is_caught(arguments, mutation);
     }
     all_caught
@@ -106,8 +106,11 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     // Judged in the order of seeds, whichever ends first.
     let (mut waiting, mut next) = (BTreeMap::new(), arguments.from);
     let (mut on_disk, mut caught) = (None, false);
-    let settings =
-        |seed| Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
+    let settings = |seed| {
+        let settings = Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
+        let needed = matches!(mutation, Mutation::Without(_)).then_some(Workload::Consistent);
+        Settings { workload: needed.or(settings.workload), ..settings }
+    };
     let range = arguments.from..arguments.from.saturating_add(seeds);
     each(arguments.jobs, settings, range, |report| {
         waiting.insert(report.settings.seed, report);
@@ -139,7 +142,7 @@ fn tell_caught(name: &str, report: &Report, on_disk: &mut Option<u64>) -> bool {
     };
     Progress::clear();
     say!("{name}: caught at seed {seed} ({})", report.profile);
-    say!("    {}: {}", violation.property, violation.what);
+    say!("    {}: {}", violation.property, violation.what.lines().next().unwrap_or(""));
     if let Some(seed) = on_disk {
         say!("    {}: first violated at seed {seed}", Property::AcknowledgedIsHeld);
     }

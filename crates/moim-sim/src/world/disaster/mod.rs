@@ -81,13 +81,14 @@ struct Disaster<'world> {
 }
 
 impl World {
-    /// Plays the act on a cluster that is at rest.
-    pub(crate) fn play_disaster(&mut self, mut random: Random) -> Result<(), Failed> {
+    /// Plays the act on a cluster that is at rest. Returns the machines that the disaster has struck.
+    pub(crate) fn play_disaster(&mut self, mut random: Random) -> Result<BTreeSet<usize>, Failed> {
         let kind = *random.pick(&[Kind::Crashed, Kind::CutOff, Kind::CutOff, Kind::DisksLost]);
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(500)).collect();
         let (keys, ledger) = (clients::keys(), Ledger::default());
         let (struck, lost) = (BTreeSet::new(), BTreeSet::new());
-        Disaster { world: self, random, keys, ledger, kind, struck, lost }.play()
+        let mut disaster = Disaster { world: self, random, keys, ledger, kind, struck, lost };
+        disaster.play().map(|()| disaster.struck)
     }
 }
 

@@ -198,6 +198,8 @@ impl World {
     /// which starts from a cluster that can still decide.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
+        // A group must keep a majority of its votes, even if it has only three owners.
+        let tolerated = if self.plan.groups.is_some() { tolerated.min(1) } else { tolerated };
         let needs_votes = self.plan.spares > 0 || self.plan.ends_in_recovery;
         if needs_votes { tolerated.min((self.plan.nodes - 1) / 2) } else { tolerated }
     }

@@ -1,6 +1,7 @@
 //! Injects network faults: links that are cut, slow or unreliable.
 
 use super::Sequel;
+use crate::world::kinds::Kind;
 use crate::world::network::{Cut, Link};
 use crate::world::{Event, World};
 
@@ -62,7 +63,7 @@ impl World {
         self.cut(links, lasts_us);
     }
 
-    fn all_links(&self) -> Vec<Link> {
+    pub(in crate::world) fn all_links(&self) -> Vec<Link> {
         let count = self.servers.len();
         let from_each = |from| (0..count).filter(move |&to| to != from).map(move |to| (from, to));
         (0..count).flat_map(from_each).collect()
@@ -98,6 +99,16 @@ impl World {
             self.network.slow(link, slow_us);
         }
         self.plan_sequel(lasts_us, Sequel::Quicken(links));
+    }
+
+    /// The links from or to a node, or all links, lose one kind of message.
+    pub(super) fn make_links_picky(&mut self, node: usize, lasts_us: u64) {
+        self.count_fault("picky links");
+        let (kind, side) = (*self.chance.faults.pick(&Kind::ALL), self.chance.faults.index(4));
+        let mut links = self.all_links();
+        links.retain(|&(from, to)| [from == node, to == node, to != node, true][side]);
+        let filter = self.network.filter(links, kind);
+        self.plan_sequel(lasts_us, Sequel::Unfilter(filter));
     }
 
     /// Messages are lost, repeated and overtaken on every link, although connections stand.

@@ -41,6 +41,8 @@ pub(super) enum Sequel {
     Quicken(Vec<Link>),
     /// Messages are no longer lost, repeated or overtaken more than usual.
     Quiet,
+    /// The filter with this number no longer drops messages.
+    Unfilter(u64),
     /// A disk is quick again.
     DiskQuicken(usize),
     /// A disk is full.
@@ -100,6 +102,7 @@ impl World {
             Fault::CentresApart => self.cut_centres_apart(lasts_us),
             Fault::TwoAway => self.take_two_away(node, lasts_us),
             Fault::Noise => self.noise(lasts_us),
+            Fault::PickyLinks => self.make_links_picky(node, lasts_us),
             Fault::SlowLink => self.slow_links(node, lasts_us),
             Fault::Crash => self.crash_soon(node, lasts_us),
             Fault::Blackout => self.blackout(),
@@ -140,6 +143,7 @@ impl World {
             Sequel::Resume(node) => self.resume(node),
             Sequel::Heal(links) => links.into_iter().for_each(|link| self.heal(link)),
             Sequel::Quicken(links) => links.into_iter().for_each(|link| self.network.slow(link, 0)),
+            Sequel::Unfilter(filter) => self.network.unfilter(filter),
             Sequel::Quiet => self.network.quiet(),
             Sequel::DiskQuicken(node) => self.servers[node].disk_slow_us = 0,
             Sequel::DiskExhausted(node) if self.servers[node].room.low => self.exhaust_disk(node),

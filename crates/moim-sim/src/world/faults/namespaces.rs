@@ -13,7 +13,7 @@ use moim_storage::Family;
 use super::Sequel;
 use crate::history::Key;
 use crate::world::clients::namespace_name;
-use crate::world::{CARTS, SLOPPY, SLOPPY_CARTS, World};
+use crate::world::{CARTS, GROUPS, SLOPPY, SLOPPY_CARTS, World};
 
 /// Those that clients use. The first is always there.
 const USED: [&str; 4] = ["0", CARTS, SLOPPY, SLOPPY_CARTS];
@@ -27,6 +27,9 @@ const SWITCH_AFTER_US_MAX: u64 = 600_000;
 impl World {
     /// A namespace is to have other copies: as many as its levels can be reached among, and no more than promise what they do.
     pub(super) fn change_copies(&mut self) {
+        if self.plan.groups.is_some() {
+            return self.change_owners_of_groups();
+        }
         let shape = &self.plan.shape;
         let n = self.chance.faults.between(u64::from(shape.r.max(shape.w)), u64::from(shape.n));
         let name = *self.chance.faults.pick(&USED);
@@ -36,6 +39,13 @@ impl World {
         if let Some(known) = known.filter(|known| known.n != n) {
             self.ask_for_change("copies", Change::Define(Box::new(Namespace { n, ..known })));
         }
+    }
+
+    /// Gives the groups three owners if they have five, and five if they have three.
+    fn change_owners_of_groups(&mut self) {
+        let Some(known) = self.policy_now(GROUPS).map(Namespace::wanted) else { return };
+        let n = Copies::from(if known.n == 3 { 5 } else { 3 });
+        self.ask_for_change("copies", Change::Define(Box::new(Namespace { n, ..known })));
     }
 
     /// A namespace goes, comes again, or has other levels from now on.

@@ -1,0 +1,91 @@
+//! The parameters and the faults of a run on a consistent namespace.
+
+use moim_node::options::Options;
+
+use crate::nemesis::Fault;
+use crate::plan::Plan;
+use crate::profile::Profile;
+use crate::random::Random;
+
+/// The runs in a thousand whose namespace has one slot. A ring change then moves one group instead of 256.
+const ONE_SLOT: u32 = 800;
+
+/// The runs in a thousand whose clocks are right unless a fault sets them. Only these can show that a lease ends early.
+const EXACT_CLOCKS: u32 = 300;
+
+/// The runs in a thousand that have ring changes.
+pub(crate) const RING_CHANGES: u32 = 450;
+
+/// The runs with faults, in a thousand, in which links also lose particular messages of the protocol.
+const PICKY_LINKS: u32 = 500;
+
+/// The consistent namespace of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Groups {
+    /// Whether all keys are in one group.
+    pub has_one_slot: bool,
+    /// The number of owners of a group when the cluster is founded.
+    pub owners: u8,
+    /// How long entries stay in the log, in milliseconds.
+    pub log_keep_ms: u32,
+    /// The memory for the logs, in bytes.
+    pub log_bytes_max: u64,
+}
+
+impl Groups {
+    /// Draws a profile. Profiles that differ only in their read and write levels are left out.
+    pub(crate) fn draw_profile(random: &mut Random) -> Profile {
+        random.weighted(&[
+            (1, Profile::Calm),
+            (2, Profile::Lossy),
+            (4, Profile::Partitions),
+            (1, Profile::Restarts),
+            (3, Profile::Crashes),
+            (3, Profile::Blackouts),
+            (3, Profile::Hanging),
+            (3, Profile::Clocks),
+            (5, Profile::LostDisks),
+            (5, Profile::Mixed),
+            (14, Profile::Nemesis),
+            (2, Profile::N5W3R3),
+            (1, Profile::TwoAway),
+            (2, Profile::Cancellations),
+            (1, Profile::HourOff),
+        ])
+    }
+
+    /// Adds a consistent namespace to a plan.
+    pub(crate) fn add_to(plan: &mut Plan, random: &mut Random) {
+        let is_calm = plan.profile == Profile::Calm;
+        plan.groups = Some(Self {
+            has_one_slot: random.chance(ONE_SLOT),
+            owners: if plan.shape.n >= 5 || (plan.nodes >= 5 && random.chance(300)) { 5 } else { 3 },
+            log_keep_ms: *random.pick(&[100, 1_000, 5_000, 300_000]),
+            log_bytes_max: *random.pick(&[3_000, 1 << 20, 1 << 20]),
+        });
+        if let Some(groups) = plan.groups.as_mut().filter(|_| is_calm) {
+            (groups.log_keep_ms, groups.log_bytes_max) = (300_000, 1 << 20);
+        }
+        if random.chance(EXACT_CLOCKS) {
+            plan.clocks.fill((0, 0));
+        }
+        let faults = &mut plan.nemesis.faults;
+        // A node that cannot tell that its disk is an old copy breaks the guarantees, as the manual says.
+        for (_, fault) in faults.iter_mut().filter(|(_, fault)| *fault == Fault::OldDisk) {
+            *fault = Fault::LostDisk;
+        }
+        // The profiles of other workloads delete namespaces and keep disks full.
+        faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::Upgrade | Fault::LowDisk));
+        if !is_calm && random.chance(PICKY_LINKS) {
+            let weight = faults.iter().map(|(weight, _)| weight).sum::<u32>().max(1);
+            faults.push((weight, Fault::PickyLinks));
+        }
+        plan.upgrades = false;
+    }
+
+    /// Applies the limits of the log.
+    pub(crate) fn limit(self, options: Options) -> Options {
+        let Self { log_keep_ms, log_bytes_max, .. } = self;
+        Options { log_keep_ms, log_bytes_max: Some(log_bytes_max), ..options }
+    }
+}

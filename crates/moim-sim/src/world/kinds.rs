@@ -1,0 +1,69 @@
+//! The kinds of messages that a link can lose selectively. Losing only votes, or only the news that an entry is chosen,
+//! quickly leads to states that ordinary faults reach only rarely.
+
+use moim_node::group::{ConsensusMessage, GroupMessage};
+use moim_node::message::Message;
+
+/// A kind of message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A request on its way to a leader.
+    Submit,
+    /// A leader's answer to a request.
+    Answer,
+    Prepare,
+    Promise,
+    Accept,
+    Accepted,
+    /// The news that an entry is chosen, or that an owner is ahead.
+    Chosen,
+    /// Entries for an owner that is behind.
+    Entries,
+    /// A page of a copy.
+    Page,
+    /// Any message about consistent groups.
+    Consensus,
+    /// A cluster record.
+    Record,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 11] = [
+        Self::Submit,
+        Self::Answer,
+        Self::Prepare,
+        Self::Promise,
+        Self::Accept,
+        Self::Accepted,
+        Self::Chosen,
+        Self::Entries,
+        Self::Page,
+        Self::Consensus,
+        Self::Record,
+    ];
+
+    /// Whether a message is of this kind.
+    pub(crate) fn has(self, message: &Message) -> bool {
+        let kind = match message {
+            Message::Consensus(_) if self == Self::Consensus => return true,
+            Message::Consensus(message) => match &**message {
+                ConsensusMessage::Submit(..) => Self::Submit,
+                ConsensusMessage::Answer(..) => Self::Answer,
+                ConsensusMessage::Progress(_) => Self::Chosen,
+                ConsensusMessage::Group(_, message) => match message {
+                    GroupMessage::Prepare(_) => Self::Prepare,
+                    GroupMessage::Promise(..) => Self::Promise,
+                    GroupMessage::Accept(..) => Self::Accept,
+                    GroupMessage::Accepted(..) => Self::Accepted,
+                    GroupMessage::Chosen(..) => Self::Chosen,
+                    GroupMessage::Entries(..) => Self::Entries,
+                    GroupMessage::Page(..) => Self::Page,
+                    _ => return false,
+                },
+            },
+            Message::Record(_) => Self::Record,
+            _ => return false,
+        };
+        kind == self
+    }
+}
