@@ -106,7 +106,12 @@ mod tests {
     fn note(wake_ups: &mut WakeUps, node: u64, reply: &'static str, turn: &Turn) {
         let code = Code::single(OwnedArguments::of(&["blpop", "a", "b", "0"]));
         let program = Program::of(Code { wants_wake_up: true, ..code }, []);
-        wake_ups.note((NodeId(node), NamespaceId(0)), &program, &Outcome::Ran(Some(reply.into())), turn);
+        wake_ups.note(
+            (NodeId(node), NamespaceId(0)),
+            &program,
+            &Outcome::Ran(Some(reply.into())),
+            turn,
+        );
     }
 
     fn woken(

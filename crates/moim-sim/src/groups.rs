@@ -2,7 +2,7 @@
 
 use moim_node::options::Options;
 
-use crate::nemesis::Fault;
+use crate::nemesis::{Fault, Pace};
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::random::Random;
@@ -16,8 +16,15 @@ const EXACT_CLOCKS: u32 = 300;
 /// The runs in a thousand that have ring changes.
 pub(crate) const RING_CHANGES: u32 = 450;
 
-/// The runs with faults, in a thousand, in which links also lose particular messages of the protocol.
-const PICKY_LINKS: u32 = 500;
+/// The runs with faults, in a thousand, that also have some of [`AGAINST_LEADERS`].
+const TARGETED: u32 = 650;
+
+/// Faults that make leaders compete, and leave entries half accepted.
+const AGAINST_LEADERS: [(u32, Fault); 4] =
+    [(6, Fault::PickyLinks), (4, Fault::Duel), (1, Fault::PowerCut), (1, Fault::Crash)];
+
+/// The pace of those runs. Several faults overlap at any time.
+const DENSE: Pace = Pace { gap_ms: (50, 500), lasts_ms: (200, 2_000), think_ms: (20, 80) };
 
 /// The consistent namespace of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +66,11 @@ impl Groups {
         let is_calm = plan.profile == Profile::Calm;
         plan.groups = Some(Self {
             has_one_slot: random.chance(ONE_SLOT),
-            owners: if plan.shape.n >= 5 || (plan.nodes >= 5 && random.chance(300)) { 5 } else { 3 },
+            owners: if plan.shape.n >= 5 || (plan.nodes >= 5 && random.chance(300)) {
+                5
+            } else {
+                3
+            },
             log_keep_ms: *random.pick(&[100, 1_000, 5_000, 300_000]),
             log_bytes_max: *random.pick(&[3_000, 1 << 20, 1 << 20]),
         });
@@ -76,9 +87,13 @@ impl Groups {
         }
         // The profiles of other workloads delete namespaces and keep disks full.
         faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::Upgrade | Fault::LowDisk));
-        if !is_calm && random.chance(PICKY_LINKS) {
-            let weight = faults.iter().map(|(weight, _)| weight).sum::<u32>().max(1);
-            faults.push((weight, Fault::PickyLinks));
+        if !is_calm && random.chance(TARGETED) {
+            let total = faults.iter().map(|(weight, _)| weight).sum::<u32>().max(1);
+            faults.iter_mut().for_each(|(weight, _)| *weight *= 4);
+            let drawn = AGAINST_LEADERS.into_iter().filter(|_| random.chance(750));
+            faults.extend(drawn.map(|(weight, fault)| (weight * total, fault)));
+            plan.nemesis.pace = DENSE;
+            plan.think_us = random.between(DENSE.think_ms.0 * 1_000, DENSE.think_ms.1 * 1_000);
         }
         plan.upgrades = false;
     }

@@ -28,6 +28,8 @@ pub enum Fault {
     TwoAway,
     /// Messages are lost, repeated and overtaken.
     Noise,
+    /// Two nodes are cut apart, and both still reach all others.
+    Duel,
     /// Some links lose one kind of message of the consensus protocol.
     PickyLinks,
     /// A node crashes and starts again.

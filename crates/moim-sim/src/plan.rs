@@ -119,7 +119,9 @@ impl FromStr for Workload {
             .into_iter()
             .find(|of| of.name() == name);
         found.ok_or_else(|| {
-            format!("unknown workload '{name}': use usual, rivals, steps, collections or consistent")
+            format!(
+                "unknown workload '{name}': use usual, rivals, steps, collections or consistent"
+            )
         })
     }
 }

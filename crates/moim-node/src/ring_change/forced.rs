@@ -152,7 +152,13 @@ impl Survey {
 
     fn risk(&self, record: &Record, policy: &Namespace) -> NamespaceRisk {
         let (name, is_consistent) = (policy.name.clone(), policy.is_consistent());
-        let mut risk = NamespaceRisk { name, is_consistent, partitions: 0, without_copy: 0, may_lack_writes: 0 };
+        let mut risk = NamespaceRisk {
+            name,
+            is_consistent,
+            partitions: 0,
+            without_copy: 0,
+            may_lack_writes: 0,
+        };
         for at in partitions(record, policy) {
             risk.partitions += 1;
             let place = Place { partition: at, namespace: policy.id() };

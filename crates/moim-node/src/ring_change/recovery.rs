@@ -115,7 +115,8 @@ impl Recovery {
             self.hold = Some(Hold { leader, op, until_mono_ms: turn.now.mono_ms + HOLD_MS });
         }
         let in_contact = in_contact(record, turn);
-        let standing = Standing { version: record.version, disk, is_busy, in_contact, without_vote };
+        let standing =
+            Standing { version: record.version, disk, is_busy, in_contact, without_vote };
         turn.send_plain(
             leader,
             Message::Recovery(Box::new(RecoveryMessage::Answer { op, standing })),

@@ -13,7 +13,7 @@ use crate::stored::StoredObject;
 /// The state that the store keeps for such writes.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
-    /// The keys that the replica is reading from disk, and whether each has been overwritten since.
+    /// The keys that the replica is reading from disk, and whether a group has cached each of them since.
     reads: BTreeMap<Bytes, bool>,
     /// The number of writes in the current batch that may wait, and the time until which they may.
     delayed: (usize, u64),
@@ -49,6 +49,16 @@ impl Store {
             None => Write::Delete { family: Family::Data, key },
         });
         self.evict();
+    }
+
+    /// Caches a key that a batch has read from disk. The group's other batch and the replica may be reading it too.
+    pub(crate) fn keep_loaded(&mut self, key: &Bytes, stored: Option<StoredObject>) {
+        if self.find(key).is_some_and(|at| !self.cache.get(at).object.is_header()) {
+            return;
+        }
+        self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);
+        self.note_loaded(key, stored, true);
+        self.end_load(key);
     }
 
     /// Records that the replica has started to read a key of a consistent group.

@@ -10,8 +10,8 @@ use moim_core::merkle::Place;
 use crate::api::{Action, Expiry, Failure, Outcome, Request};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
 use crate::group::{
-    Answer, Ballot, ConsensusMessage, Contents, Entry, GroupMessage, LoggedChange, LoggedKind, Page,
-    Promise, Reply, RequestKey, Round, Route, RowWrite, State, Submission,
+    Answer, Ballot, ConsensusMessage, Contents, Entry, GroupMessage, LoggedChange, LoggedKind,
+    Page, Promise, Reply, RequestKey, Round, Route, RowWrite, State, Submission,
 };
 use crate::keyspace;
 use crate::message::{Message, OpId};
@@ -35,7 +35,8 @@ pub(super) fn messages(op: OpId, outcomes: Vec<Outcome>, request: Request) -> Ve
         ConsensusMessage::Submit(op, submission)
     };
     let requests = actions().map(|action| Some(Arc::new(Request { action, ..request.clone() })));
-    let routes = [Route::Direct, Route::Relayed(NodeId(5)), Route::Local(time())].into_iter().cycle();
+    let routes =
+        [Route::Direct, Route::Relayed(NodeId(5)), Route::Local(time())].into_iter().cycle();
     let submissions = requests.chain([None]).zip(routes).map(submit);
     let answers = answers(outcomes).map(|answer| ConsensusMessage::Answer(op, answer));
     let of_owners = of_owners(op).map(|message| ConsensusMessage::Group(place, message));
@@ -57,10 +58,15 @@ fn actions() -> impl Iterator<Item = Action> {
 }
 
 fn answers(outcomes: Vec<Outcome>) -> impl Iterator<Item = Answer> {
-    let kinds =
-        [ChangeKind::Set("v".into()), ChangeKind::Collection, ChangeKind::Deleted, ChangeKind::Expired];
+    let kinds = [
+        ChangeKind::Set("v".into()),
+        ChangeKind::Collection,
+        ChangeKind::Deleted,
+        ChangeKind::Expired,
+    ];
     let changes = kinds.map(|kind| Change { stamp: time(), key: "k".into(), kind }).into();
-    let outcomes = outcomes.into_iter().chain([Outcome::Changes(Changes { changes, position: time() })]);
+    let outcomes =
+        outcomes.into_iter().chain([Outcome::Changes(Changes { changes, position: time() })]);
     let replies = outcomes.map(Reply::Outcome).chain([
         Reply::Object(Some("object".into()), 5),
         Reply::Object(None, 5),
@@ -80,7 +86,11 @@ fn of_owners(op: OpId) -> impl Iterator<Item = GroupMessage> {
     let contents = Contents {
         state: state(),
         changes: vec![LoggedChange { stamp: time(), key: "k".into(), kind: LoggedKind::Expired }],
-        rows: vec![RowWrite::Put(name.clone(), "v".into()), RowWrite::Delete(name), RowWrite::DeleteAll(8)],
+        rows: vec![
+            RowWrite::Put(name.clone(), "v".into()),
+            RowWrite::Delete(name),
+            RowWrite::DeleteAll(8),
+        ],
         replies: vec![(ID, "reply".into())],
         ..Contents::default()
     };
@@ -89,7 +99,11 @@ fn of_owners(op: OpId) -> impl Iterator<Item = GroupMessage> {
     let round = Round { ballot, number: 4, sent_mono_ms: 5 };
     let promise = |accepted: Option<_>| {
         let (has_lost_votes, is_copying) = (accepted.is_some(), accepted.is_none());
-        GroupMessage::Promise(round, 6, Promise { applied: state(), accepted, has_lost_votes, is_copying })
+        GroupMessage::Promise(
+            round,
+            6,
+            Promise { applied: state(), accepted, has_lost_votes, is_copying },
+        )
     };
     let rows = vec![("key".into(), "value".into())];
     [
@@ -107,7 +121,10 @@ fn of_owners(op: OpId) -> impl Iterator<Item = GroupMessage> {
         GroupMessage::WantSweep(8),
         GroupMessage::WantPage(op, "key".into()),
         GroupMessage::Page(op, None),
-        GroupMessage::Page(op, Some(Page { rows, next: Some("next".into()), before: state(), after: 10 })),
+        GroupMessage::Page(
+            op,
+            Some(Page { rows, next: Some("next".into()), before: state(), after: 10 }),
+        ),
     ]
     .into_iter()
 }

@@ -47,7 +47,8 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
             let is_busy = reader.u8("busy")? != 0;
             let in_contact = nodes(reader)?;
             let groups = 0..reader.count("groups", reader.remaining())?;
-            let without_vote = groups.map(|_| consensus::place(reader)).collect::<Result<_, _>>()?;
+            let without_vote =
+                groups.map(|_| consensus::place(reader)).collect::<Result<_, _>>()?;
             let standing = Standing { version, disk, is_busy, in_contact, without_vote };
             Ok(RecoveryMessage::Answer { op, standing })
         }

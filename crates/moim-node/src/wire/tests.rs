@@ -282,7 +282,8 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
 }
 
 fn recovery(op: OpId) -> [Message; 4] {
-    let place = Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
+    let place =
+        Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
     let standing = Standing { version: 3, disk: 4, is_busy: true, in_contact, without_vote };
     let ask = |holds| RecoveryMessage::Ask { op, holds };

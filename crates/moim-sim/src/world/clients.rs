@@ -537,7 +537,10 @@ fn vector_of(context: Context) -> VersionVector {
 pub(super) fn is_definite(failure: &Failure) -> bool {
     match failure {
         Failure::Unavailable { intent, .. } => *intent == Intent::Read,
-        Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. } | Failure::Stopped(_) => false,
+        Failure::Timeout { .. }
+        | Failure::Outranked { .. }
+        | Failure::Undecided { .. }
+        | Failure::Stopped(_) => false,
         Failure::Overloaded { .. }
         | Failure::DiskFull { .. }
         | Failure::TooLarge { .. }

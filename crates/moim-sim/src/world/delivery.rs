@@ -5,7 +5,7 @@ use bytes::Bytes;
 use moim_node::api::ReadId;
 use moim_node::membership::Hello;
 use moim_node::message::Message;
-use moim_node::{Effect, Input, Node};
+use moim_node::{Effect, Input, Node, wire};
 use moim_storage::Family;
 
 use super::network::{Connection, Link};
@@ -218,6 +218,8 @@ impl World {
         if let Message::CatchUp(_) = &message {
             self.count("messages for catching up");
         }
+        let message =
+            if matches!(message, Message::Consensus(_)) { through_wire(&message) } else { message };
         let link = (node, peer);
         for delivery in self.network.send(self.now_us, link, connection, message) {
             self.plan_arrival(link, delivery);
@@ -311,4 +313,12 @@ impl World {
         self.trace.line(self.now_us, format_args!("n{node} compacts: {shrunk} values given back"));
         *self.tally.entry("values given back").or_default() += shrunk as u64;
     }
+}
+
+/// Encodes and decodes a message. Owners then do not share the entries of a log, as they would not on a real network.
+fn through_wire(message: &Message) -> Message {
+    let mut frame = Vec::new();
+    wire::encode(message, &mut frame);
+    let decoded = wire::decode(&Bytes::from(frame).slice(wire::LENGTH_BYTES..));
+    decoded.unwrap_or_else(|error| panic!("{message:?} cannot be decoded: {error}"))
 }

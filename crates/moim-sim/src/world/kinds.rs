@@ -23,12 +23,16 @@ pub(crate) enum Kind {
     Page,
     /// Any message about consistent groups.
     Consensus,
-    /// A cluster record.
+    /// A cluster record, or the news that a node has adopted one.
     Record,
+    /// A vote on the next cluster record.
+    RecordVote,
+    /// A node's progress in a ring change.
+    Moving,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Submit,
         Self::Answer,
         Self::Prepare,
@@ -40,6 +44,8 @@ impl Kind {
         Self::Page,
         Self::Consensus,
         Self::Record,
+        Self::RecordVote,
+        Self::Moving,
     ];
 
     /// Whether a message is of this kind.
@@ -61,7 +67,9 @@ impl Kind {
                     _ => return false,
                 },
             },
-            Message::Record(_) => Self::Record,
+            Message::Record(_) | Message::Adopted { .. } => Self::Record,
+            Message::Vote { .. } => Self::RecordVote,
+            Message::Moving { .. } => Self::Moving,
             _ => return false,
         };
         kind == self

@@ -140,7 +140,8 @@ fn report(recovery: &Recovery) -> String {
         let risk = (*without_copy, *may_lack_writes, *consistent, *partitions);
         alike.entry(risk).or_default().push(print::visible(name.as_bytes()));
     }
-    for ((without_copy, may_lack_writes, consistent, partitions), names) in alike.into_iter().rev() {
+    for ((without_copy, may_lack_writes, consistent, partitions), names) in alike.into_iter().rev()
+    {
         let plural = if names.len() == 1 { "" } else { "s" };
         let mode = if consistent { "consistent " } else { "" };
         lines.push(format!("{mode}namespace{plural} {}:\n", names.join(", ")));

@@ -102,8 +102,7 @@ impl Batch {
             return;
         };
         // A batch ends when an entry is applied, so the key has not changed since the read began.
-        turn.store.note_loaded(&target.data_key, stored.clone(), true);
-        turn.store.end_load(&target.data_key);
+        turn.store.keep_loaded(&target.data_key, stored.clone());
         self.set_loaded(key, stored);
     }
 

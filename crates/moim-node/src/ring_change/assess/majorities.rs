@@ -34,7 +34,9 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
             absent.into_iter().filter_map(|it| proposal.before.member(it).cloned()).collect();
         let others = match absent.as_slice() {
             [] => String::new(),
-            absent => format!(", or wait until the other owners can vote ({})", waiting::list(absent)),
+            absent => {
+                format!(", or wait until the other owners can vote ({})", waiting::list(absent))
+            }
         };
         found.refusals.push(format!(
             "{closed} of {} groups of the consistent {} would have no majority of their owners, so they could neither \

@@ -214,7 +214,13 @@ impl Proposal<'_> {
             let before = self.namespaces_before.get(after.id());
             let home = after.only_slot().map(|slot| all_partitions.of(slot));
             let policy = |it: &Namespace| {
-                (it.n.clone(), it.next_n.clone(), it.r.to_string(), it.w.to_string(), it.is_consistent())
+                (
+                    it.n.clone(),
+                    it.next_n.clone(),
+                    it.r.to_string(),
+                    it.w.to_string(),
+                    it.is_consistent(),
+                )
             };
             let group =
                 groups.entry((home, before.map(policy), policy(after))).or_insert_with(|| {

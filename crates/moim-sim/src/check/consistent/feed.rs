@@ -44,7 +44,9 @@ pub fn check_feed(
         let is_ordered = got.is_sorted_by_key(|change| change.0);
         got.sort();
         if position < after || !is_ordered || got != due {
-            return Err(format!("from {after} to {position}, a watcher got {changes:?}, not {due:?}"));
+            return Err(format!(
+                "from {after} to {position}, a watcher got {changes:?}, not {due:?}"
+            ));
         }
     }
     Ok(())

@@ -7,10 +7,12 @@
 //! |---|---|
 //! | `model` | the replies that a single copy of the keys would give |
 //! | `search` | finding an order of the requests that explains their replies |
+//! | `precedence` | the parts of that order which the replies reveal |
 //! | `feed` | checking that a watcher misses and repeats nothing |
 
 mod feed;
 mod model;
+mod precedence;
 mod search;
 
 use std::fmt;

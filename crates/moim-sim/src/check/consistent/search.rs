@@ -1,19 +1,24 @@
 //! Searches for an order of a round's requests that agrees with real time and explains every reply (Wing and Gong, 1993).
 //!
-//! A request without a reply may take effect at any later time, so these requests make the search expensive. Three
+//! A request without a reply may take effect at any later time, so these requests make the search expensive. Four
 //! reductions keep it small. None of them can make a wrong history pass.
 //!
 //! - All values that no reply shows are treated as one value. Equal requests without a reply are then used in order.
 //! - An increment or a push that no reply shows is left out.
+//! - Increments and pushes are tried only in the order that replies show (`precedence`).
 //! - A state is not searched again with more of these requests used up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{Model, Step};
+use super::precedence::predecessors;
 use super::{Call, End, ROUND_REQUESTS_MAX, Reply, Request};
 
 /// Stands for every value that no reply shows.
 const UNSEEN: u64 = u64::MAX;
+
+/// A search that has visited this many states fails the run, so that it does not exhaust the memory.
+const STATES_MAX: usize = 2_000_000;
 
 /// Whether the requests of a round are linearizable. A lease lasts at least `lease_us` from the start of its request.
 pub fn is_linearizable(requests: &[Request], lease_us: u64) -> bool {
@@ -32,7 +37,8 @@ pub fn is_linearizable(requests: &[Request], lease_us: u64) -> bool {
         }
     }
     replied.sort_by_key(|&(.., end_us)| end_us);
-    Search { replied: &replied, unknown: &unknown, visited: BTreeMap::new() }
+    let predecessors = predecessors(requests);
+    Search { replied: &replied, unknown: &unknown, predecessors, visited: BTreeMap::new() }
         .succeeds((0, 0), &Model::default())
 }
 
@@ -90,11 +96,24 @@ struct Search<'a> {
     replied: &'a [(&'a Request, Step<'a>, u64)],
     /// The requests without one, ordered by their start.
     unknown: &'a [(&'a Request, Step<'a>)],
+    /// For each position, the positions that must be ordered before it.
+    predecessors: Vec<u128>,
     /// For each state, the sets of requests without a reply with which it has been searched.
     visited: BTreeMap<(u128, Model), Vec<u128>>,
 }
 
 impl Search<'_> {
+    /// `horizon_us` is the first reply to a request that has not been ordered.
+    fn may_be_next(
+        &self,
+        (request, step): (&Request, &Step<'_>),
+        ordered: u128,
+        horizon_us: u64,
+    ) -> bool {
+        let has_started = request.fresh_as.is_some() || request.start_us < horizon_us;
+        has_started && self.predecessors[step.position] & !ordered == 0
+    }
+
     /// `done` has the positions of the ordered requests with a reply, and `used` those of the ones without.
     fn succeeds(&mut self, (done, used): (u128, u128), model: &Model) -> bool {
         let has = |set: u128, position: usize| set >> position & 1 == 1;
@@ -105,12 +124,9 @@ impl Search<'_> {
             return false;
         }
         earlier.push(used);
-        let may_be_next = |request: &Request| match request.fresh_as {
-            Some(position) => has(done, position),
-            None => request.start_us <= horizon_us,
-        };
+        assert!(self.visited.len() < STATES_MAX, "the search for an order is too large");
         let mut next: Vec<_> = open
-            .filter(|(request, ..)| may_be_next(request))
+            .filter(|(request, step, _)| self.may_be_next((request, step), done | used, horizon_us))
             .filter_map(|&(_, step, _)| Some((done | 1 << step.position, model.after(step)?)))
             .collect();
         // A request that changes nothing can always be ordered first.
@@ -123,7 +139,8 @@ impl Search<'_> {
         }
         let mut tried = Vec::new();
         self.unknown.iter().any(|&(request, step)| {
-            if has(used, step.position) || !may_be_next(request) || tried.contains(&step.call) {
+            let may_be_next = self.may_be_next((request, &step), done | used, horizon_us);
+            if has(used, step.position) || !may_be_next || tried.contains(&step.call) {
                 return false;
             }
             tried.push(step.call);

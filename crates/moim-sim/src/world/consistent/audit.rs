@@ -9,7 +9,7 @@ use moim_node::consistent::GroupsView;
 use moim_node::keyspace;
 
 use super::requests::PARTS;
-use super::{Act, PATIENCE_US, Verdict, namespace};
+use super::{Act, Verdict, namespace};
 use crate::check::Property;
 use crate::check::consistent::{Call, End, LOCK, Reply, Request, check_feed, is_linearizable};
 use crate::profile::Profile;
@@ -42,7 +42,8 @@ impl Act<'_> {
     pub(crate) fn recover(&mut self, random: Random) -> Verdict {
         let mut before = Vec::new();
         for round in 0..self.rounds.len().min(4) {
-            let values = self.must_succeed(self.world.members()[0], (round, Call::ReadAll), None)?;
+            let values =
+                self.must_succeed(self.world.members()[0], (round, Call::ReadAll), None)?;
             before.push((self.owners(round), values));
         }
         let struck = self.world.play_disaster(random)?;
@@ -110,16 +111,7 @@ impl Act<'_> {
         let mut outcome = None;
         for _ in 0..ATTEMPTS_MAX {
             let (sent, entry) = self.begin(node, (round, call), token, None);
-            let ended = loop {
-                self.wait_for_replies(PATIENCE_US);
-                let ended = self.take_outcome(sent);
-                self.world.looked.clear();
-                match ended {
-                    Some(ended) => break ended,
-                    None if self.world.broken.is_some() => return Err((Property::NodesRun, String::new())),
-                    None => {}
-                }
-            };
+            let ended = self.await_end(sent);
             if let End::Replied(_, reply) = self.record(entry, &ended).end {
                 return Ok(reply);
             }
@@ -157,7 +149,7 @@ impl Act<'_> {
     }
 
     /// The machines that own the keys of a round.
-    fn owners(&self, round: usize) -> Vec<usize> {
+    pub(super) fn owners(&self, round: usize) -> Vec<usize> {
         let record = self.world.latest_record().expect("the cluster has been founded");
         let latest = self.world.nodes().find(|node| node.record() == Some(record));
         let policy = latest.and_then(|node| node.namespaces().get(namespace()));
@@ -185,12 +177,14 @@ impl Act<'_> {
     fn difference(&self, round: usize) -> Option<String> {
         let owners = self.owners(round);
         let contents = |object: Object| {
-            let elements = object.collection(0).map(|it| (it.has_elements(), Collection::digest(it)));
+            let elements =
+                object.collection(0).map(|it| (it.has_elements(), Collection::digest(it)));
             (elements, object.versions().to_vec())
         };
         (0..PARTS.len()).find_map(|part| {
             let key = self.key(round, part);
-            let data_key = keyspace::data_key(self.partition_of(&key)?, namespace(), key.as_bytes());
+            let data_key =
+                keyspace::data_key(self.partition_of(&key)?, namespace(), key.as_bytes());
             let held = |node: usize| self.world.servers[node].disk.object(&data_key).map(contents);
             let expected = held(owners[0]).filter(|_| part != LOCK);
             let is_wrong =

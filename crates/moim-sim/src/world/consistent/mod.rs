@@ -9,11 +9,14 @@
 //! | `requests` | translating requests and replies |
 //! | `observers` | the watchers, and the client that lists keys |
 //! | `audit` | the checks after healing |
+//! | `scenarios` | tests with fixed sequences of faults |
 
 mod audit;
 mod clients;
 mod observers;
 mod requests;
+#[cfg(test)]
+mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +77,7 @@ pub(crate) struct Act<'world> {
     values: u64,
     /// For each tag, the writes whose stamps clients have learned.
     acknowledged: BTreeMap<usize, BTreeSet<Written>>,
-    /// The lowest and the highest offset that any clock has had, in milliseconds.
+    /// The lowest and the highest offset from true time that any clock has had, in milliseconds.
     offsets_ms: (i64, i64),
 }
 
@@ -94,7 +97,7 @@ impl<'world> Act<'world> {
             rounds: Vec::new(),
             values: 0,
             acknowledged: BTreeMap::new(),
-            offsets_ms: (i64::MAX, i64::MIN),
+            offsets_ms: (0, 0),
             random,
         }
     }
@@ -142,8 +145,14 @@ impl<'world> Act<'world> {
     }
 
     fn send(&mut self, node: usize, (key, action): (Bytes, Action), token: Option<Token>) -> Sent {
-        let request =
-            moim_node::Request { namespace: namespace(), key, action, r: None, w: None, timeout_ms: None };
+        let request = moim_node::Request {
+            namespace: namespace(),
+            key,
+            action,
+            r: None,
+            w: None,
+            timeout_ms: None,
+        };
         let look = self.world.next_look();
         let input = match token {
             Some(token) => Input::RequestAfter(request_id(look), Box::new(request), token),
@@ -161,6 +170,13 @@ impl<'world> Act<'world> {
         let has_ended =
             outcome.is_some() || has_crashed || sent.at_us + PATIENCE_US <= self.world.now_us;
         has_ended.then(|| Ended { outcome, token: self.world.tokens.remove(&sent.look) })
+    }
+
+    /// Waits for the end of a request, and drops the replies to all others.
+    fn await_end(&mut self, sent: Sent) -> Ended {
+        self.world.run_until(PATIENCE_US, |world| world.looked.contains_key(&sent.look));
+        let outcome = std::mem::take(&mut self.world.looked).remove(&sent.look);
+        Ended { outcome, token: self.world.tokens.remove(&sent.look) }
     }
 
     /// The name of a key of a round.

@@ -133,6 +133,7 @@ fn check_listing(outcome: &Outcome, partition: Partition, counters: &[String]) -
 fn of_register(change: &Change) -> Option<Written> {
     let key = String::from_utf8_lossy(&change.key).into_owned();
     let is_register = key.ends_with(":x") || key.ends_with(":y");
-    let value = || if let ChangeKind::Set(value) = &change.kind { Some(number(value)) } else { None };
+    let value =
+        || if let ChangeKind::Set(value) = &change.kind { Some(number(value)) } else { None };
     is_register.then(|| (change.stamp.as_u64(), key, value()))
 }

@@ -30,6 +30,15 @@ impl World {
         self.cut(links, lasts_us);
     }
 
+    /// Cuts a node apart from one founder.
+    pub(super) fn duel(&mut self, node: usize, lasts_us: u64) {
+        self.count_fault("pairs cut apart");
+        let other = self.chance.faults.index(self.plan.nodes);
+        let mut links = self.all_links();
+        links.retain(|&link| link == (node, other) || link == (other, node));
+        self.cut(links, lasts_us);
+    }
+
     /// Each data centre goes on by itself.
     pub(super) fn cut_centres_apart(&mut self, lasts_us: u64) {
         self.count_fault("data centres cut apart");

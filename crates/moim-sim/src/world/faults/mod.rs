@@ -102,6 +102,7 @@ impl World {
             Fault::CentresApart => self.cut_centres_apart(lasts_us),
             Fault::TwoAway => self.take_two_away(node, lasts_us),
             Fault::Noise => self.noise(lasts_us),
+            Fault::Duel => self.duel(node, lasts_us),
             Fault::PickyLinks => self.make_links_picky(node, lasts_us),
             Fault::SlowLink => self.slow_links(node, lasts_us),
             Fault::Crash => self.crash_soon(node, lasts_us),
