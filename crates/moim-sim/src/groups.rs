@@ -8,7 +8,7 @@ use crate::profile::Profile;
 use crate::random::Random;
 
 /// The runs in a thousand whose namespace has one slot. A ring change then moves one group instead of 256.
-const ONE_SLOT: u32 = 800;
+const ONE_SLOT: u32 = 900;
 
 /// The runs in a thousand whose clocks are right unless a fault sets them. Only these can show that a lease ends early.
 const EXACT_CLOCKS: u32 = 300;

@@ -238,6 +238,24 @@ fn an_owner_does_not_apply_its_own_entry_when_another_is_chosen() {
 }
 
 #[test]
+fn a_new_leader_prefers_the_entry_with_the_highest_ballot() {
+    let scenario = |stage: &mut Stage<'_>| {
+        let [a, b, c, ..] = stage.nodes;
+        // Only A accepts its entry. B and C then choose another, and only B learns that.
+        let of_a = stage.lose(Kind::Consensus, between(&[a], &[b, c]));
+        assert!(!stage.increment(a));
+        stage.sever(&[a], &[b, c]);
+        stage.lose(Kind::Chosen, vec![(b, c)]);
+        assert!(stage.increment(b));
+        stage.deliver_again(of_a);
+        stage.reconnect(&[a], &[c]);
+        stage.sever(&[b], &[c]);
+        stage.read(a);
+    };
+    check(scenario, &[Rule::HighestBallot]);
+}
+
+#[test]
 fn an_owner_with_a_new_disk_does_not_vote_before_a_record_names_it() {
     let scenario = |stage: &mut Stage<'_>| {
         stage.lose_everywhere(Kind::RecordVote);
