@@ -89,7 +89,9 @@ impl Groups {
         faults.retain(|(_, it)| !matches!(it, Fault::Namespace | Fault::Upgrade | Fault::LowDisk));
         if !is_calm && random.chance(TARGETED) {
             let total = faults.iter().map(|(weight, _)| weight).sum::<u32>().max(1);
-            faults.iter_mut().for_each(|(weight, _)| *weight *= 4);
+            for (weight, _) in faults.iter_mut() {
+                *weight *= 4;
+            }
             let drawn = AGAINST_LEADERS.into_iter().filter(|_| random.chance(750));
             faults.extend(drawn.map(|(weight, fault)| (weight * total, fault)));
             plan.nemesis.pace = DENSE;
@@ -99,8 +101,7 @@ impl Groups {
     }
 
     /// Applies the limits of the log.
-    pub(crate) fn limit(self, options: Options) -> Options {
-        let Self { log_keep_ms, log_bytes_max, .. } = self;
-        Options { log_keep_ms, log_bytes_max: Some(log_bytes_max), ..options }
+    pub(crate) fn limit(self, options: &mut Options) {
+        (options.log_keep_ms, options.log_bytes_max) = (self.log_keep_ms, Some(self.log_bytes_max));
     }
 }

@@ -480,7 +480,7 @@ impl Plan {
             (options.large_collection_bytes, options.catch_up_page_bytes) = (bytes, PAGE_BYTES);
         }
         if let Some(groups) = self.groups {
-            options = groups.limit(options);
+            groups.limit(&mut options);
         }
         if !self.tight {
             return options;

@@ -167,7 +167,7 @@ impl Group {
         let Some(copy) = &mut self.copy else { return };
         copy.failures += 1;
         let after = others.iter().position(|&owner| owner == copy.source).map_or(0, |at| at + 1);
-        match others.get(after).or(others.first()) {
+        match others.get(after).or_else(|| others.first()) {
             Some(&source) if copy.failures < FAILURES_MAX => {
                 (copy.source, copy.step) = (source, Step::Paused);
                 cx.tick(self.place);

@@ -113,7 +113,7 @@ impl Consensus {
             }
             GroupMessage::Fetch(after) => group.on_fetch(from, after, cx),
             GroupMessage::Entries(entries, applied) => {
-                group.on_entries(from, &entries, applied, cx)
+                group.on_entries(from, &entries, applied, cx);
             }
             GroupMessage::WantEntry(after) => group.on_want(from, after, false, cx),
             GroupMessage::WantSweep(applied) => group.on_want(from, applied, true, cx),
@@ -138,7 +138,7 @@ impl Consensus {
         turn.stats.disk_reads_failed += u64::from(result.is_err());
         self.with_group(place, turn, |group, cx| {
             if let Some(batch) = group.batch_mut(batch, cx) {
-                batch.on_loaded(&key, result.ok(), cx.turn);
+                batch.on_loaded(&key, result, cx.turn);
             }
         });
     }

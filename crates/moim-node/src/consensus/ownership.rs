@@ -110,7 +110,7 @@ impl Consensus {
             let mut name = Reader::new(key.slice(keyspace::META_GROUPS.len()..));
             match crate::wire::consensus::place(&mut name) {
                 Ok(place) => {
-                    by_place.entry(place).or_default().push(Bytes::copy_from_slice(&value))
+                    by_place.entry(place).or_default().push(Bytes::copy_from_slice(&value));
                 }
                 // Only the record of lost votes has no place.
                 Err(_) => self.ownership.has_unmarked_loss = true,

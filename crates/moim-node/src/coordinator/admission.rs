@@ -48,18 +48,7 @@ impl Coordinator {
             forwarded => forwarded.min(PAIR_BYTES_MAX),
         };
         check_size(pair_bytes_max, request)?;
-        let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
-        let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
-            let extra = request.action.programs().iter().map(Program::extra_time_ms);
-            extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
-        });
-        let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
-        let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);
-        let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms) + u64::from(wait_ms);
-        if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
-            let limit = u64::from(timeout_ms);
-            return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
-        }
+        let (started_mono_ms, deadline_mono_ms) = time_span(request, turn)?;
         if !request.action.is_read() {
             if turn.placement.is_switching(namespace) {
                 return Err(Failure::NotReady(NotReady::Switching));
@@ -290,6 +279,23 @@ fn check_levels(action: &Action, (r, w): (Level, Level), sets: OwnerSets) -> Res
         }
     }
     Ok(())
+}
+
+/// Returns when a request arrived and when it times out. Fails if it has spent its time waiting for the turn.
+fn time_span(request: &Request, turn: &Turn) -> Result<(u64, u64), Failure> {
+    let started_mono_ms = turn.now.mono_ms.saturating_sub(u64::from(turn.queued_ms));
+    let timeout_ms = request.timeout_ms.unwrap_or_else(|| {
+        let extra = request.action.programs().iter().map(Program::extra_time_ms);
+        extra.fold(turn.options.request_timeout_ms, u32::saturating_add)
+    });
+    let timeout_ms = timeout_ms.min(turn.options.request_timeout_max_ms);
+    let wait_ms = request.action.watch().map_or(0, Watch::bounded_wait_ms);
+    let deadline_mono_ms = started_mono_ms + u64::from(timeout_ms) + u64::from(wait_ms);
+    if timeout_ms > 0 && deadline_mono_ms <= turn.now.mono_ms {
+        let limit = u64::from(timeout_ms);
+        return Err(Failure::Overloaded { queue: Queue::TurnDelay, limit });
+    }
+    Ok((started_mono_ms, deadline_mono_ms))
 }
 
 fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {

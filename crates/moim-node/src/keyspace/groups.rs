@@ -20,9 +20,10 @@ pub(crate) const LOGGED_SERIAL: u32 = u32::MAX;
 const DEADLINES: [u8; 16] = [0; 16];
 
 fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
-    let ([a, b], [c, d, e, f]) =
-        (place.partition.get().to_be_bytes(), place.namespace.0.to_be_bytes());
-    [a, b, c, d, e, f]
+    let mut bytes = [0; PLACE_BYTES];
+    bytes[..2].copy_from_slice(&place.partition.get().to_be_bytes());
+    bytes[2..].copy_from_slice(&place.namespace.0.to_be_bytes());
+    bytes
 }
 
 /// Returns the meta key of a group's state, or of its slot for entries with an even or an odd index.

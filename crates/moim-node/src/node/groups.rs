@@ -36,7 +36,7 @@ impl Node {
                 }
             }
             ConsensusMessage::Group(place, message) => {
-                self.consensus.on_message(from, place, message, turn)
+                self.consensus.on_message(from, place, message, turn);
             }
             ConsensusMessage::Progress(groups) => self.consensus.on_progress(from, groups, turn),
         }

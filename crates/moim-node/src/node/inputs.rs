@@ -194,9 +194,7 @@ impl Node {
             Message::Forward { op, request, pair_bytes_max, .. } => {
                 self.coordinator.on_forward((from, op), *request, pair_bytes_max, turn);
             }
-            Message::ForwardReply { op, outcome } => {
-                self.coordinator.on_forward_reply(from, op, outcome, turn);
-            }
+            Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
             Message::Keys { .. }
             | Message::KeysReply { .. }
             | Message::Count { .. }
@@ -234,6 +232,10 @@ impl Node {
             Message::Complete { until } => self.stability.on_complete(from, until, turn),
             Message::Pong | Message::Unknown { op: None } => {}
         }
+    }
+
+    fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: crate::api::Outcome) {
+        self.coordinator.on_forward_reply(from, op, outcome, &mut self.turn);
     }
 
     fn on_write_group_reply(&mut self, from: NodeId, results: Vec<(OpId, WriteResult)>) {

@@ -35,7 +35,9 @@ impl Store {
         self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);
         self.large.forget(&key);
         let value = stored.as_ref().map(|stored| stored.encoded.clone());
-        stored.iter().for_each(|stored| self.note_size(stored));
+        if let Some(stored) = &stored {
+            self.note_size(stored);
+        }
         let (object, batch) = (CachedObject::of(stored), self.next_batch);
         if let Some(at) = self.find(&key) {
             self.cache.replace(at, object);

@@ -87,7 +87,9 @@ fn put_group(out: &mut Vec<u8>, message: &GroupMessage) {
         GroupMessage::Entries(entries, applied) => {
             put_index(out, 7, *applied);
             out.put_varint(entries.len() as u64);
-            entries.iter().for_each(|entry| out.put_length_prefixed(entry.encoded()));
+            for entry in entries {
+                out.put_length_prefixed(entry.encoded());
+            }
         }
         GroupMessage::WantEntry(after) => put_index(out, 8, *after),
         GroupMessage::WantSweep(applied) => put_index(out, 9, *applied),

@@ -26,7 +26,7 @@ fn state() -> State {
     State { index: 9, time: time(), record: 4, keys: 300, next_deadline_ms: 1 << 40 }
 }
 
-pub(super) fn messages(op: OpId, outcomes: Vec<Outcome>, request: Request) -> Vec<Message> {
+pub(super) fn messages(op: OpId, outcomes: Vec<Outcome>, request: &Request) -> Vec<Message> {
     let place = Place { partition: keyspace::partition(9).unwrap(), namespace: request.namespace };
     let submit = |(request, route)| {
         let (stamp, pair_bytes_max) = (time(), 1 << 20);

@@ -31,10 +31,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             out.put_slice(object);
         }
         Message::WriteBack { op, write } => put_write_back(out, *op, write),
-        Message::Relay { op, write } => {
-            put_head(out, kind::RELAY, *op);
-            relay::put(out, write);
-        }
+        Message::Relay { op, write } => put_relay(out, *op, write),
         Message::WriteReply { op, result } => {
             put_head(out, kind::WRITE_REPLY, *op);
             put_write_result(out, result);
@@ -89,6 +86,11 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         | Message::Unsupported { .. }
         | Message::Unknown { .. } => put_bare(out, message),
     }
+}
+
+fn put_relay(out: &mut Vec<u8>, op: OpId, write: &crate::message::RelayedWrite) {
+    put_head(out, kind::RELAY, op);
+    relay::put(out, write);
 }
 
 /// Encodes a question or an answer of anti-entropy.

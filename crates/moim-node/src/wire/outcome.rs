@@ -153,24 +153,7 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
             out.put_u8(5);
             out.put_u32(*siblings);
         }
-        Failure::NotReady(NotReady::Founding { met, expected }) => {
-            out.put_u8(6);
-            out.put_u32(*met);
-            out.put_u32(*expected);
-        }
-        Failure::NotReady(NotReady::Stopping) => out.put_u8(7),
-        Failure::NotReady(NotReady::Joining) => out.put_u8(22),
-        Failure::NotReady(NotReady::Switching) => out.put_u8(30),
-        Failure::NotReady(NotReady::Restoring) => out.put_u8(35),
-        Failure::NotReady(NotReady::Rejoining { awaited }) => {
-            out.put_u8(21);
-            out.put_u32(*awaited);
-        }
-        Failure::NotReady(NotReady::Refilling { filled, partitions }) => {
-            out.put_u8(20);
-            out.put_u32(*filled);
-            out.put_u32(*partitions);
-        }
+        Failure::NotReady(why) => put_not_ready(out, *why),
         Failure::Stopped(why) => {
             out.put_u8(8);
             out.put_length_prefixed(why.as_bytes());
@@ -190,14 +173,37 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::ConditionFailed => out.put_u8(42),
         Failure::HistoryGone => out.put_u8(43),
         Failure::NotConsistent => out.put_u8(44),
-        Failure::NotReady(NotReady::NeedsUpgrade) => out.put_u8(45),
-        Failure::NotReady(NotReady::CatchingUp { groups }) => {
-            out.put_u8(46);
-            out.put_u32(*groups);
-        }
         Failure::Update(error) => {
             out.put_u8(11);
             out.put_u8(update_error_code(*error));
+        }
+    }
+}
+
+fn put_not_ready(out: &mut Vec<u8>, why: NotReady) {
+    match why {
+        NotReady::Founding { met, expected } => {
+            out.put_u8(6);
+            out.put_u32(met);
+            out.put_u32(expected);
+        }
+        NotReady::Stopping => out.put_u8(7),
+        NotReady::Joining => out.put_u8(22),
+        NotReady::Switching => out.put_u8(30),
+        NotReady::Restoring => out.put_u8(35),
+        NotReady::Rejoining { awaited } => {
+            out.put_u8(21);
+            out.put_u32(awaited);
+        }
+        NotReady::Refilling { filled, partitions } => {
+            out.put_u8(20);
+            out.put_u32(filled);
+            out.put_u32(partitions);
+        }
+        NotReady::NeedsUpgrade => out.put_u8(45),
+        NotReady::CatchingUp { groups } => {
+            out.put_u8(46);
+            out.put_u32(groups);
         }
     }
 }

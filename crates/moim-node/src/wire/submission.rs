@@ -75,7 +75,9 @@ fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
                 Precondition::Version(versions) => {
                     out.put_u8(2);
                     out.put_varint(versions.len() as u64);
-                    versions.iter().for_each(|version| out.put_u64(version.as_u64()));
+                    for version in versions {
+                        out.put_u64(version.as_u64());
+                    }
                 }
             }
             put_option(out, value.as_ref(), |out, (value, expiry)| {

@@ -217,6 +217,19 @@ struct Chance {
     rooms: Random,
 }
 
+impl Chance {
+    fn new(random: &Random) -> Self {
+        Self {
+            turns: random.fork("turns"),
+            disks: random.fork("disks"),
+            dials: random.fork("dials"),
+            faults: random.fork("faults"),
+            clients: random.fork("clients"),
+            rooms: random.fork("rooms"),
+        }
+    }
+}
+
 impl World {
     /// Machines that are down, and clients that wait.
     pub(crate) fn new(settings: &Settings) -> Self {
@@ -276,14 +289,7 @@ impl World {
             disk_lost_us: None,
             broken: None,
             oversized: None,
-            chance: Chance {
-                turns: random.fork("turns"),
-                disks: random.fork("disks"),
-                dials: random.fork("dials"),
-                faults: random.fork("faults"),
-                clients: random.fork("clients"),
-                rooms: random.fork("rooms"),
-            },
+            chance: Chance::new(&random),
             faults: std::collections::BTreeMap::new(),
             tally: std::collections::BTreeMap::new(),
             trace: if settings.trace { Trace::kept() } else { Trace::dropped() },

@@ -29,8 +29,10 @@ pub(super) struct Sweep {
     /// The keys that are due, and the number of them that have been examined.
     pub(super) due: Vec<Bytes>,
     examined: usize,
-    /// After a sweep, the first deadline of the keys that it has left.
-    pub(super) rest_ms: Option<Option<u64>>,
+    /// Whether the index has been read.
+    pub(super) has_run: bool,
+    /// The first deadline of the keys that the sweep has left.
+    pub(super) rest_ms: Option<u64>,
 }
 
 /// The first time at which a key or one of its fields expires, in Unix milliseconds.
@@ -70,7 +72,7 @@ impl Batch {
             self.want(&key, cx);
             self.sweep.due.push(key);
         }
-        (self.sweep.rest_ms, self.needs_entry) = (Some(rest_ms), true);
+        (self.sweep.rest_ms, self.sweep.has_run, self.needs_entry) = (rest_ms, true, true);
     }
 
     /// Examines the keys that are due. Returns false if one of them has to be loaded first.

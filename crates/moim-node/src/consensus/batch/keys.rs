@@ -87,15 +87,15 @@ impl Batch {
         turn.effects.push(Effect::Load(id, Family::Data, data_key));
     }
 
-    /// Takes a key that was read from disk. `result` is `None` if the read has failed.
+    /// Takes a key that was read from disk.
     pub(in crate::consensus) fn on_loaded(
         &mut self,
         key: &Bytes,
-        result: Option<Option<Bytes>>,
+        result: Result<Option<Bytes>, String>,
         turn: &mut Turn,
     ) {
         self.awaited -= 1;
-        let decoded = result.map(|found| found.map(StoredObject::decode).transpose());
+        let decoded = result.ok().map(|found| found.map(StoredObject::decode).transpose());
         turn.stats.undecodable += u64::from(matches!(decoded, Some(Err(_))));
         let (Some(Ok(stored)), Some(Key { target, .. })) = (decoded, self.keys.get(key)) else {
             self.has_failed = true;

@@ -67,9 +67,7 @@ impl Batch {
         let is_due = (1..=self.now_ms()).contains(&entry.state.next_deadline_ms);
         Some(Proposal {
             entry: Some(Arc::new(entry)),
-            has_more_expired: is_due
-                && self.sweep.rest_ms.is_some()
-                && !contents.changes.is_empty(),
+            has_more_expired: is_due && self.sweep.has_run && !contents.changes.is_empty(),
             answers: self.answers,
             namespace: Some(self.place.namespace),
             large,
@@ -109,7 +107,8 @@ impl Batch {
         let swept = self.sweep.due.iter().filter_map(|key| self.keys.get(key));
         let known = self.keys.values().filter(|slot| slot.is_changed).chain(swept);
         let deadlines = known.filter_map(|slot| slot.header().and_then(deadline_ms));
-        let next_ms = deadlines.chain(self.sweep.rest_ms.unwrap_or(unswept_ms)).min();
+        let rest_ms = if self.sweep.has_run { self.sweep.rest_ms } else { unswept_ms };
+        let next_ms = deadlines.chain(rest_ms).min();
         contents.state.next_deadline_ms = next_ms.filter(|_| contents.state.keys > 0).unwrap_or(0);
         (contents, large)
     }

@@ -22,7 +22,7 @@ use crate::consensus::voters::Voters;
 use crate::consensus::watch;
 use crate::consistent::{Operation, Precondition, Watch, fencing_number};
 use crate::group::{Answer, Reply};
-use crate::namespace::PAIR_BYTES_MAX;
+use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::program::{Program, outcome_of};
 use crate::rule::Rule;
 use crate::turn::Turn;
@@ -207,11 +207,8 @@ impl Batch {
         scope: &Scope<'_>,
         turn: &mut Turn,
     ) -> Outcome {
-        let ttl = turn
-            .placement
-            .policy(self.place.namespace)
-            .map(|policy| policy.ttl())
-            .unwrap_or_default();
+        let ttl =
+            turn.placement.policy(self.place.namespace).map(Namespace::ttl).unwrap_or_default();
         let now_ms = self.now_ms();
         let value = value.map(|(draft, expiry)| {
             let bytes = Bytes::copy_from_slice(draft.value());

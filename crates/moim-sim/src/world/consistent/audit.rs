@@ -2,7 +2,6 @@
 //! end up with the same keys.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 use moim_core::object::{Collection, Object};
 use moim_node::consistent::GroupsView;
@@ -130,10 +129,11 @@ impl Act<'_> {
         let lease_us = self.lease_ms.saturating_sub(spread_ms) * 1_000;
         let mut rounds = self.rounds.iter().enumerate();
         if let Some((at, round)) = rounds.find(|(_, it)| !is_linearizable(&it.requests, lease_us)) {
-            let mut what = format!("no order explains round {at}:");
-            for (position, request) in round.requests.iter().enumerate() {
-                let _ = write!(what, "\n    #{position} {request}");
-            }
+            let lines = round.requests.iter().enumerate().map(|(at, it)| format!("#{at} {it}"));
+            let what = format!(
+                "no order explains round {at}:\n    {}",
+                lines.collect::<Vec<_>>().join("\n    ")
+            );
             return Err((Property::AnswersHaveAnOrder, what));
         }
         let requests = self.rounds.iter().flat_map(|round| &round.requests);

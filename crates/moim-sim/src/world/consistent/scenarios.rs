@@ -57,7 +57,7 @@ fn play(scenario: fn(&mut Stage<'_>), without: Option<Rule>) -> Vec<Option<(Prop
     let verdict = |mut world: World| {
         world.servers.iter_mut().for_each(|server| server.clock = Clock::new(0, 0));
         let options = &mut world.common.options;
-        (options.log_keep_ms, options.log_bytes_max) = (200, Some(1 << 20));
+        (options.log_keep_ms, options.log_bytes_max) = (1_000, Some(1 << 20));
         options.exchange_interval_ms = 500;
         assert!(world.run_until(20_000 * MS, World::is_ready));
         let mut act = Act::new(&mut world, Random::new(1));
@@ -238,6 +238,25 @@ fn an_owner_does_not_apply_its_own_entry_when_another_is_chosen() {
 }
 
 #[test]
+fn a_late_copy_of_a_request_whose_condition_failed_does_not_write() {
+    let scenario = |stage: &mut Stage<'_>| {
+        let [a, _, c, ..] = stage.nodes;
+        assert!(stage.ask(a, Call::Put(0, 101)));
+        // The first attempt arrives after the second one, and after the deletion.
+        let delay = |message: &Message| if Kind::Submit.has(message) { 700 * MS } else { 0 };
+        stage.act.world.network.delay_by(delay);
+        let (sent, entry) = stage.act.begin(c, (0, Call::PutIfMissing(0, 102)), None, None);
+        stage.wait(50 * MS);
+        stage.act.world.network.delay_by(|_| 0);
+        let ended = stage.act.await_end(sent);
+        assert!(stage.act.record(entry, &ended).reply().is_some());
+        assert!(stage.ask(a, Call::Delete(0)));
+        stage.wait(NOTICE_US);
+    };
+    check(scenario, &[Rule::AllOutcomesLogged]);
+}
+
+#[test]
 fn a_new_leader_prefers_the_entry_with_the_highest_ballot() {
     let scenario = |stage: &mut Stage<'_>| {
         let [a, b, c, ..] = stage.nodes;
@@ -269,9 +288,9 @@ fn an_owner_with_a_new_disk_does_not_vote_before_a_record_names_it() {
 #[test]
 fn an_owner_with_a_new_disk_does_not_vote_for_a_leader_with_an_older_record() {
     let scenario = |stage: &mut Stage<'_>| {
-        let [a, b, c, d, e] = stage.nodes;
+        let [a, b, c, fourth, fifth] = stage.nodes;
         for kind in [Kind::RecordVote, Kind::Record] {
-            stage.lose(kind, between(&[a], &[b, c, d, e]));
+            stage.lose(kind, between(&[a], &[b, c, fourth, fifth]));
         }
         stage.depose_a_and_empty_c();
         let before = stage.version(a);
@@ -300,7 +319,7 @@ fn an_owner_keeps_its_promise_while_it_takes_a_copy() {
         let of_a = stage.lose(Kind::Consensus, between(&[a], &[c]));
         let of_b = stage.lose(Kind::Chosen, vec![(b, c)]);
         assert!((0..4).all(|_| stage.increment(a)));
-        stage.wait(50 * MS);
+        stage.wait(NOTICE_US);
         stage.sever(&[a], &[b]);
         // B takes over with C's promise, and proposes an entry. C then takes its copy.
         let accepts = stage.lose(Kind::Accept, vec![(b, c)]);
@@ -325,8 +344,8 @@ fn an_owner_keeps_its_promise_while_it_takes_a_copy() {
 #[test]
 fn the_next_owners_do_not_go_on_without_the_current_ones() {
     let scenario = |stage: &mut Stage<'_>| {
-        let [a, b, c, d, e] = stage.nodes;
-        stage.lose(Kind::Consensus, between(&[a, b], &[c, d, e]));
+        let [a, b, c, fourth, fifth] = stage.nodes;
+        stage.lose(Kind::Consensus, between(&[a, b], &[c, fourth, fifth]));
         assert!(stage.increment(a));
         stage.begin_move();
         stage.sever(&[a, b], &[c]);
@@ -338,10 +357,10 @@ fn the_next_owners_do_not_go_on_without_the_current_ones() {
 #[test]
 fn the_current_owners_do_not_go_on_without_the_next_ones() {
     let scenario = |stage: &mut Stage<'_>| {
-        let [a, b, c, d, e] = stage.nodes;
+        let [a, b, c, fourth, fifth] = stage.nodes;
         let reports = stage.lose_everywhere(Kind::Moving);
         stage.begin_move();
-        stage.lose(Kind::Consensus, between(&[a, b], &[c, d, e]));
+        stage.lose(Kind::Consensus, between(&[a, b], &[c, fourth, fifth]));
         stage.increment(a);
         stage.deliver_again(reports);
         assert!(stage.act.world.run_until(20_000 * MS, World::is_ready));

@@ -97,7 +97,8 @@ pub(super) fn check_session(
     let has_level = session.read.is_some() || session.write.is_some();
     let uses_keys = || command.has_keys() && !command.has(Flag::PUBSUB);
     if has_level && uses_keys() && store.is_consistent(session.namespace) {
-        check_level(session.read).and(check_level(session.write))?;
+        check_level(session.read)?;
+        check_level(session.write)?;
     }
     Ok(())
 }

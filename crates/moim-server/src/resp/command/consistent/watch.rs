@@ -44,7 +44,7 @@ impl Options {
                 at += 1;
                 let block_ms = u64::try_from(call.integer(at)?);
                 options.block_ms =
-                    Some(block_ms.map_err(|_| Reply::error("ERR timeout is negative"))?);
+                    Some(block_ms.map_err(|_negative| Reply::error("ERR timeout is negative"))?);
             } else {
                 return Err(syntax_error());
             }
@@ -55,7 +55,7 @@ impl Options {
 }
 
 fn stamp(text: &str) -> Result<Hlc, Reply> {
-    text.parse().map(Hlc::from_u64).map_err(|_| {
+    text.parse().map(Hlc::from_u64).map_err(|_invalid| {
         Reply::error(
             "ERR AFTER needs a stamp: pass the position that MOIM.WATCH returned, or the last number of a token",
         )
