@@ -44,8 +44,11 @@ const IN_SCENARIOS: [Rule; 13] = [
     Rule::CopyKeepsVotes,
 ];
 
-/// The seeds that have found a bug.
-const FOUND: &[(u64, &str)] = &[];
+/// The seeds that have found a bug, in runs of 200 requests.
+const FOUND: &[(u64, &str)] = &[(
+    800_236,
+    "a node that noticed its lost disk twice in one run lost its votes again at its next start",
+)];
 
 fn settings(seed: u64) -> Settings {
     Settings { operations: 500, workload: Some(Workload::Consistent), ..Settings::of_seed(seed) }
@@ -78,7 +81,8 @@ fn every_rule_has_a_test() {
 #[test]
 fn the_seeds_that_found_a_bug_pass() {
     for &(seed, bug) in FOUND {
-        assert_eq!(run(settings(seed)).violations, [], "seed {seed}: {bug}");
+        let report = run(Settings { operations: 200, ..settings(seed) });
+        assert_eq!(report.violations, [], "seed {seed}: {bug}");
     }
 }
 

@@ -17,8 +17,12 @@ impl Node {
 
     /// Discards all votes, because the disk was lost or is an old copy.
     pub(super) fn forget_votes(&mut self) {
+        let disk = self.ring_change.disk();
         self.ring_change.forget_votes(&mut self.turn);
-        self.consensus.note_lost_votes(&mut self.turn);
+        // The name stays if this run has already noticed the loss. The votes in groups since then are intact.
+        if self.ring_change.disk() != disk {
+            self.consensus.note_lost_votes(&mut self.turn);
+        }
     }
 
     pub(super) fn on_consensus(&mut self, from: NodeId, message: ConsensusMessage) {
