@@ -13,6 +13,9 @@ const ONE_SLOT: u32 = 900;
 /// The runs in a thousand whose clocks are right unless a fault sets them. Only these can show that a lease ends early.
 const EXACT_CLOCKS: u32 = 300;
 
+/// The runs in a thousand that end with a forced recovery. It takes five times as long as the rest of a run.
+pub(crate) const RECOVERIES: u32 = 30;
+
 /// The runs in a thousand that have ring changes.
 pub(crate) const RING_CHANGES: u32 = 450;
 

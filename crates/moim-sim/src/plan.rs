@@ -151,7 +151,8 @@ impl Settings {
     /// Returns the random numbers for the final forced recovery, if the run ends with one.
     pub(crate) fn draw_recovery(&self) -> Option<Random> {
         let mut random = Random::new(self.seed).fork("recovery");
-        let is_drawn = random.chance(RECOVERIES);
+        let is_consistent = self.workload == Some(Workload::Consistent);
+        let is_drawn = random.chance(if is_consistent { groups::RECOVERIES } else { RECOVERIES });
         self.recovery.unwrap_or(is_drawn).then_some(random)
     }
 

@@ -44,7 +44,7 @@ const IN_SCENARIOS: [Rule; 13] = [
     Rule::CopyKeepsVotes,
 ];
 
-/// The seeds that have found a bug, in runs of 200 requests.
+/// The seeds that have found a bug, in runs of 200 requests and a forced recovery.
 const FOUND: &[(u64, &str)] = &[(
     800_236,
     "a node that noticed its lost disk twice in one run lost its votes again at its next start",
@@ -81,7 +81,7 @@ fn every_rule_has_a_test() {
 #[test]
 fn the_seeds_that_found_a_bug_pass() {
     for &(seed, bug) in FOUND {
-        let report = run(Settings { operations: 200, ..settings(seed) });
+        let report = run(Settings { operations: 200, recovery: Some(true), ..settings(seed) });
         assert_eq!(report.violations, [], "seed {seed}: {bug}");
     }
 }
@@ -107,7 +107,6 @@ fn runs_reach_the_states_that_the_checks_are_about() {
         "joins",
         "leaves",
         "copies",
-        "forced recoveries",
     ];
     let has_all = (1..=100).any(|seed| {
         let report = run(settings(seed));
