@@ -18,7 +18,6 @@
 //! | `coordinator` | the write path, the read path and read repair |
 //! | `replica` | this node's copies of keys, hints and write retries |
 //! | `consensus`, [`consistent`], [`group`], [`rule`] | consistent namespaces: the protocol, its interface, its messages and its rules |
-//! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `stability` | deciding when tombstones can be forgotten |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
@@ -80,7 +79,6 @@ mod stored;
 mod target;
 mod turn;
 pub mod update;
-mod wake_ups;
 pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};

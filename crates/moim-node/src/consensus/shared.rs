@@ -13,8 +13,8 @@ use super::copy::PageRead;
 use crate::api::{BatchId, Effect, ReadId};
 use crate::group::{Answer, ConsensusMessage, GroupMessage};
 use crate::message::{Message, OpId};
+use crate::turn::wake_ups::WakeUps;
 use crate::turn::{NOTHING, Timer, Turn};
-use crate::wake_ups::WakeUps;
 
 /// The interval at which groups that wait for something are looked at, in milliseconds.
 const TICK_MS: u64 = 25;

@@ -509,4 +509,4 @@ impl Coordinator {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -1,5 +1,7 @@
 //! Tests of the coordinator alone, without a node or a replica.
 
+mod wake_ups;
+
 use bytes::Bytes;
 use moim_core::object::Draft;
 use moim_core::quorum::Level;
@@ -31,7 +33,7 @@ fn info(number: u64) -> MemberInfo {
 }
 
 /// The state of the first of three members, connected to the other two.
-pub(crate) fn turn() -> Turn {
+pub(super) fn turn() -> Turn {
     turn_of(3, Namespaces::default())
 }
 

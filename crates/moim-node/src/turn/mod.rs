@@ -15,6 +15,7 @@
 //! | `prefetch` | loading a turn's data into the CPU cache early |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
+//! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 
 mod clock_bound;
 mod deadlines;
@@ -24,6 +25,7 @@ mod peer_clocks;
 mod prefetch;
 mod task;
 mod timer;
+pub(crate) mod wake_ups;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -34,6 +34,8 @@ pub(super) fn messages(op: OpId, outcomes: Vec<Outcome>, request: &Request) -> V
             Submission { place, id: ID, stamp, request, pair_bytes_max, budget_ms: 7, route };
         ConsensusMessage::Submit(op, submission)
     };
+    // A submission has no levels, and its budget replaces the timeout.
+    let request = Request { r: None, w: None, timeout_ms: None, ..request.clone() };
     let requests = actions().map(|action| Some(Arc::new(Request { action, ..request.clone() })));
     let routes =
         [Route::Direct, Route::Relayed(NodeId(5)), Route::Local(time())].into_iter().cycle();

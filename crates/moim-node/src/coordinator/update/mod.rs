@@ -140,7 +140,7 @@ pub(crate) struct Updates {
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     budget: Budget,
-    wake_ups: crate::wake_ups::WakeUps,
+    wake_ups: crate::turn::wake_ups::WakeUps,
     /// Requests that are not answered yet, in all queues and steps.
     requests: usize,
     /// Whether steps of the slots that this node owns may start (see `handover`).
