@@ -66,7 +66,6 @@ fn a_client_gets_a_wrong_reply_when_a_rule_is_switched_off() {
         };
         let seed = (first..first + 300).find(is_caught);
         let seed = seed.unwrap_or_else(|| panic!("{rule:?} went unnoticed"));
-        println!("{rule:?} is caught at seed {seed}");
         assert_eq!(run(settings(seed)).violations, [], "seed {seed} fails with {rule:?} too");
     }
 }
