@@ -84,3 +84,29 @@ fn a_recovery_reopens_the_groups_and_warns_of_lost_writes() -> Result<()> {
     ensure!(warning.contains("consistent") && warning.contains("lost"), "{warning}");
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn a_recovery_applies_when_only_some_groups_have_lost_their_majority() -> Result<()> {
+    let cluster = Cluster::start_with(5, with_namespace)?;
+    eventually("the namespace is writable", || connect(&cluster, 1)?.expect(&["SET", "key", "1"]))?;
+    let lost = format!("{},{}", cluster.node_id(4)?, cluster.node_id(5)?);
+    // Server 5 is down, so a survivor is in the majority of every write.
+    cluster.kill(&[5])?;
+    cluster.await_connected(&[1, 2, 3, 4], 4)?;
+    let keys: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
+    let mut client = connect(&cluster, 1)?;
+    keys.iter().try_for_each(|key| check(&mut client, &format!("INCR {key}"), "(integer) 1"))?;
+    cluster.kill(&[4])?;
+    cluster.await_connected(&[1, 2, 3], 3)?;
+    let mut refused = 0;
+    for key in &keys {
+        refused += usize::from(client.call(&["GET", key])?.error_code() == Some("NOQUORUM"));
+    }
+    ensure!((1..keys.len()).contains(&refused), "{refused} reads were refused");
+
+    cluster.moim(&["cluster", "recover", "--accept-data-loss", "--lost", &lost])?.successful()?;
+    cluster.await_stable_ring(&[1, 2, 3], 3)?;
+    let mut client = connect(&cluster, 2)?;
+    keys.iter().try_for_each(|key| check(&mut client, &format!("INCR {key}"), "(integer) 2"))
+}
