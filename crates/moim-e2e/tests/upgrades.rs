@@ -77,7 +77,7 @@ fn upgrade(cluster: &Cluster, old: &Path, load: &Load) -> Result<()> {
     let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
     ensure!(status["level"] == 1 && status["can_finish"] == true, "{status}");
     cluster.moim(&["upgrade", "finish"])?.successful()?;
-    ensure_disk_format(cluster, 3)?;
+    ensure_disk_format(cluster, 4)?;
     load.await_progress()?;
     cluster.moim(&["namespace", "set", "5", "slots=one"])?.successful()?;
     ensure_refused(&["namespace", "set", "0", "slots=one"], "keys")?;
@@ -86,12 +86,12 @@ fn upgrade(cluster: &Cluster, old: &Path, load: &Load) -> Result<()> {
     cluster.stop(3)?;
     cluster.configure(3, |server| server.program = old.into());
     cluster.launch(3)?;
-    ensure!(!cluster.await_exit(3)?.success() && cluster.log(3).contains("disk format 3"));
+    ensure!(!cluster.await_exit(3)?.success() && cluster.log(3).contains("disk format 4"));
     cluster.configure(3, |server| server.program.clone_from(&new));
     cluster.restart(&[3])?;
     let logged = cluster.log(1).len();
     cluster.launch(4)?;
-    wait_until("a member rejects it", || Ok(cluster.log(1)[logged..].contains("feature level 2")))?;
+    wait_until("a member rejects it", || Ok(cluster.log(1)[logged..].contains("feature level 3")))?;
     ensure!(cluster.status(1)?["nodes"] == 3, "release 2 has joined");
     load.await_progress()
 }

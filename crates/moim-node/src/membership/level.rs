@@ -12,7 +12,7 @@ use super::PROTOCOL;
 pub struct FeatureLevel(u8);
 
 /// The oldest peer protocol that supports each level, starting with the first.
-const PROTOCOLS: [u16; 2] = [0x0100, 0x0106];
+const PROTOCOLS: [u16; 3] = [0x0100, 0x0106, 0x0107];
 
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
@@ -24,8 +24,11 @@ impl FeatureLevel {
     /// Adds steps, collections, users, and namespaces with one slot.
     pub const STEPS: Self = Self(2);
 
+    /// Adds the formats and messages that release 3 cannot read.
+    pub const LEVEL_3: Self = Self(3);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::STEPS;
+    pub const LATEST: Self = Self::LEVEL_3;
 
     /// The level with this number, if this version supports it.
     pub fn new(number: u8) -> Option<Self> {

@@ -44,7 +44,7 @@ use moim_core::{NamespaceId, NodeId};
 use crate::namespace::{Namespace, NamespaceEntry, only_slot};
 
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
-pub const PROTOCOL: u16 = 0x0106;
+pub const PROTOCOL: u16 = 0x0107;
 
 /// The version from which peers accept short messages in bundles (`wire::bundle`).
 pub(crate) const BUNDLES_SINCE: u16 = 0x0101;

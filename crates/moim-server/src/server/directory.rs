@@ -42,7 +42,8 @@ pub(super) const BASE_DISK_FORMAT: u32 = disk_format_of(FeatureLevel::BASE);
 const fn disk_format_of(level: FeatureLevel) -> u32 {
     match level {
         FeatureLevel::BASE => 2,
-        _ => 3,
+        FeatureLevel::STEPS => 3,
+        _ => 4,
     }
 }
 
@@ -394,8 +395,8 @@ mod tests {
         assert!(text.ends_with("disk_format = 2\n"), "{text}");
         for (text, error) in [
             (
-                "disk_format = 4",
-                "the data has disk format 4, and this version of Moim reads 1 to 3",
+                "disk_format = 5",
+                "the data has disk format 5, and this version of Moim reads 1 to 4",
             ),
             ("disk_format = 0", "the data has disk format 0"),
             ("", "has no disk_format"),
@@ -426,7 +427,10 @@ mod tests {
         directory.note_disk_format().unwrap();
         directory.note(true).unwrap();
         drop(directory);
-        assert_eq!(Directory::open(parent.path()).unwrap().disk_format().unwrap(), 3);
+        let directory = Directory::open(parent.path()).unwrap();
+        assert_eq!(directory.disk_format().unwrap(), 3);
+        directory.notes().has_level(FeatureLevel::LEVEL_3).unwrap();
+        assert_eq!(directory.disk_format().unwrap(), 4);
     }
 
     #[test]

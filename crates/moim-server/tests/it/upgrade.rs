@@ -75,13 +75,13 @@ fn an_old_cluster_keeps_its_level_and_format_until_the_upgrade_is_finished() {
     assert!(refused.status == 409 && refused.text().contains("moim upgrade finish"));
     assert!(has_format(2));
     assert_eq!(http::call(at, "POST", "/v1/upgrade/finish", b"").unwrap().status, 200);
-    assert!(has_format(3));
+    assert!(has_format(4));
     running.stop(Stop::Gently).unwrap();
 
     // A mark that could not be written is written at the next start, and the configuration is followed now.
     fs::write(&format_file, "disk_format = 2\n").unwrap();
     let (running, at) = start(with_one_slot);
-    assert!(has_format(3));
+    assert!(has_format(4));
     until("namespace 7 has one slot", || {
         http::call(at, "GET", "/v1/namespaces/7", b"").unwrap().text().contains(r#""slots":"one""#)
     });
