@@ -4,6 +4,61 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'up{job="moim", instance="a"}', values: 1x4 0x25}
+      - {series: 'up{job="moim", instance="b"}', values: 1x9 0x20}
+      - {series: 'up{job="moim-halted", instance="c"}', values: 1x30}
+      - {series: 'moim_ready{job="moim-halted", instance="c"}', values: 1x9 0x20}
+      - {series: 'up{job="moim-healthy", instance="d"}', values: 1x30}
+      - {series: 'moim_ready{job="moim-healthy", instance="d"}', values: 1x30}
+      - {series: 'up{job="other", instance="e"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: MoimClusterDown, eval_time: 9m, exp_alerts: []}
+      - alertname: MoimClusterDown
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: moim, severity: critical}
+            exp_annotations:
+              summary: "No server of moim is reachable and ready."
+              runbook_url: docs/runbooks/alerts.md#moimclusterdown
+          - exp_labels: {job: moim-halted, severity: critical}
+            exp_annotations:
+              summary: "No server of moim-halted is reachable and ready."
+              runbook_url: docs/runbooks/alerts.md#moimclusterdown
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="moim", instance="a"}', values: 1x4 stale}
+      - {series: 'up{job="moim-other", instance="b"}', values: 1x4 stale}
+      - {series: 'up{job="moim-other", instance="c"}', values: 1x30}
+    alert_rule_test:
+      - {alertname: MoimTargetsMissing, eval_time: 4m, exp_alerts: []}
+      - alertname: MoimTargetsMissing
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: moim, severity: critical}
+            exp_annotations:
+              summary: "Prometheus has no targets for moim."
+              runbook_url: docs/runbooks/alerts.md#moimtargetsmissing
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="moim", instance="a"}', values: 1x4 stale}
+      - {series: 'up{job="other", instance="b"}', values: 1x1500}
+    alert_rule_test:
+      - alertname: MoimTargetsMissing
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: moim, severity: critical}
+            exp_annotations:
+              summary: "Prometheus has no targets for moim."
+              runbook_url: docs/runbooks/alerts.md#moimtargetsmissing
+      - alertname: MoimTargetsMissing
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "Prometheus has no targets for any Moim cluster."
+              runbook_url: docs/runbooks/alerts.md#moimtargetsmissing
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="moim", instance="a"}', values: 1x4 0x25}
       - {series: 'up{job="moim", instance="b"}', values: 1x4 0 1x24}
       - {series: 'up{job="other", instance="c"}', values: 0x30}
     alert_rule_test:

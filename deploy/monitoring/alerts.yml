@@ -3,6 +3,25 @@
 groups:
   - name: moim-availability
     rules:
+      - alert: MoimClusterDown
+        expr: |
+          max by (job) (up{job=~"moim.*"}) == 0
+          or max by (job) (min by (job, instance) (moim_ready)) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server of {{ $labels.job }} is reachable and ready."
+          runbook_url: docs/runbooks/alerts.md#moimclusterdown
+      # The first part remembers each cluster for a day. The second part fires for as long as there is no target at all.
+      - alert: MoimTargetsMissing
+        expr: |
+          (max by (job) (max_over_time(up{job=~"moim.*"}[1d])) unless max by (job) (up{job=~"moim.*"}))
+          or on () absent(up{job=~"moim.*"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Prometheus has no targets for {{ or $labels.job "any Moim cluster" }}.'
+          runbook_url: docs/runbooks/alerts.md#moimtargetsmissing
       - alert: MoimServerUnreachable
         expr: up{job=~"moim.*"} == 0
         for: 2m
