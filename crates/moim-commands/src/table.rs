@@ -153,7 +153,10 @@ impl<F> Command<F> {
         let within = |group| self.group == group && !self.has(Flag::CONTAINER);
         let sorts = matches!(self.more_keys, MoreKeys::Patterns | MoreKeys::SortStore);
         let generic = within(Group::Generic) && !self.has(Flag::ON_CONNECTION) && !sorts;
-        add("keyspace", generic || self.has(Flag::ON_KEYSPACE));
+        // Moim's own commands on keys are in the categories of `DEL`, `GET` and `SET`.
+        let (is_own, deletes) =
+            (self.group == Group::Moim && self.has_keys(), self.name == "moim.del");
+        add("keyspace", generic || deletes || self.has(Flag::ON_KEYSPACE));
         // What a script reads is not known, so Redis says nothing of it.
         add("read", self.has(Flag::READONLY) && self.group != Group::Scripting);
         add("write", self.has(Flag::WRITE));
@@ -161,7 +164,7 @@ impl<F> Command<F> {
         add("sortedset", self.group == Group::SortedSet || sorts);
         add("list", self.group == Group::List || sorts);
         add("hash", self.group == Group::Hash);
-        add("string", self.group == Group::String);
+        add("string", self.group == Group::String || (is_own && !deletes));
         add("bitmap", self.group == Group::Bitmap);
         add("hyperloglog", self.group == Group::HyperLogLog);
         add("geo", self.group == Group::Geo);

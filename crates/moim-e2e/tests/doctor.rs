@@ -6,10 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::{Cluster, Runbook, Server, Workload, Writer, eventually, needs};
 
+const PASSWORD: &str = "a password that is long";
+
 /// Three servers with a password, each in its own zone.
 fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
     Cluster::start_with(3, |server| {
-        server.password = Some("secret".to_owned());
+        server.password = Some(PASSWORD.to_owned());
         server.set("node.zone", format!("zone-{}", server.number));
         // With these limits, the disk and the file limit of the test machine give no findings.
         server.set("node.disk_used_percent_max", 99);
@@ -235,7 +237,7 @@ fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
     runbook.substitute("SERVER_PID", cluster.pid(3)?);
     runbook.substitute("DATA_DIR", cluster.directory(3).display());
     runbook.substitute("FOUNDERS", founders.join(","));
-    let password_file = cluster.write_file("password", "secret")?;
+    let password_file = cluster.write_file("password", PASSWORD)?;
     cluster.configure(3, |server| server.env("MOIM_NODE_PASSWORD_FILE", password_file.display()));
     runbook.run_next(&cluster)?;
     cluster.await_exit(3)?;

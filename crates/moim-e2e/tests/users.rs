@@ -1,7 +1,7 @@
 //! Users in a cluster: they work on every node, survive restarts and upgrades, and refusals are logged without secrets.
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Connection, Reply, eventually, moim_binary, needs, wait_until};
+use moim_e2e::{Cluster, Connection, Reply, Runbook, eventually, moim_binary, needs, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const PASSWORD: &str = "password-of-default";
@@ -45,7 +45,7 @@ fn a_user_works_on_every_node_and_its_refusals_are_logged() -> Result<()> {
     let refused = failure_as_app(&cluster, &password, &["get", FORBIDDEN_KEY])?;
     ensure!(refused.contains("lacks access to this key"), "{refused}");
     let refused = failure_as_app(&cluster, &password, &["namespace", "create", "carts"])?;
-    ensure!(refused.contains("lacks the rule +@admin"), "{refused}");
+    ensure!(refused.contains("lacks the rule +moim.admin|set-namespace"), "{refused}");
     cluster.moim_at(3, &["namespace", "create", "carts"])?.successful()?;
     check_logs(&cluster, &password)?;
 
@@ -146,5 +146,82 @@ fn a_cluster_upgraded_from_release_2_keeps_its_password() -> Result<()> {
         }
         cluster.status(server)?;
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn runbook_for_a_cluster_without_an_administrator() -> Result<()> {
+    let cluster = Cluster::new(3)?;
+    let secret = cluster.write_file("secret", "the secret between the nodes")?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.password = Some(PASSWORD.to_owned());
+        server.set("node.peer_secret_file", secret.display());
+    });
+    cluster.start_founders()?;
+    cluster.call(1, &["SET", "kept", "value"])?;
+    let script = "moim user set default off 2>&1 | grep -e --force
+        moim user create admin '~*' +@all > admin.password
+        moim user set default off
+        moim user delete admin --user admin --password-file admin.password 2>&1 | grep -e --force
+        moim user delete admin --user admin --password-file admin.password --force";
+    cluster.shell(1, script)?.successful()?;
+    ensure!(cluster.log(1).contains("locked-out.md") && cluster.get(3, "/v1/users")?.status == 401);
+
+    let mut runbook = Runbook::open("locked-out")?;
+    let config = format!("[node]\npassword = '{PASSWORD}'\n");
+    runbook.substitute("CONFIG_FILE", cluster.write_file("usual.toml", config)?.display());
+    runbook.substitute("HTTP_ADDRESS", cluster.addresses(3).http);
+    let stop = |runbook: &mut Runbook| {
+        runbook.substitute("SERVER_PID", cluster.pid(3)?);
+        runbook.run_next(&cluster)?;
+        cluster.await_exit(3).map(drop)
+    };
+    stop(&mut runbook)?;
+    runbook.run_next(&cluster)?;
+    runbook.launch_next(&cluster, 3)?;
+    cluster.await_ready(3)?;
+    let doctor = cluster
+        .moim_at(3, &["doctor", "--password-file", "recovery.password"])?
+        .exited_with(1)?
+        .stdout;
+    ensure!(
+        doctor.contains("node.recover_access") && doctor.contains("nobody can manage users"),
+        "{doctor}"
+    );
+    let password = runbook.run_next(&cluster)?.stdout;
+    stop(&mut runbook)?;
+    runbook.launch_next(&cluster, 3)?;
+    cluster.await_ready(3)?;
+    for server in ALL {
+        let mut rescue = log_in(&cluster, server, "rescue", password.trim())?;
+        ensure!(rescue.expect(&["GET", "kept"])? == Reply::from("value"));
+        rescue.expect(&["ACL", "SETUSER", "other"])?;
+        ensure!(cluster.redis(server).is_err(), "`default` is on again");
+    }
+    runbook.finish()
+}
+
+#[test]
+fn short_passwords_and_secrets_get_a_warning() -> Result<()> {
+    let cluster = Cluster::new(1)?;
+    let secret = cluster.write_file("secret", "b")?;
+    cluster.configure_all(|server| {
+        server.password = Some("a".to_owned());
+        server.set("node.peer_secret_file", secret.display());
+    });
+    cluster.start_founders()?;
+    let doctor = cluster.moim(&["doctor"])?.exited_with(1)?.stdout;
+    for setting in ["node.password_file", "node.peer_secret_file"] {
+        ensure!(doctor.contains("WARNING [password]") && doctor.contains(setting), "{doctor}");
+        ensure!(cluster.log(1).contains(&format!("{setting}: it has fewer than 16 bytes")));
+    }
+    cluster.call(1, &["ACL", "SETUSER", "careful", &format!(">{PASSWORD}")])?;
+    let created = cluster.moim(&["user", "create", "app", ">hunter2"])?.successful()?;
+    ensure!(created.stderr.contains("fewer than 16 bytes"), "{created:?}");
+    let log = cluster.log(1);
+    ensure!(log.contains("user 'app' has a new password") && !log.contains("hunter2"), "{log}");
+    ensure!(!log.contains("user 'careful' has a new password"), "{log}");
     Ok(())
 }

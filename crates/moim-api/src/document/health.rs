@@ -70,6 +70,21 @@ pub struct Server {
     pub connections_reduced: bool,
     /// The server's use of TLS, if it is on.
     pub tls: Option<Tls>,
+    /// The weak points of its passwords and users.
+    pub access: Access,
+}
+
+/// The weak points of a server's passwords and users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Access {
+    /// The settings whose password or secret has fewer than 16 bytes.
+    pub short_secrets: Vec<String>,
+    /// Whether no user of the cluster can log in and change users.
+    pub lacks_administrator: bool,
+    /// The setting `node.recover_access`.
+    pub recover_access: bool,
 }
 
 /// A server's TLS settings and certificate.

@@ -30,7 +30,7 @@ pub use self::cluster::{
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::consistent::{Groups, KeyChange, Lock, WatchEvent};
 pub use self::finding::{Check, Finding, Severity};
-pub use self::health::{CopyCounts, Loss, Server, Tls};
+pub use self::health::{Access, CopyCounts, Loss, Server, Tls};
 pub use self::history::{Event, History, Point};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
@@ -56,3 +56,6 @@ pub const SCHEMAS: &str = include_str!("schemas.json");
 
 /// The limit on a key and its value together, in bytes, in a namespace that sets none.
 pub const PAIR_BYTES_DEFAULT: u64 = 1 << 20;
+
+/// A password or a secret with fewer bytes gets a warning.
+pub const SECRET_BYTES_MIN: usize = 16;

@@ -103,12 +103,6 @@ impl Permissions {
         require(is_allowed || command.has(Flag::NO_AUTH), Reason::Command, command.name.as_bytes())
     }
 
-    /// Checks an administrative action that has no Redis command. It is in the categories of Redis's own.
-    pub fn check_admin(&self) -> Result<(), Denial> {
-        let is_allowed = self.decide(|target| matches!(target, "@admin" | "@dangerous" | "@slow"));
-        require(is_allowed, Reason::Command, b"@admin")
-    }
-
     /// The verdict of the last rule whose target matches.
     fn decide(&self, mut matches: impl FnMut(&str) -> bool) -> bool {
         let last = self.commands.iter().rev().find(|rule| matches(&rule.target));

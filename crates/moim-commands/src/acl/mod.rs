@@ -7,8 +7,10 @@
 //! |---|---|
 //! | `rule` | parses one rule |
 //! | `check` | decides whether a command is allowed |
+//! | `action` | names and checks the administrative actions of the HTTP API |
 //! | `script` | checks a script's commands, and reports the first denial to the client's node |
 
+mod action;
 mod check;
 mod rule;
 mod script;
@@ -17,6 +19,7 @@ mod tests;
 
 use bytes::Bytes;
 
+pub use action::Action;
 pub use check::{Denial, Reason, key_uses};
 pub use rule::{CATEGORIES, CommandKind, Rights, RuleError};
 use rule::{CommandRule, KeyPattern, Rule};

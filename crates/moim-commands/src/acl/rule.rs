@@ -29,6 +29,10 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
+/// Categories of Redis 8 and its modules. Moim has none of their commands, but rules may name them.
+const EMPTY_CATEGORIES: [&str; 9] =
+    ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+
 /// Whether the command that a rule names has subcommands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandKind {
@@ -151,7 +155,7 @@ impl CommandRule {
     ) -> Result<(), RuleError> {
         let known = |is_known: bool| is_known.then_some(()).ok_or(RuleError::UnknownCommand);
         if let Some(category) = self.target.strip_prefix('@') {
-            return known(CATEGORIES.contains(&category));
+            return known(CATEGORIES.contains(&category) || EMPTY_CATEGORIES.contains(&category));
         }
         let Some((command, last)) = self.target.rsplit_once('|').filter(|_| self.allows) else {
             return known(kind_of(&self.target).is_some());

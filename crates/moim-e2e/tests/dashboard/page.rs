@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::browser::{Browser, ENTER, HOME};
 
-const PASSWORD: &str = "s3cret";
+const PASSWORD: &str = "a-password-that-is-long";
 const HOSTILE: &str = "<img src=x onerror=window.injected=1>";
 const KEY_FIELD: &str = "input[name=key]";
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 fn with_password(server: &mut Server) {
     server.long_timeouts();
-    server.password = Some("s3cret".to_owned());
+    server.password = Some("a password that is long".to_owned());
 }
 
 fn items(value: &Value) -> impl Iterator<Item = &Value> {

@@ -40,6 +40,8 @@ pub struct UserChange {
     pub before: Option<UserEntry>,
     /// The new entry; `None` deletes the user.
     pub after: Option<UserEntry>,
+    /// Another user that must still have this entry. It keeps two administrators from deleting each other at once.
+    pub relies_on: Option<(String, Option<UserEntry>)>,
 }
 
 impl Users {
@@ -55,7 +57,12 @@ impl Users {
 
     /// Whether the user is still as the change expects, and the change has an effect.
     pub fn awaits(&self, change: &UserChange) -> bool {
-        self.get(&change.name) == change.before.as_ref() && change.before != change.after
+        self.get(&change.name) == change.before.as_ref()
+            && change.before != change.after
+            && change
+                .relies_on
+                .as_ref()
+                .is_none_or(|(name, entry)| self.get(name) == entry.as_ref())
     }
 
     /// Returns the reason if a change would exceed a limit.
@@ -102,7 +109,12 @@ mod tests {
     }
 
     fn change(name: &str, before: Option<&str>, after: Option<&str>) -> UserChange {
-        UserChange { name: name.to_owned(), before: before.map(entry), after: after.map(entry) }
+        UserChange {
+            name: name.to_owned(),
+            before: before.map(entry),
+            after: after.map(entry),
+            relies_on: None,
+        }
     }
 
     #[test]
@@ -114,6 +126,17 @@ mod tests {
         users.apply(&change("a", Some("on"), None));
         users.apply(&change("a", Some("on"), Some("off")));
         assert_eq!(users, Users::default(), "a late change does not bring a deleted user back");
+    }
+
+    #[test]
+    fn two_users_that_rely_on_each_other_are_not_both_deleted() {
+        let mut users: Users =
+            ["a", "b"].map(|name| (name.to_owned(), entry("on"))).into_iter().collect();
+        for (name, other) in [("a", "b"), ("b", "a")] {
+            let relies_on = Some((other.to_owned(), Some(entry("on"))));
+            users.apply(&UserChange { relies_on, ..change(name, Some("on"), None) });
+        }
+        assert_eq!((users.get("a"), users.get("b")), (None, Some(&entry("on"))));
     }
 
     #[test]

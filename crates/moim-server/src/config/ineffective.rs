@@ -1,5 +1,7 @@
 //! Finds settings that are valid but have no effect, or probably not the intended one.
 
+use moim_api::document::SECRET_BYTES_MIN;
+
 use super::text_file::hidden_characters;
 use super::{Config, DurabilityKind, EngineKind, NodeConfig};
 
@@ -33,14 +35,21 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     warnings.extend(
         unused.map(|(name, _)| format!("ignoring node.{name}: node.listen_memcached is not set")),
     );
-    let has_file = !node.password_file.as_os_str().is_empty();
-    let secrets = [
-        (if has_file { "node.password_file" } else { "node.password" }, &node.password),
-        ("node.peer_secret_file", &node.peer_secret),
-        ("node.peer_secret_also_file", &node.peer_secret_also),
-    ];
-    for (key, secret) in secrets {
+    for (key, secret) in node.secrets() {
         warnings.extend(hidden_characters(secret).map(|found| format!("{key}: {found}")));
+    }
+    warnings.extend(node.short_secrets().map(|key| {
+        format!(
+            "{key}: it has fewer than {SECRET_BYTES_MIN} bytes, so it can be guessed; replace it with 32 random \
+             characters (docs/operations/passwords.md)"
+        )
+    }));
+    if node.recover_access {
+        warnings.push(
+            "node.recover_access is set, so the user 'default' has all rights on this server; remove the setting \
+             when the cluster has an administrator again"
+                .to_owned(),
+        );
     }
     warnings.extend(node.tls_warning().map(str::to_owned));
     warnings

@@ -208,6 +208,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "A file with a second secret that this node accepts, for changing the secret one node at a time. First set the new secret here on all nodes, then swap the two secrets on all nodes, then remove this setting."
     ),
     key!(
+        node.recover_access,
+        "Gives the user default all rights on this server, even if the cluster has restricted it or turned it off. Set it only to regain access after the last administrator was lost."
+    ),
+    key!(
         node.allow_insecure,
         "Allows listening on an address other than loopback without a password."
     ),

@@ -128,6 +128,7 @@ pub struct NodeConfig {
     pub(crate) peer_secret: String,
     pub(crate) peer_secret_also: String,
     pub allow_insecure: bool,
+    pub recover_access: bool,
     pub tls: TlsSetting,
     pub tls_cert_file: PathBuf,
     pub tls_key_file: PathBuf,
@@ -211,6 +212,7 @@ impl Default for NodeConfig {
             peer_secret: String::new(),
             peer_secret_also: String::new(),
             allow_insecure: false,
+            recover_access: false,
             tls: TlsSetting::Auto,
             tls_cert_file: PathBuf::new(),
             tls_key_file: PathBuf::new(),
@@ -252,6 +254,23 @@ impl NodeConfig {
     /// Whether peers need a secret that the password does not give away.
     pub(crate) fn has_own_peer_secret(&self) -> bool {
         !self.peer_secret.is_empty() && !self.peer_secrets().contains(&self.password.as_str())
+    }
+
+    /// The password and the secrets, each with the name of its setting. Those that are not set are empty.
+    fn secrets(&self) -> [(&'static str, &str); 3] {
+        let has_file = !self.password_file.as_os_str().is_empty();
+        [
+            (if has_file { "node.password_file" } else { "node.password" }, &self.password),
+            ("node.peer_secret_file", &self.peer_secret),
+            ("node.peer_secret_also_file", &self.peer_secret_also),
+        ]
+    }
+
+    /// The settings whose password or secret is short enough to be guessed.
+    pub(crate) fn short_secrets(&self) -> impl Iterator<Item = &'static str> {
+        let is_short =
+            |secret: &str| !secret.is_empty() && crate::identity::is_short(secret.as_bytes());
+        self.secrets().into_iter().filter_map(move |(key, secret)| is_short(secret).then_some(key))
     }
 
     /// What nodes prove to each other that they know: this one the first, others any. Empty if there is no secret.

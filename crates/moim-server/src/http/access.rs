@@ -1,6 +1,6 @@
 //! Finds the user of a request, and applies that user's rules to it.
 //!
-//! Each route counts as a Redis command, so one set of rules covers both protocols. [`requirement`] has the table.
+//! The module `rights` says which rights each route needs.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -11,61 +11,20 @@ use hyper::header::{self, HeaderMap};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use moim_commands::acl::{Denial, Permissions, Reason, Rights};
+use moim_core::object::Collection;
 use moim_node::membership::Record;
 
 use super::document::Verb;
 use super::problem::{Kind, Refusal};
+pub(super) use super::rights::check_command;
+use super::rights::{self, Requirement};
 use super::routes::{self, Page, Route};
 use super::site::Site;
 use crate::audit::Actor;
 use crate::identity::{DEFAULT_USER, Identity, LoginError, User};
-use crate::resp::command_named;
 
 /// A logged path or query is cut after this many characters.
 const LOGGED_CHARS_MAX: usize = 300;
-
-/// The permission that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Requirement {
-    /// Nothing here. The page is static, or its handler checks each operation.
-    Login,
-    /// This Redis command.
-    Command(&'static str),
-    /// The category `@admin`.
-    Admin,
-}
-
-#[expect(clippy::match_same_arms, reason = "a table with related routes on each line")]
-fn requirement(page: Page, method: &Method) -> Requirement {
-    use Requirement::{Admin, Command, Login};
-    match page {
-        Page::Value | Page::Batch | Page::Health | Page::Ready | Page::OpenApi => Login,
-        Page::Lock => Command(if method == Method::POST { "moim.lock" } else { "moim.unlock" }),
-        Page::Watch => Command("moim.watch"),
-        Page::Keys | Page::Fingerprint => Command("scan"),
-        Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
-        Page::Restore | Page::LastBackup if method.is_safe() => Command("info"),
-        Page::Restore | Page::LastBackup => Admin,
-        Page::SavedUsers => Command(if method.is_safe() { "acl|list" } else { "acl|setuser" }),
-        Page::Dashboard | Page::DashboardStyle | Page::DashboardScript | Page::DashboardFile => {
-            Login
-        }
-        Page::Status | Page::Metrics | Page::Nodes | Page::Tasks | Page::Ring => Command("info"),
-        Page::RingChange | Page::Upgrade | Page::Namespaces => Command("info"),
-        Page::History | Page::Overview | Page::ClusterHistory | Page::Live => Command("info"),
-        Page::Usage => Command("dbsize"),
-        Page::Namespace | Page::Repair if method.is_safe() => Command("info"),
-        Page::Functions if method.is_safe() => Command("function|dump"),
-        Page::Functions => Admin,
-        Page::Users => Command("acl|list"),
-        Page::User if method.is_safe() => Command("acl|getuser"),
-        Page::User if method == Method::DELETE => Command("acl|deluser"),
-        Page::User => Command("acl|setuser"),
-        Page::Namespace | Page::Repair | Page::Hot | Page::KeyOwners | Page::RingPlan => Admin,
-        Page::Leave | Page::Remove | Page::Weight | Page::CancelChange | Page::Recover => Admin,
-        Page::FinishUpgrade | Page::Cut | Page::Heal | Page::SlowDisk | Page::Clock => Admin,
-    }
-}
 
 /// The client that sent a request.
 #[derive(Clone, Debug)]
@@ -116,11 +75,8 @@ impl Caller {
         route: &Route,
         method: &Method,
     ) -> Result<(), Refusal> {
-        let check = |permissions: &Permissions| match requirement(route.page, method) {
-            Requirement::Login => Ok(()),
-            Requirement::Command(name) => check_command(permissions, name),
-            Requirement::Admin => permissions.check_admin(),
-        };
+        let check =
+            |permissions: &Permissions| Requirement::of(route.page, method).check(permissions);
         self.check(site, format_args!("{method} {}", route.template), check)
     }
 
@@ -166,6 +122,16 @@ impl Caller {
         })
     }
 
+    /// Checks a read that found a collection as the command that reads its kind, such as `HGETALL`.
+    pub(super) fn check_collection(
+        &self,
+        site: &Site,
+        collection: Option<&Collection>,
+    ) -> Result<(), Refusal> {
+        let Some(kind) = collection.and_then(Collection::kind) else { return Ok(()) };
+        self.check(site, "a read", |permissions| rights::check_collection(permissions, kind))
+    }
+
     /// Runs a check if the user is restricted, and logs a denial. `request` must not contain a key.
     pub(super) fn check(
         &self,
@@ -181,6 +147,7 @@ impl Caller {
         let missing = match denial.reason {
             Reason::Command => format!("the rule +{object}"),
             Reason::Namespace => format!("access to namespace '{object}'"),
+            Reason::Key if object == "*" => "access to all keys".to_owned(),
             Reason::Key | Reason::Channel | Reason::SortOption => "access to this key".to_owned(),
         };
         Err(Kind::Forbidden.because(format!("user '{}' lacks {missing}", self.user.name)))
@@ -188,16 +155,8 @@ impl Caller {
 
     /// Whether a listing may show this key.
     pub(super) fn may_see(&self, namespace: &str, key: &[u8]) -> bool {
-        let permissions = &self.user.permissions;
-        !self.user.is_restricted
-            || (permissions.check_namespace(namespace.as_bytes()).is_ok()
-                && permissions.check_key(key, Rights::NONE).is_ok())
+        !self.user.is_restricted || rights::may_see(&self.user.permissions, namespace, key)
     }
-}
-
-pub(super) fn check_command(permissions: &Permissions, name: &str) -> Result<(), Denial> {
-    let command = command_named(name.as_bytes()).expect("routes count as commands of the table");
-    permissions.check_command(command, &[])
 }
 
 /// A line in the form of `CLIENT LIST`, because client libraries parse it in `ACL LOG`.
@@ -260,7 +219,7 @@ impl<'a> AdminRequest<'a> {
         page: Page,
         request: &'a Parts,
     ) -> Option<Self> {
-        let is_admin = requirement(page, &request.method) == Requirement::Admin;
+        let is_admin = matches!(Requirement::of(page, &request.method), Requirement::Admin(..));
         (is_admin && !request.method.is_safe()).then(|| Self {
             site,
             caller,

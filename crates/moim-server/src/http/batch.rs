@@ -154,6 +154,7 @@ async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Ref
         Verb::Get => {
             none(&operation, &["context", "w", "value", "ttl"])?;
             let found = operation::read(site, &place, wanted).await?;
+            caller.check_collection(site, found.collection.as_ref())?;
             found_result(site, &place, &found, room)
         }
         Verb::Delete => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
+use moim_commands::acl::Permissions;
 use moim_core::ring::Copies;
 use moim_node::Node;
 use moim_node::api::{Failure, NotReady};
@@ -100,6 +101,12 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
         files_max: settings.files_max,
         connections_reduced: settings.connections_reduced,
         tls: site.context.transport.status(),
+        access: document::Access {
+            short_secrets: settings.short_secrets.clone(),
+            lacks_administrator: !handle
+                .view(|node| site.identity.has_administrator(node.record())),
+            recover_access: settings.recovers_access,
+        },
     })
 }
 
@@ -359,12 +366,19 @@ fn member(info: &MemberInfo, shares: Option<&Shares>) -> document::Node {
 }
 
 /// Answers `/v1/tasks`, which lists the write retries.
-pub(super) fn tasks(site: &Site, request: &Parts) -> HttpResult {
+pub(super) fn tasks(site: &Site, rules: &Permissions, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let _room = site.report()?;
     let tasks = site.context.handle.view(|node| Tasks {
         total: node.stats().tasks,
-        tasks: node.write_retries(TASKS_MAX).iter().map(|owed| task(node, owed)).collect(),
+        tasks: node
+            .write_retries(TASKS_MAX)
+            .iter()
+            .filter_map(|owed| {
+                let task = task(node, owed);
+                super::rights::may_see(rules, &task.namespace, &owed.key).then_some(task)
+            })
+            .collect(),
     });
     Ok(reply::json(&tasks))
 }

@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode, header};
+use moim_commands::acl::Permissions;
 
 use super::access::{AdminRequest, Caller};
 use super::guard::{self, Gate, Pass};
@@ -168,7 +170,7 @@ async fn handle(
         Page::Users => users::all(site, request),
         Page::User => users::one(site, caller, (request, path), body).await,
         Page::Status | Page::Nodes | Page::Tasks | Page::Repair => {
-            view_anywhere(site, route.page, request).await
+            view_anywhere(site, caller, route.page, request).await
         }
         Page::History => history::answer(site, request).await,
         Page::Overview => overview::show(site, request).await,
@@ -203,20 +205,27 @@ async fn handle(
 }
 
 /// A view of one node: of this one, or of the node of this server that is named.
-async fn view_anywhere(site: &Rc<Site>, page: Page, request: &Parts) -> HttpResult {
+async fn view_anywhere(
+    site: &Rc<Site>,
+    caller: &Caller,
+    page: Page,
+    request: &Parts,
+) -> HttpResult {
+    let rules = Arc::clone(&caller.user.permissions);
     let Some((number, request)) = neighbours::addressee(site, request)? else {
-        return view(site, page, request).await;
+        return view(site, &rules, page, request).await;
     };
-    let asked =
-        neighbours::at(site, number, move |site| async move { view(&site, page, &request).await });
+    let asked = neighbours::at(site, number, move |site| async move {
+        view(&site, &rules, page, &request).await
+    });
     asked.await.unwrap_or_else(|| Err(neighbours::silent(number)))
 }
 
-async fn view(site: &Rc<Site>, page: Page, request: &Parts) -> HttpResult {
+async fn view(site: &Rc<Site>, rules: &Permissions, page: Page, request: &Parts) -> HttpResult {
     match page {
         Page::Status => cluster::status(site, request).await,
         Page::Nodes => cluster::nodes(site, request),
-        Page::Tasks => cluster::tasks(site, request),
+        Page::Tasks => cluster::tasks(site, rules, request),
         Page::Repair => repair::answer(site, request).await,
         _ => Err(no_such_path()),
     }

@@ -5,6 +5,7 @@
 //! | `listen` | serves and closes connections |
 //! | `plain` | requests without TLS |
 //! | `access` | the request's user, and what its rules allow |
+//! | `rights` | the rights that each route needs |
 //! | `guard` | protection against pages of other sites |
 //! | `routes`, `dispatch` | the table of routes, and the choice of a handler |
 //! | `value`, `keys`, `batch`, `operation` | keys and values |
@@ -58,6 +59,7 @@ mod readiness;
 mod recovery;
 mod repair;
 mod reply;
+mod rights;
 mod ring;
 mod ring_change;
 mod routes;

@@ -160,6 +160,11 @@ pub(super) async fn key_owners(
     match site.context.handle.request(asked).await {
         Outcome::Inspected(inspection) => {
             let copies = inspection.copies.iter();
+            for (_, copy) in copies.clone().filter(|_| with_values) {
+                if let ReplicaCopy::Held(_, _, collection) = copy {
+                    caller.check_collection(site, collection.as_ref())?;
+                }
+            }
             let owners = KeyOwners {
                 slot: inspection.slot,
                 partition: inspection.partition,

@@ -12,6 +12,10 @@ pub struct Settings {
     pub password: Option<PasswordDigest>,
     /// Whether the nodes have a secret other than that password. Only then can `default` be restricted.
     pub has_peer_secret: bool,
+    /// The setting `node.recover_access`.
+    pub recovers_access: bool,
+    /// The settings whose password or secret is short. They are only reported.
+    pub short_secrets: Vec<String>,
     /// The credentials that a joining server needs, for `moim node add`.
     pub credentials: moim_api::document::Credentials,
     /// Names under which browsers may reach this server, beside addresses, `localhost` and members' own names. It
@@ -47,6 +51,8 @@ impl Default for Settings {
         Self {
             password: None,
             has_peer_secret: false,
+            recovers_access: false,
+            short_secrets: Vec::new(),
             credentials: moim_api::document::Credentials::default(),
             hosts: Vec::new(),
             connections_max: 1_000,

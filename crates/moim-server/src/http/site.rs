@@ -104,7 +104,8 @@ impl Site {
         let Settings { connections_max, connections_reserved, .. } = context.settings;
         let connections = ConnectionLimit::new(connections_max, connections_reserved);
         Self {
-            identity: Identity::new(password.clone(), *has_peer_secret),
+            identity: Identity::new(password.clone(), *has_peer_secret)
+                .recovering(context.settings.recovers_access),
             context,
             traffic: Traffic { connections, ..Traffic::default() },
             transfers: Transfers::default(),

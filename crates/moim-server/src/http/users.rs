@@ -14,7 +14,7 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 use super::value::bad_path;
 use super::{body, document};
-use crate::identity::{ChangeError, Changed, Edit, Editor, User, random_password};
+use crate::identity::{ChangeError, Edit, Editor, User, random_password};
 use crate::resp::command_kind;
 
 /// The largest JSON body with rules.
@@ -39,21 +39,25 @@ pub(super) async fn one(
 ) -> HttpResult {
     let &[name] = path else { return Err(unexpected()) };
     let name = percent::decode(name, Plus::Literal).map_err(|error| bad_path("user", &error))?;
-    Query::parse(request.uri.query(), &[])?;
+    let is_change = request.method == Method::PUT || request.method == Method::DELETE;
+    let known: &[&str] = if is_change { &["force"] } else { &[] };
+    let editor = editor(site, caller, Query::parse(request.uri.query(), known)?.flag("force")?);
+    let edit =
+        async |edit: Edit<'_>| editor.edit(&name, edit).await.map_err(|error| refusal(site, error));
     match request.method {
         Method::POST => create(site, caller, &name, rules(site, body).await?).await,
         Method::PUT => {
-            let changed = edit(site, caller, &name, Edit::Set(&rules(site, body).await?)).await?;
+            let changed = edit(Edit::Set(&rules(site, body).await?)).await?;
             let status =
                 if changed.before.is_some() { StatusCode::OK } else { StatusCode::CREATED };
             Ok(reply::json_with(status, &describe(&changed.after.ok_or_else(unexpected)?)))
         }
         Method::DELETE => {
-            edit(site, caller, &name, Edit::Delete).await?.before.ok_or_else(no_such_user)?;
+            edit(Edit::Delete).await?.before.ok_or_else(no_such_user)?;
             Ok(reply::empty(StatusCode::NO_CONTENT))
         }
         _ => {
-            let user = site.context.handle.view(|node| site.identity.find(node.record(), &name));
+            let user = site.context.handle.view(|node| site.identity.stored(node.record(), &name));
             Ok(reply::json(&describe(&*user.ok_or_else(no_such_user)?)))
         }
     }
@@ -68,30 +72,54 @@ async fn create(site: &Site, caller: &Caller, name: &[u8], mut rules: Vec<Vec<u8
     let password = password.transpose().map_err(|why| Kind::Internal.because(why))?;
     rules.insert(0, b"on".to_vec());
     rules.extend(password.iter().map(|password| format!(">{password}").into_bytes()));
-    let user =
-        edit(site, caller, name, Edit::Create(&rules)).await?.after.ok_or_else(unexpected)?;
+    let created = editor(site, caller, false).edit(name, Edit::Create(&rules)).await;
+    let user = created.map_err(|error| refusal(site, error))?.after.ok_or_else(unexpected)?;
     Ok(reply::json_with(StatusCode::CREATED, &document::User { password, ..describe(&user) }))
 }
 
-pub(super) async fn edit(
+/// Applies rules to several users. A change that would leave no administrator is tried again after the others.
+pub(super) async fn set_all(
     site: &Site,
     caller: &Caller,
-    name: &[u8],
-    edit: Edit<'_>,
-) -> Result<Changed, Refusal> {
-    let editor = Editor {
+    users: &[(String, Vec<Vec<u8>>)],
+    force: bool,
+) -> Result<(), Refusal> {
+    let mut postponed = Vec::new();
+    for (name, rules) in users {
+        match editor(site, caller, false).edit(name.as_bytes(), Edit::Set(rules)).await {
+            Ok(_) => {}
+            Err(ChangeError::Lockout(_)) => postponed.push((name, rules)),
+            Err(error) => return Err(refusal(site, error)),
+        }
+    }
+    for (name, rules) in postponed {
+        let changed = editor(site, caller, force).edit(name.as_bytes(), Edit::Set(rules)).await;
+        changed.map_err(|error| refusal(site, error))?;
+    }
+    Ok(())
+}
+
+fn editor<'a>(site: &'a Site, caller: &'a Caller, allows_lockout: bool) -> Editor<'a> {
+    Editor {
         identity: &site.identity,
         handle: &site.context.handle,
         commands: command_kind,
         audit: site.context.shard.audit(),
         actor: caller.actor(),
-    };
-    editor.edit(name, edit).await.map_err(|error| match error {
+        allows_lockout,
+    }
+}
+
+fn refusal(site: &Site, error: ChangeError) -> Refusal {
+    match error {
+        ChangeError::Lockout(why) => Kind::UserRefused.because(format!(
+            "{why}. To go ahead anyway, use --force with `moim user`, or force=true over HTTP"
+        )),
         ChangeError::Invalid(why) => Kind::BadRequest.because(why),
         ChangeError::Refused(why) => Kind::UserRefused.because(why),
         ChangeError::NotReady(failure) => site.refuse(&failure, Intent::Write),
         ChangeError::Timeout(why) => Kind::Timeout.because(why),
-    })
+    }
 }
 
 async fn rules(site: &Site, body: &mut Incoming) -> Result<Vec<Vec<u8>>, Refusal> {

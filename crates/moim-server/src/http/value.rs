@@ -52,7 +52,7 @@ pub(super) async fn answer(
     let result = match verb {
         Verb::Put => put(site, request, &place, body).await,
         Verb::Delete => delete(site, request, &place).await,
-        Verb::Get => get(site, request, &place).await,
+        Verb::Get => get(site, caller, request, &place).await,
     };
     Ok(place.with_token(result))
 }
@@ -70,7 +70,7 @@ pub(super) fn bad_path(what: &str, error: &str) -> Refusal {
     Kind::BadRequest.because(format!("invalid {what} in the path: {error}"))
 }
 
-async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult {
+async fn get(site: &Site, caller: &Caller, request: &Parts, place: &NamespacedKey) -> HttpResult {
     let query = Query::parse(request.uri.query(), &["r", "timeout", "after"])?;
     let wanted = Wanted {
         r: query.level("r")?,
@@ -79,6 +79,7 @@ async fn get(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResult 
         after: query.token("after")?,
     };
     let found = operation::read(site, place, wanted).await?;
+    caller.check_collection(site, found.collection.as_ref())?;
     let mut reply = match found.versions.as_slice() {
         [] => respond(&absent(place, &found)),
         [version] => {

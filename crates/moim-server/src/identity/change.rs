@@ -6,13 +6,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use moim_api::document::SECRET_BYTES_MIN;
 use moim_node::api::{Failure, NotReady};
-use moim_node::membership::{Change, Record, UserChange};
+use moim_node::membership::{Change, Record, UserChange, UserEntry};
 use moim_node::{Input, Node};
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::user::CommandLookup;
-use super::{Identity, Passwords, User};
+use super::{Identity, Passwords, User, is_short};
 use crate::audit::{Actor, Audit};
 use crate::handle::NodeHandle;
 
@@ -50,6 +52,8 @@ pub(crate) enum ChangeError {
     Invalid(String),
     /// The change is not possible in this cluster.
     Refused(String),
+    /// The change would leave no administrator.
+    Lockout(String),
     /// This node cannot change the cluster record now.
     NotReady(Failure),
     /// The change may or may not take effect.
@@ -70,6 +74,8 @@ pub(crate) struct Editor<'a> {
     pub(crate) commands: CommandLookup,
     pub(crate) audit: &'a Audit,
     pub(crate) actor: Actor<'a>,
+    /// Whether a change may leave the cluster without an administrator.
+    pub(crate) allows_lockout: bool,
 }
 
 impl Editor<'_> {
@@ -89,6 +95,7 @@ impl Editor<'_> {
                 if !self.is_applied(&change, deadline).await? {
                     continue;
                 }
+                self.warn(&changed, edit);
             }
             let is_everywhere = |node: &Node| Ok(node.is_record_everywhere());
             let late = "the change has taken effect, but a connected member has not confirmed it";
@@ -103,7 +110,7 @@ impl Editor<'_> {
         name: &[u8],
         edit: Edit<'_>,
     ) -> Result<(Changed, Option<UserChange>), ChangeError> {
-        let before = self.identity.find(record, name);
+        let before = self.identity.stored(record, name);
         let after = match (edit, &before) {
             (Edit::Delete, Some(user)) if user.is_default() => {
                 return Err(ChangeError::Invalid(
@@ -120,13 +127,57 @@ impl Editor<'_> {
                 Some(self.with_rules(User::new(checked_name(name)?, version), rules)?)
             }
         };
+        let relies_on = self.remaining_administrator(record, before.as_deref(), after.as_ref())?;
         let change = (before.as_deref() != after.as_ref()).then(|| {
             let name = String::from_utf8_lossy(name).into_owned();
             let stored = after.as_ref().filter(|user| **user != *self.identity.default);
             let before = record.and_then(|record| record.users.get(&name)).cloned();
-            UserChange { name, before, after: stored.map(User::to_entry) }
+            UserChange { name, before, after: stored.map(User::to_entry), relies_on }
         });
         Ok((Changed { before, after }, change))
+    }
+
+    /// Returns another administrator with its entry, if the change takes an administrator away.
+    fn remaining_administrator(
+        &self,
+        record: Option<&Record>,
+        before: Option<&User>,
+        after: Option<&User>,
+    ) -> Result<Option<(String, Option<UserEntry>)>, ChangeError> {
+        let Some(User { name, .. }) = before.filter(|user| user.is_administrator()) else {
+            return Ok(None);
+        };
+        if self.allows_lockout || after.is_some_and(User::is_administrator) {
+            return Ok(None);
+        }
+        let mut users = self.identity.all(record).into_iter();
+        let Some(other) = users.find(|user| user.name != *name && user.is_administrator()) else {
+            return Err(ChangeError::Lockout(format!(
+                "'{name}' is the last user that can log in and run ACL SETUSER, so nobody could manage users after this \
+                 change: create another administrator first"
+            )));
+        };
+        let entry = record.and_then(|record| record.users.get(&other.name)).cloned();
+        Ok(Some((other.name.clone(), entry)))
+    }
+
+    /// Logs the risks of a change that has taken effect.
+    fn warn(&self, changed: &Changed, edit: Edit<'_>) {
+        if changed.before.as_deref().is_some_and(User::is_administrator)
+            && !self.handle.view(|node| self.identity.has_administrator(node.record()))
+        {
+            warn!("no user can manage users any more; see docs/runbooks/locked-out.md");
+        }
+        let (Edit::Set(rules) | Edit::Create(rules), Some(user)) = (edit, &changed.after) else {
+            return;
+        };
+        if rules.iter().filter_map(|rule| rule.strip_prefix(b">")).any(is_short) {
+            warn!(
+                "user '{}' has a new password of fewer than {SECRET_BYTES_MIN} bytes. It can be guessed, also from its \
+                 hash in a backup. ACL GENPASS makes a good one",
+                user.name
+            );
+        }
     }
 
     fn with_rules(&self, mut user: User, rules: &[Vec<u8>]) -> Result<User, ChangeError> {

@@ -19,9 +19,9 @@ use std::rc::Rc;
 
 use moim_node::membership::{Record, UserEntry};
 
-pub(crate) use change::{ChangeError, Changed, Edit, Editor};
+pub(crate) use change::{ChangeError, Edit, Editor};
 pub use password::PasswordDigest;
-pub(crate) use password::random_password;
+pub(crate) use password::{is_short, random_password};
 pub(crate) use user::{Passwords, User};
 
 /// The user of a client that names none.
@@ -34,6 +34,8 @@ pub(crate) struct Identity {
     default: Rc<User>,
     /// Whether the nodes have a secret other than the password of `default`.
     has_peer_secret: bool,
+    /// The setting `node.recover_access`.
+    recovers_access: bool,
     /// Parsed users, each with the entry that it was parsed from.
     parsed: RefCell<BTreeMap<String, (UserEntry, Rc<User>)>>,
 }
@@ -53,11 +55,33 @@ impl Identity {
     pub(crate) fn new(password: Option<PasswordDigest>, has_peer_secret: bool) -> Self {
         let passwords = password.map_or(Passwords::NotNeeded, |it| Passwords::OneOf(vec![it]));
         let default = Rc::new(User::unrestricted_default(passwords));
-        Self { default, has_peer_secret, parsed: RefCell::default() }
+        Self { default, has_peer_secret, recovers_access: false, parsed: RefCell::default() }
     }
 
-    /// The user with this name.
+    /// Makes this node ignore the stored rules of `default`, if `recovers_access` is set.
+    pub(crate) fn recovering(self, recovers_access: bool) -> Self {
+        Self { recovers_access, ..self }
+    }
+
+    /// The user with this name, with the rules that this node applies.
     pub(crate) fn find(&self, record: Option<&Record>, name: &[u8]) -> Option<Rc<User>> {
+        if self.recovers_access && name == DEFAULT_USER.as_bytes() {
+            return Some(Rc::clone(&self.default));
+        }
+        self.stored(record, name)
+    }
+
+    /// Whether some user of the cluster can log in and change users.
+    pub(crate) fn has_administrator(&self, record: Option<&Record>) -> bool {
+        let is_administrator = |name: &str| {
+            self.stored(record, name.as_bytes()).is_some_and(|user| user.is_administrator())
+        };
+        let mut stored = record.into_iter().flat_map(|record| record.users.all());
+        is_administrator(DEFAULT_USER) || stored.any(|(name, _)| is_administrator(name))
+    }
+
+    /// The user with this name, as the cluster has it.
+    pub(crate) fn stored(&self, record: Option<&Record>, name: &[u8]) -> Option<Rc<User>> {
         let name = str::from_utf8(name).ok()?;
         let Some((users, entry)) = record.and_then(|it| Some((&it.users, it.users.get(name)?)))
         else {
@@ -84,13 +108,13 @@ impl Identity {
         self.find(record, DEFAULT_USER.as_bytes()).expect("the user default always exists")
     }
 
-    /// All users, sorted by name.
+    /// All users as the cluster has them, sorted by name.
     pub(crate) fn all(&self, record: Option<&Record>) -> Vec<Rc<User>> {
         let stored = record.into_iter().flat_map(|record| record.users.all());
         let mut names: Vec<&str> = stored.map(|(name, _)| name).chain([DEFAULT_USER]).collect();
         names.sort_unstable();
         names.dedup();
-        names.into_iter().filter_map(|name| self.find(record, name.as_bytes())).collect()
+        names.into_iter().filter_map(|name| self.stored(record, name.as_bytes())).collect()
     }
 
     /// Checks a name and a password.

@@ -2,8 +2,14 @@
 
 use std::fmt::Write as _;
 
+use moim_api::document::SECRET_BYTES_MIN;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
+
+/// Whether a password or secret is short enough to be guessed.
+pub(crate) fn is_short(secret: &[u8]) -> bool {
+    secret.len() < SECRET_BYTES_MIN
+}
 
 /// The SHA-256 of a password, as in Redis. It protects a long random password, but a weak one can be guessed from it.
 #[derive(Clone, PartialEq, Eq)]

@@ -91,6 +91,13 @@ impl User {
         self.is_enabled && self.passwords == Passwords::NotNeeded
     }
 
+    /// Whether the user can log in and change users.
+    pub(crate) fn is_administrator(&self) -> bool {
+        self.is_enabled
+            && self.passwords != Passwords::OneOf(Vec::new())
+            && self.permissions.check_administrative_command("acl|setuser").is_ok()
+    }
+
     pub(super) fn accepts(&self, password: &PasswordDigest) -> bool {
         let is_right = match &self.passwords {
             Passwords::NotNeeded => true,

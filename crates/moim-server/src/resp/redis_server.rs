@@ -129,7 +129,8 @@ impl RedisServer {
         let chance = std::hash::RandomState::new().build_hasher().finish();
         let commands = command::all().map(|command| CommandStats::new(command.name)).collect();
         let server = Rc::new(Self {
-            identity: Identity::new(settings.password.clone(), settings.has_peer_secret),
+            identity: Identity::new(settings.password.clone(), settings.has_peer_secret)
+                .recovering(settings.recovers_access),
             has_record: Cell::new(store.record(|record| record.is_some())),
             own_audit: Audit::default(),
             store,

@@ -30,6 +30,8 @@ pub struct RespSettings {
     pub password: Option<PasswordDigest>,
     /// Whether the nodes have a secret other than that password. Only then can `default` be restricted.
     pub has_peer_secret: bool,
+    /// The setting `node.recover_access`.
+    pub recovers_access: bool,
     /// Whether clients from other machines are refused while there is no password. Default: yes. The configuration
     /// refuses such a node already; this holds when a port is forwarded to it.
     pub protected: bool,
@@ -87,6 +89,7 @@ impl Default for RespSettings {
         Self {
             password: None,
             has_peer_secret: false,
+            recovers_access: false,
             protected: true,
             clients_max: 10_000,
             bulk_bytes_max: pair_bytes_max + (1 << 20),
@@ -121,6 +124,7 @@ impl From<&Config> for RespSettings {
             password: (!node.password.is_empty())
                 .then(|| PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
+            recovers_access: node.recover_access,
             pipeline_order: node.pipeline_order,
             memcached_namespace: node.memcached_namespace.clone(),
             memcached_user: node.memcached_user.clone(),

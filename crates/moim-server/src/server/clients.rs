@@ -299,6 +299,8 @@ fn http_context(
             password: (!node.password.is_empty())
                 .then(|| crate::identity::PasswordDigest::of(node.password.as_bytes())),
             has_peer_secret: node.has_own_peer_secret(),
+            recovers_access: node.recover_access,
+            short_secrets: node.short_secrets().map(str::to_owned).collect(),
             credentials: credentials(node),
             connections_max: node.http_connections_max as usize,
             stop_patience: Duration::from_millis(node.stop_timeout_ms.into()),

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 use moim_api::client::Method;
-use moim_api::document::{self, UserRules, Users};
+use moim_api::document::{self, SECRET_BYTES_MIN, UserRules, Users};
 
 use super::node::{Call, Node};
 use crate::Ended;
@@ -27,7 +27,7 @@ enum Verb {
     /// Create a user, and print its random password once. If a rule sets a password, none is generated.
     Create(Change),
     /// Apply rules to a user, on top of the rules that it has.
-    Set(Change),
+    Set(Update),
     /// Delete a user, and close its connections on all nodes.
     Delete(Deletion),
 }
@@ -50,9 +50,21 @@ impl std::fmt::Debug for Change {
 }
 
 #[derive(Debug, Args)]
+struct Update {
+    #[command(flatten)]
+    change: Change,
+    /// Change the user even if no user could manage users afterwards.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
 struct Deletion {
     /// The user.
     name: String,
+    /// Delete the user even if no user could manage users afterwards.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -82,10 +94,10 @@ impl User {
     pub(crate) fn run(self) -> Ended {
         match self.verb {
             Verb::List(connection) => list(&connection),
-            Verb::Create(change) => change.apply(Method::POST),
-            Verb::Set(change) => change.apply(Method::PUT),
-            Verb::Delete(Deletion { name, connection }) => {
-                let (node, path) = (Node::choose(&connection)?, path_of(&name));
+            Verb::Create(change) => change.apply(Method::POST, false),
+            Verb::Set(Update { change, force }) => change.apply(Method::PUT, force),
+            Verb::Delete(Deletion { name, force, connection }) => {
+                let (node, path) = (Node::choose(&connection)?, path_of(&name, force));
                 let reply = node.call(Call { method: Method::DELETE, path, ..Call::default() })?;
                 if reply.status == 204 { Ok(Ending::Done) } else { Err(node.refused(&reply)) }
             }
@@ -93,16 +105,22 @@ impl User {
     }
 }
 
-fn path_of(name: &str) -> String {
-    super::path(&[b"users", name.as_bytes()], &[])
+fn path_of(name: &str, force: bool) -> String {
+    super::path(&[b"users", name.as_bytes()], &[("force", force.then_some("true"))])
 }
 
 impl Change {
-    fn apply(self, method: Method) -> Ended {
-        let (node, path) = (Node::choose(&self.connection)?, path_of(&self.name));
+    fn apply(self, method: Method, force: bool) -> Ended {
+        let (node, path) = (Node::choose(&self.connection)?, path_of(&self.name, force));
         if method == Method::PUT {
             // A mistyped name must not create a second user and leave the first one unchanged.
-            node.get::<document::User>(&path)?;
+            node.get::<document::User>(&path_of(&self.name, false))?;
+        }
+        let mut passwords = self.rules.iter().filter_map(|rule| rule.strip_prefix('>'));
+        if passwords.any(|password| password.len() < SECRET_BYTES_MIN) {
+            print::note(&format!(
+                "warning: a password of fewer than {SECRET_BYTES_MIN} bytes can be guessed, also from its hash in a backup"
+            ));
         }
         let body = serde_json::to_vec(&UserRules { rules: self.rules }).expect("strings are JSON");
         let reply = node.call(Call { method, path, body, ..Call::default() })?;
@@ -153,7 +171,7 @@ mod tests {
     fn rules_may_begin_with_a_hyphen_and_flags_may_follow_them() {
         let line = "moim user set app -@all +get --json -hget -keys --user admin";
         let words = escape_rules(line.split(' ').map(OsString::from).collect());
-        let crate::Command::User(User { verb: Verb::Set(change) }) =
+        let crate::Command::User(User { verb: Verb::Set(Update { change, .. }) }) =
             crate::Arguments::try_parse_from(words).unwrap().command
         else {
             panic!("it is `moim user set`");

@@ -3,12 +3,14 @@
 //! | file | checks |
 //! |---|---|
 //! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
-//! | `certificates` | TLS certificates that expire or cannot be reloaded |
+//! | `access` | short passwords and secrets, and a missing administrator |
+//! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks and the limit of open files |
 //! | `data` | copies, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
 
+mod access;
 mod certificates;
 mod cluster;
 mod data;
@@ -31,6 +33,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::not_serving,
     servers::client_addresses,
     servers::peer_addresses,
+    access::access,
     certificates::certificates,
     machines::disks,
     machines::clocks,

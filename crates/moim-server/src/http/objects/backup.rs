@@ -20,7 +20,7 @@ use crate::http::reply::{self, HttpResult};
 use crate::http::ring_change::agree_on;
 use crate::http::site::Site;
 use crate::http::{body, users};
-use crate::identity::{DEFAULT_USER, Edit};
+use crate::identity::DEFAULT_USER;
 
 /// The largest JSON body. All users' rules fit, even if every byte is percent-encoded.
 const BODY_BYTES_MAX: u64 = 2 << 20;
@@ -121,7 +121,7 @@ pub(super) async fn users(
     request: &Parts,
     body: &mut Incoming,
 ) -> HttpResult {
-    Query::parse(request.uri.query(), &[])?;
+    let force = Query::parse(request.uri.query(), &["force"])?.flag("force")?;
     if request.method != Method::PUT {
         let handle = &site.context.handle;
         // Without a record, the list would be empty although the cluster has users.
@@ -136,6 +136,7 @@ pub(super) async fn users(
         return Ok(reply::json(&SavedUsers { users: saved.collect() }));
     }
     let saved: SavedUsers = document(site, body, "the response of GET /v1/backup/users").await?;
+    let mut changes = Vec::new();
     for user in saved.users {
         // The password of `default` is part of each node's configuration, so its rules are reset without it.
         let is_default = user.name == DEFAULT_USER;
@@ -148,8 +149,9 @@ pub(super) async fn users(
         let rules: Result<Vec<_>, _> =
             all.map(|rule| percent::decode(rule, Plus::Literal)).collect();
         let rules = rules.map_err(|why| Kind::BadRequest.because(format!("in a rule, {why}")))?;
-        users::edit(site, caller, user.name.as_bytes(), Edit::Set(&rules)).await?;
+        changes.push((user.name, rules));
     }
+    users::set_all(site, caller, &changes, force).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 

@@ -24,7 +24,7 @@ use hyper::Method;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use moim_api::record;
-use moim_commands::acl::Permissions;
+use moim_commands::acl::Action;
 use moim_core::NamespaceId;
 use moim_core::ring::PartitionCount;
 use moim_node::api::Intent;
@@ -79,6 +79,9 @@ pub(super) async fn answer(
         _ => {}
     }
     let scope = Scope::find(site, caller, path)?;
+    if page == Page::Restore && !request.method.is_safe() {
+        caller.check(site, "a restore", super::rights::check_all_keys)?;
+    }
     match page {
         Page::Restore => backup::restore(site, &scope, request, body).await,
         Page::Fingerprint => read::fingerprint(site, &scope, request).await,
@@ -103,7 +106,7 @@ impl Scope {
             .map_err(|error| bad_path("namespace", &error))?;
         let is_scripts = name == record::SCRIPTS;
         if is_scripts {
-            caller.check(site, "a transfer of scripts", Permissions::check_admin)?;
+            caller.check(site, "a transfer of scripts", |it| it.check_action(Action::BACKUP))?;
         } else {
             caller.check(site, "a transfer of keys", |it| it.check_namespace(name.as_bytes()))?;
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
 use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Record};
-use moim_commands::acl::{Permissions, Rights};
+use moim_commands::acl::{self, Rights};
 use moim_node::namespace::SCRIPTS;
 use tokio::task::JoinSet;
 
@@ -48,7 +48,8 @@ pub(super) async fn batch(
 ) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     if super::backup::mark(site, &scope).is_some() {
-        caller.check(site, "a write during a restore", Permissions::check_admin)?;
+        caller
+            .check(site, "a write during a restore", |it| it.check_action(acl::Action::RESTORE))?;
     }
     let _room = site.gather()?;
     let large = LargeBatch::admit(site, body)?;
@@ -83,10 +84,13 @@ fn check_rights(
     record: &Record,
 ) -> Result<(), Refusal> {
     caller.check(site, "a record", |permissions| {
+        if scope.id == SCRIPTS {
+            return crate::http::rights::check_script(permissions, record.versions.is_empty());
+        }
         if record.versions.is_empty() {
             check_command(permissions, "del")?;
         }
-        if scope.id == SCRIPTS { Ok(()) } else { permissions.check_key(&record.key, Rights::WRITE) }
+        permissions.check_key(&record.key, Rights::WRITE)
     })
 }
 

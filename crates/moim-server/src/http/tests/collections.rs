@@ -11,7 +11,7 @@ use serde_json::json;
 use super::harness::{Server, with_server};
 
 /// Runs a Redis command whose words are separated by spaces.
-async fn run(server: &Server, line: &[u8]) {
+pub(super) async fn run(server: &Server, line: &[u8]) {
     let command = OwnedArguments::gather(line.split(|byte| *byte == b' '));
     let key = command.borrow().bytes(1);
     let action = Action::Run(Box::new(Program::of(Code::single(command), [])));

@@ -7,6 +7,7 @@ mod consistent;
 mod dashboard;
 mod harness;
 mod objects;
+mod rights;
 mod users;
 mod values;
 

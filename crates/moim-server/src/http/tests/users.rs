@@ -172,3 +172,57 @@ fn keys_and_namespaces_are_checked_in_values_batches_and_listings() {
         assert_eq!(keys, ["app:1"]);
     });
 }
+
+/// Starts a server whose only administrator is `root`.
+fn with_only_root<F: Future<Output = ()>>(test: impl FnOnce(Server) -> F) {
+    let settings = Settings { has_peer_secret: true, ..Settings::default() };
+    with(Setup { settings, ..Setup::default() }, |server| async move {
+        // `default` comes first, as in a backup, so its change must wait for the other.
+        let users = json!({ "users": [
+            { "name": "default", "rules": ["off"] },
+            { "name": "root", "rules": ["on", "%3Epw", "+@all"] },
+        ] });
+        let restored = ask(&server, ADMIN, "PUT /v1/backup/users", &users.to_string()).await;
+        assert_eq!(restored.status, 204, "{}", restored.text());
+        test(server).await;
+    });
+}
+
+#[test]
+fn the_last_administrator_is_removed_only_by_force() {
+    with_only_root(|server| async move {
+        let rules = ["off", "resetpass", "reset", "-acl", "-acl|setuser", "-@admin", "-@dangerous"];
+        let mut changes =
+            rules.map(|rule| ("PUT /v1/users/root", json!({ "rules": [rule] }))).to_vec();
+        changes.push(("DELETE /v1/users/root", json!({})));
+        changes.push((
+            "PUT /v1/backup/users",
+            json!({ "users": [{ "name": "root", "rules": ["on"] }] }),
+        ));
+        for (line, body) in changes {
+            let refused = ask(&server, "root:pw", line, &body.to_string()).await;
+            assert!(refused.problem(409, "user-refused").to_string().contains("--force"), "{body}");
+        }
+        let harmless =
+            ask(&server, "root:pw", "PUT /v1/users/root", r#"{"rules": ["-flushall"]}"#).await;
+        assert_eq!(harmless.status, 200);
+        assert_eq!(
+            ask(&server, "root:pw", "DELETE /v1/users/root?force=true", "").await.status,
+            204
+        );
+    });
+}
+
+#[test]
+fn two_administrators_cannot_delete_each_other_at_once() {
+    with_only_root(|server| async move {
+        let created =
+            ask(&server, "root:pw", "POST /v1/users/twin", r#"{"rules": [">pw", "+@all"]}"#).await;
+        assert_eq!(created.status, 201);
+        let replies = <[Reply; 2]>::from(tokio::join!(
+            ask(&server, "root:pw", "DELETE /v1/users/twin", ""),
+            ask(&server, "twin:pw", "DELETE /v1/users/root", ""),
+        ));
+        assert_eq!(replies.iter().filter(|reply| reply.status == 204).count(), 1, "{replies:?}");
+    });
+}

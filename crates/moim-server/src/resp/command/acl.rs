@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use moim_commands::acl::{CATEGORIES, CommandKind, Reason};
+use moim_commands::acl::{CATEGORIES, Reason};
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::failure;
-use super::{Call, Decided, Flag, Step, refused, table, wrong_arity};
+use super::{Call, Decided, Step, command_kind, table, wrong_arity};
 use crate::identity::{ChangeError, DEFAULT_USER, Edit, Editor, Passwords, User, random_password};
 
 /// The bits of `ACL GENPASS` by default, and at most.
@@ -16,29 +16,6 @@ const PASSWORD_BITS_MAX: usize = 4_096;
 
 /// The entries of `ACL LOG` by default.
 const LOG_ENTRIES_DEFAULT: usize = 10;
-
-/// Commands of Redis and Valkey that are neither in the table nor in [`refused::NEVER`]. Rules may name them, so that rules
-/// written for those servers can be used unchanged.
-#[rustfmt::skip]
-const OTHER_COMMANDS: &[&str] = &[
-    "client|capa", "client|import-source", "clusterscan", "cluster|cancelslotmigrations", "cluster|count-failure-reports",
-    "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "cluster|myshardid", "cluster|slaves",
-    "cluster|slot-stats", "cluster|syncslots", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len",
-    "commandlog|reset", "delifeq", "latency|graph",
-    "module|help", "module|list", "module|load", "module|loadex", "module|unload", "msetex",
-    "pfdebug", "pfselftest", "restore-asking", "script|debug", "script|show",
-];
-
-/// Looks up a name that a rule uses.
-pub(crate) fn command_kind(name: &str) -> Option<CommandKind> {
-    let kind =
-        |is_container| if is_container { CommandKind::Container } else { CommandKind::Plain };
-    if let Some(command) = table::named(name.as_bytes()) {
-        return Some(kind(command.has(Flag::CONTAINER)));
-    }
-    let mut others = refused::NEVER.iter().flat_map(|(names, _)| *names).chain(OTHER_COMMANDS);
-    others.any(|other| *other == name).then(|| kind(matches!(name, "module" | "commandlog")))
-}
 
 pub(super) fn whoami(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::text(call.connection.session.borrow().user.name.clone())))
@@ -137,10 +114,12 @@ async fn edit(connection: &Connection, name: &[u8], edit: Edit<'_>) -> Result<bo
         commands: command_kind,
         audit: server.audit(),
         actor: connection.actor(&user, "toplevel"),
+        // Redis allows it, and programs rely on that: they turn `default` off before they create the other users.
+        allows_lockout: true,
     };
     match editor.edit(name, edit).await {
         Ok(changed) => Ok(changed.before.is_some()),
-        Err(ChangeError::Invalid(why) | ChangeError::Refused(why)) => {
+        Err(ChangeError::Invalid(why) | ChangeError::Refused(why) | ChangeError::Lockout(why)) => {
             Err(Reply::error(format!("ERR {why}")))
         }
         Err(ChangeError::NotReady(why)) => Err(failure::reply(&why, namespace, &server.store)),

@@ -34,6 +34,7 @@ mod program;
 mod pubsub;
 mod reference;
 mod refused;
+mod rule_names;
 mod script;
 mod server;
 mod stream_read;
@@ -64,13 +65,13 @@ use super::redis_server::RedisServer;
 use super::settings::Port;
 
 pub(crate) use access::{check_for_memcached, run_for_memcached};
-pub(crate) use acl::command_kind;
 pub(crate) use config::Configuration;
 pub(crate) use data::{is_deletion, reports_misses};
 pub(crate) use function::CachedCatalog;
 pub(crate) use many::{Together, in_windows, job_for_each};
 pub(crate) use program::{Plan, code_of};
 pub use reference::CommandReference;
+pub(crate) use rule_names::command_kind;
 pub(crate) use script::{Scripts, script_runner};
 pub(crate) use table::{Command, UNKNOWN, all, at, named as command_named};
 
