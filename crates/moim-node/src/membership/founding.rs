@@ -221,11 +221,14 @@ mod tests {
         let as_release_2 = format!("{:?} {:?}", PartitionCount::DEFAULT, old.members);
         assert_eq!(old.cluster, moim_core::fingerprint(as_release_2.as_bytes()));
 
+        founding.meet(&Hello { protocol: 0x0106, ..hello(2, "b") });
+        assert_eq!(founding.record().unwrap().level, FeatureLevel::STEPS);
+
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
         let new = founding.record().unwrap();
         assert_eq!(
             (new.level, new.one_slot),
-            (FeatureLevel::STEPS, [1, 2].map(NamespaceId).into())
+            (FeatureLevel::LATEST, [1, 2].map(NamespaceId).into())
         );
         assert_eq!(founding.announced(NodeId(2), old.cluster), FoundingStep::Wait);
         assert!(matches!(founding.announced(NodeId(2), new.cluster), FoundingStep::Adopt(_)));

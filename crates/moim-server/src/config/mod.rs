@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use moim_api::document::SECRET_BYTES_MIN;
 use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
 use moim_node::options::Options;
@@ -268,8 +269,7 @@ impl NodeConfig {
 
     /// The settings whose password or secret is short enough to be guessed.
     pub(crate) fn short_secrets(&self) -> impl Iterator<Item = &'static str> {
-        let is_short =
-            |secret: &str| !secret.is_empty() && crate::identity::is_short(secret.as_bytes());
+        let is_short = |secret: &str| (1..SECRET_BYTES_MIN).contains(&secret.len());
         self.secrets().into_iter().filter_map(move |(key, secret)| is_short(secret).then_some(key))
     }
 
