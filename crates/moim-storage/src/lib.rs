@@ -3,6 +3,7 @@
 //!
 //! There are two engines. [`memory::MemoryEngine`] is the reference implementation and persists nothing.
 //! [`lsm::LsmEngine`] combines a commit log and memory tables with the sorted tables of [`tables::TableEngine`].
+//! [`salvage`] keeps the readable parts of a damaged engine.
 //! [`format1`] reads the data of the first release, and [`faulty::FaultyEngine`] injects failures into any engine for
 //! tests. One conformance suite (`tests/conformance.rs`) checks that all engines behave the same, including after a
 //! kill.
@@ -15,6 +16,7 @@
 //! - A read sees every batch that was applied before it.
 //! - A range whose end is not after its start is empty, not an error.
 
+mod crc;
 pub mod faulty;
 pub mod files;
 pub mod format1;
@@ -26,6 +28,7 @@ pub mod memory;
 mod memtable;
 #[cfg(test)]
 mod mutations;
+pub mod salvage;
 pub mod tables;
 
 use std::ops::Range;
@@ -203,7 +206,7 @@ pub type CompactionThrottle = Arc<dyn Fn(u64) -> Duration + Send + Sync>;
 /// Why an engine could not do what it was asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// What is on disk is damaged: set the directory aside and refill from the replicas.
+    /// Data on disk is damaged. [`salvage::salvage`] keeps the rest.
     #[error("data on disk is damaged: {0}")]
     Corruption(String),
     /// The disk is full. Reads go on.

@@ -52,6 +52,16 @@ impl LogState {
         if self.count.is_multiple_of(2) { 0 } else { SLOT_BYTES as u64 }
     }
 
+    /// Returns the newer slot of a damaged file, and whether a bit had to be corrected in either slot.
+    pub(super) fn salvage(content: &[u8]) -> (Option<Self>, bool) {
+        let slots = [0, SLOT_BYTES].into_iter().filter_map(|at| content.get(at..));
+        let damaged = slots.clone().filter(|slot| Self::parse(slot).is_none());
+        let correct = |slot| crate::crc::parse_with_one_flip(slot, STATE_BYTES, Self::parse);
+        let corrected: Vec<_> = damaged.filter_map(correct).collect();
+        let states = slots.filter_map(Self::parse).chain(corrected.iter().copied());
+        (states.max_by_key(|state| state.count), !corrected.is_empty())
+    }
+
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (covered, crc) = bytes.get(..STATE_BYTES)?.split_at(STATE_BYTES - 4);
         let (magic, mut fields) = covered.split_at(MAGIC.len());

@@ -20,7 +20,7 @@
 //!   continues.
 //! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash, nothing
 //!   shows that for the last synced group unless another follows it, so damage to that group alone looks like a torn
-//!   write.
+//!   write. `salvage` recognises some such damage.
 //!
 //! # Direct writes
 //!
@@ -42,6 +42,7 @@ mod control;
 mod prepare;
 mod record;
 mod replay;
+mod salvage;
 mod segment;
 
 #[cfg(test)]
@@ -56,6 +57,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) use self::control::NAME as CONTROL_NAME;
 
 pub(crate) use self::prepare::Prepared;
+pub(crate) use self::salvage::{Salvaged, check_tail, salvage};
 
 use self::control::Control;
 use self::record::{HEAD_BYTES, Kind, PAYLOAD_BYTES_MAX};

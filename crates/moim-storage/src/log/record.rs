@@ -25,7 +25,7 @@ use std::hint::black_box;
 
 use bytes::{BufMut as _, Bytes};
 
-use crate::{Batch, Family, StorageError, Write};
+use crate::{Batch, Family, StorageError, Write, crc};
 
 pub(crate) const HEAD_BYTES: usize = 32;
 /// Records begin at its multiples: what is looked for in a damaged segment is looked for at fewer places.
@@ -55,6 +55,18 @@ pub(crate) struct Checksums {
 }
 
 impl Checksums {
+    /// Returns checksums that accept the record at the start of `bytes`, and its sequence number. They accept the
+    /// other records of its segment too, unless this record is damaged.
+    pub(super) fn matching(bytes: &[u8]) -> Option<(Self, u64)> {
+        let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
+        let u32_at = |at: usize| head[at..].first_chunk().copied().map(u32::from_be_bytes);
+        let payload = bytes[HEAD_BYTES..].get(..usize::try_from(u32_at(8)?).ok()?)?;
+        let upper = crc::seed_of(&[&[0; 8], &head[4..]].concat(), u32_at(0)?);
+        let lower = crc::seed_of(payload, u32_at(4)?);
+        let checksums = Self { life: 0, salt: u64::from(upper) << 32 | u64::from(lower) };
+        Some((checksums, Head::parse(checksums, bytes)?.sequence))
+    }
+
     fn of_head(self, head: &[u8; HEAD_BYTES]) -> u32 {
         let [upper @ .., _, _, _, _] = self.salt.to_be_bytes();
         let mut crc = crc32fast::Hasher::new_with_initial(u32::from_be_bytes(upper));
@@ -106,6 +118,14 @@ impl Head {
     pub(crate) fn payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
         let payload = bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)?;
         (self.checksums.of_payload(payload) == self.payload_crc).then_some(payload)
+    }
+
+    /// Like [`Self::payload`], for a payload that has one flipped bit.
+    pub(super) fn corrected_payload(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut payload = bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)?.to_vec();
+        let syndrome = self.checksums.of_payload(&payload) ^ self.payload_crc;
+        // The head's own checksum covers `payload_crc`, so the flipped bit cannot be there.
+        (!syndrome.is_power_of_two() && crc::correct(&mut payload, syndrome)).then_some(payload)
     }
 
     /// What the record takes in its segment.

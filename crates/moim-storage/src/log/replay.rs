@@ -12,7 +12,7 @@ use crate::files::blocks::Blocks;
 use crate::files::{File, Files};
 use crate::{Batch, StorageError};
 
-const SEGMENT_PREFIX: &str = "segment-";
+pub(super) const SEGMENT_PREFIX: &str = "segment-";
 
 /// What is written again at once.
 const AGAIN_BYTES: usize = 1 << 20;

@@ -47,6 +47,11 @@ impl Header {
         bytes
     }
 
+    /// Parses a header that has one flipped bit.
+    pub(super) fn corrected(bytes: &[u8]) -> Option<Self> {
+        crate::crc::parse_with_one_flip(bytes, HEADER_BYTES, Self::parse)
+    }
+
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let header_bytes = match bytes.first_chunk()? {
             MAGIC => HEADER_BYTES,

@@ -14,13 +14,17 @@ use lz4rip_decode::decompress_into;
 use super::fields::{Fields, length};
 use super::index::compare;
 use super::mutation::Mutation;
-use crate::StorageError;
+use crate::files::File;
+use crate::{StorageError, crc};
 
 /// Checksum and unpacked length.
 const HEAD_BYTES: usize = 8;
 
 /// A block that does not become smaller by this part is not worth unpacking.
 const SAVED_PART: usize = 8;
+
+/// The most bytes that [`find`] reads at once.
+const SEARCH_BYTES: usize = 8 << 10;
 
 /// Which table, and where in it.
 pub(super) type Origin = (u64, u64);
@@ -53,6 +57,37 @@ impl Block {
             content.into()
         };
         Self::of(content).ok_or_else(|| damaged(origin, "a block is malformed"))
+    }
+}
+
+/// Unpacks a block that has one flipped bit.
+pub(super) fn corrected(mut stored: Vec<u8>, origin: Origin) -> Option<Block> {
+    let (sum, covered) = stored.split_first_chunk_mut()?;
+    let syndrome = u32::from_be_bytes(*sum) ^ checksum(origin, covered);
+    crc::correct(covered, syndrome).then_some(())?;
+    *sum = checksum(origin, covered).to_be_bytes();
+    Block::unpack(&stored.into(), origin).ok()
+}
+
+/// Reads the block at a place without an index. It ends where its checksum matches. Returns it with its stored size.
+pub(super) fn find(file: &impl File, origin: Origin) -> Option<(Block, u64)> {
+    let (table, place) = origin;
+    let sum = Fields(&file.read(place, 4).ok()?).u32()?;
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update([table, place].map(u64::to_be_bytes).as_flattened());
+    let mut bytes = 4;
+    loop {
+        let more =
+            file.read(place + bytes as u64, SEARCH_BYTES).ok().filter(|it| !it.is_empty())?;
+        for byte in more {
+            hasher.update(&[byte]);
+            bytes += 1;
+            if hasher.clone().finalize() == sum
+                && let Ok(block) = Block::unpack(&file.read(place, bytes).ok()?.into(), origin)
+            {
+                return Some((block, bytes as u64));
+            }
+        }
     }
 }
 

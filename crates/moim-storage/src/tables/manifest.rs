@@ -19,9 +19,9 @@ use bytes::Bytes;
 
 use super::fields::{Fields, length, put_text};
 use super::table::{self, Table};
-use super::version::{Levels, TableRef, Version};
-use crate::StorageError;
+use super::version::{LEVELS, Levels, TableRef, Version};
 use crate::files::{File, Files};
+use crate::{Family, StorageError};
 
 /// What the file is called.
 pub(crate) const NAME: &str = "manifest";
@@ -137,6 +137,34 @@ pub(super) fn read<F: Files>(files: &F) -> Result<Option<Current<F>>, StorageErr
     Ok(Some(Current { about, version, is_whole }))
 }
 
+/// The tables that a manifest lists, each with its family and level, newest first.
+pub(super) type Listing = Vec<(Family, usize, Listed)>;
+
+/// Reads any copy that is left of a manifest, and opens no table. Also returns whether both copies are intact.
+pub(super) fn salvage<F: Files>(files: &F) -> Result<Option<(Listing, bool)>, StorageError> {
+    if !files.list()?.iter().any(|name| name == NAME) {
+        return Ok(None);
+    }
+    let file = files.open(NAME)?;
+    let content = file.read(0, usize::try_from(file.bytes()?).unwrap_or(usize::MAX));
+    let content = content.unwrap_or_default();
+    let starts = (0..content.len()).step_by(COPY_BYTES);
+    let copies: Vec<_> = starts.filter_map(|at| check(&content[at..])).collect();
+    let read = |copy: &[u8]| {
+        let (mut fields, mut listing) = (Fields(copy), Vec::new());
+        read_about(&mut fields)?;
+        for (family, level) in
+            Family::ALL.into_iter().flat_map(|it| (0..LEVELS).map(move |at| (it, at)))
+        {
+            for _ in 0..fields.u32()? {
+                listing.push((family, level, Listed::read(&mut fields)?));
+            }
+        }
+        Some((listing, copies.len() == 2))
+    };
+    Ok(copies.first().copied().and_then(read))
+}
+
 fn damaged(what: &str) -> StorageError {
     StorageError::Corruption(format!("{NAME} of the tables: {what}"))
 }
@@ -177,10 +205,10 @@ fn read_about(fields: &mut Fields<'_>) -> Option<About> {
 }
 
 /// A table as the manifest names it.
-struct Listed {
-    number: u64,
-    bytes: u64,
-    erased: Vec<(Bytes, Bytes)>,
+pub(super) struct Listed {
+    pub(super) number: u64,
+    pub(super) bytes: u64,
+    pub(super) erased: Vec<(Bytes, Bytes)>,
 }
 
 impl Listed {

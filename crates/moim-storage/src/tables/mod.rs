@@ -31,6 +31,7 @@ mod ingest;
 mod lookup;
 mod manifest;
 mod mutation;
+mod salvage;
 mod scan;
 mod schedule;
 mod stale;
@@ -52,6 +53,7 @@ use bytes::Bytes;
 pub(crate) use self::manifest::NAME as MANIFEST;
 #[cfg(test)]
 pub(crate) use self::mutation::Mutation;
+pub(crate) use self::salvage::salvage;
 
 use self::scan::TablesView;
 use self::schedule::{Compactor, Schedule};

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use bytes::Bytes;
 
-use super::block::{Block, BlockBuilder, room};
+use super::block::{self, Block, BlockBuilder, room};
 use super::fields::{Fields, length, put_text};
 use super::filter::{Filter, KeyHash};
 use super::index::BlockIndex;
@@ -185,6 +185,17 @@ impl<F: Files> Table<F> {
             return Ok(None);
         }
         Block::unpack_into(&mut buffers.unpacked, stored, (self.number, place)).map(Some)
+    }
+
+    /// Reads a block that may be damaged. Returns it unless it is lost, and whether a bit had to be corrected.
+    pub(super) fn salvage_block(&self, number: usize) -> Option<(Block, bool)> {
+        let (place, bytes) = self.place(number).ok()?;
+        let (stored, origin) =
+            (Bytes::from(self.file.read(place, bytes).ok()?), (self.number, place));
+        match Block::unpack(&stored, origin) {
+            Ok(block) => Some((block, false)),
+            Err(_damaged) => Some((block::corrected(stored.to_vec(), origin)?, true)),
+        }
     }
 
     fn place(&self, number: usize) -> Result<(u64, usize), StorageError> {

@@ -1,0 +1,154 @@
+//! Builds a new engine from the readable parts of a damaged one, and reports what is lost.
+//!
+//! The damaged directory is only read. Intact tables are hard-linked, so the new directory needs space only for the
+//! damaged tables and for the log's contents.
+//!
+//! | damage | result |
+//! |---|---|
+//! | one flipped bit in a log record or a block of up to 11 KiB, or in a header of the log | corrected; nothing is lost |
+//! | a block of a table | the keys between the neighbouring blocks are lost |
+//! | the index of a table, or a truncated table | the blocks are found by their checksums; keys after the last one are lost |
+//! | a missing table | any key of its family may be lost |
+//! | a log record, a segment, the control file, or both copies of the manifest | any key may be lost |
+//!
+//! A lost key may be absent or have an older value. A batch may be applied in part. The caller must therefore check
+//! the result against its own invariants before it uses the engine.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use crate::files::disk::{DiskFiles, LOG_DIRECTORY, TABLES_DIRECTORY};
+use crate::files::interrupted::is_dir;
+use crate::log::Salvaged;
+use crate::lsm::{DiskLsm, LsmOptions};
+use crate::tables::TableOptions;
+use crate::{Batch, Durability, Engine, Family, StorageError, Write, log, tables};
+
+/// The most findings that a report describes in words.
+const FINDINGS_MAX: usize = 20;
+
+/// The caller's knowledge of the stored data, and its view of the progress.
+pub trait Owner {
+    /// Returns the family of an entry. Only the manifest records that for a table.
+    fn family_of(&self, key: &Bytes, value: &Bytes) -> Family;
+
+    /// Returns the writes that a lost part of the log probably contained. `meta` has the entries of [`Family::Meta`]
+    /// that the log had written until then.
+    fn redo(&self, meta: &BTreeMap<Bytes, Bytes>) -> Batch;
+
+    /// Called with each batch that is taken from the log.
+    fn replayed(&mut self, batch: &Batch);
+
+    /// Called after each table and each batch, with the number of bytes that were read for it.
+    fn progress(&mut self, bytes: u64);
+}
+
+/// Keys that may have been lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostRange {
+    /// Their family.
+    pub family: Family,
+    /// The lowest key.
+    pub first: Bytes,
+    /// The highest key, or `None` if the range reaches to the end of the family.
+    pub last: Option<Bytes>,
+}
+
+/// The damage that a salvage has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The number of faults that were repaired without a loss.
+    pub corrected: u64,
+    /// The losses whose keys are known.
+    pub lost_ranges: Vec<LostRange>,
+    /// Whether part of the log may have been lost, and with it any key of any family.
+    pub has_unknown_loss: bool,
+    /// The first faults, in words.
+    pub findings: Vec<String>,
+}
+
+impl Report {
+    /// Whether the damage was found, and the new engine has exactly the data of the old one.
+    pub fn is_lossless(&self) -> bool {
+        self.corrected > 0 && self.lost_ranges.is_empty() && !self.has_unknown_loss
+    }
+
+    pub(crate) fn note_corrected(&mut self, finding: String) {
+        self.corrected += 1;
+        self.describe(finding);
+    }
+
+    pub(crate) fn note_lost(&mut self, range: LostRange, finding: String) {
+        self.lost_ranges.push(range);
+        self.describe(finding);
+    }
+
+    pub(crate) fn note_unknown_loss(&mut self, finding: String) {
+        self.has_unknown_loss = true;
+        self.describe(finding);
+    }
+
+    pub(crate) fn describe(&mut self, finding: String) {
+        if self.findings.len() < FINDINGS_MAX {
+            self.findings.push(finding);
+        }
+    }
+}
+
+/// How the last process that used an engine has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The machine has kept running, so no write was torn within a block.
+    MachineKeptRunning,
+    /// The machine may have lost power.
+    Unknown,
+}
+
+/// Returns [`StorageError::Corruption`] if the last record of the log is damaged in a way that no interrupted write
+/// explains. Opening the engine would discard that record as unacknowledged.
+pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<(), StorageError> {
+    let directory = directory.join(LOG_DIRECTORY);
+    if is_dir(&directory) { log::check_tail(&DiskFiles::open(&directory)?, ending) } else { Ok(()) }
+}
+
+/// Salvages the engine in `from` into the new directory `to`, and returns the new engine. Its data is durable.
+pub fn salvage(
+    (from, to): (&Path, &Path),
+    (table_options, options): (&TableOptions, LsmOptions),
+    ending: Ending,
+    owner: &mut dyn Owner,
+) -> Result<(DiskLsm, Report), StorageError> {
+    let mut report = Report::default();
+    let old = DiskFiles::open(&from.join(TABLES_DIRECTORY))?;
+    let new = DiskFiles::open(&to.join(TABLES_DIRECTORY))?;
+    tables::salvage((&old, &new), table_options.block_bytes, owner, &mut report)?;
+    let engine = DiskLsm::open_directory(to, table_options, options, None)?;
+    let mut meta = BTreeMap::new();
+    let old = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
+    log::salvage(&old, ending, &mut report, &mut |salvaged| {
+        let batch = match salvaged {
+            Salvaged::Batch(batch) => batch,
+            Salvaged::Gap => owner.redo(&meta),
+        };
+        batch.iter().for_each(|write| note_meta(&mut meta, write));
+        owner.replayed(&batch);
+        owner.progress(batch.iter().map(|write| write.bytes() as u64).sum());
+        engine.exchange(&mut [batch], Durability::Written)
+    })?;
+    engine.sync()?;
+    Ok((engine, report))
+}
+
+fn note_meta(meta: &mut BTreeMap<Bytes, Bytes>, write: &Write) {
+    match write {
+        Write::Put { family: Family::Meta, key, value } => {
+            meta.insert(key.clone(), value.clone());
+        }
+        Write::Delete { family: Family::Meta, key } => {
+            meta.remove(key);
+        }
+        _ => {}
+    }
+}
