@@ -29,6 +29,7 @@
 //! | `store`, `cache`, `rows` | cached objects, writes that are not durable yet, and the rows of large collections |
 //! | [`membership`] | founding a cluster, the cluster record and the hello |
 //! | [`recovery`] | the interface of a forced recovery, and of the hand-over by a removed node |
+//! | [`salvage`] | repairing a disk that has lost some records, before the node starts |
 //! | [`gossip`], `peers` | which members are alive, and which are reachable |
 //! | `drain` | telling peers that the server is stopping |
 //! | [`heat`] | a node's load, and its hottest keys and partitions |
@@ -72,6 +73,7 @@ mod replica;
 mod ring_change;
 mod rows;
 pub mod rule;
+pub mod salvage;
 mod stability;
 pub mod status;
 mod store;

@@ -83,6 +83,9 @@ pub struct Options {
     pub disk_used_percent_max: u8,
     /// Whether a joining node checks that its share fits on its disk before it asks to be added.
     pub checks_join_room: bool,
+    /// Whether the disk syncs every batch before it reports the batch as durable. Otherwise it does that only for
+    /// batches that change the meta family.
+    pub syncs_every_batch: bool,
     /// The maximum size of the writes waiting for a sync, in bytes. Further writes are rejected as
     /// overload.
     pub unsynced_bytes_max: u64,
@@ -217,6 +220,7 @@ impl Options {
         catch_up_waiting_bytes_max: 32 << 20,
         disk_used_percent_max: 90,
         checks_join_room: false,
+        syncs_every_batch: true,
         unsynced_bytes_max: 64 << 20,
         operations_max: 100_000,
         turn_delay_target_ms: 100,

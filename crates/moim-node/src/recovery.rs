@@ -7,6 +7,7 @@ use std::fmt;
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_core::ring::Partition;
 
 use crate::api::ReplicaError;
 use crate::membership::MemberInfo;
@@ -167,8 +168,19 @@ pub struct Standing {
     pub is_busy: bool,
     /// The members that it was connected to within [`LOST_AFTER_MS`].
     pub in_contact: BTreeSet<NodeId>,
-    /// The consistent groups in which it has lost its votes with its disk.
+    /// The consistent groups in which it has lost its votes or some of its keys.
     pub without_vote: BTreeSet<Place>,
+    /// Its refill, if that cannot finish without a recovery.
+    pub blocked_refill: Option<BlockedRefill>,
+}
+
+/// A refill that cannot finish, because other owners have lost data too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedRefill {
+    /// All partitions that the refill has not finished.
+    pub partitions: BTreeSet<Partition>,
+    /// Whether the member has kept the undamaged records of those partitions.
+    pub is_salvaged: bool,
 }
 
 /// The state of a node that was removed or fenced while it may have held the only copy of some

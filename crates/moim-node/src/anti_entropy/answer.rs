@@ -89,7 +89,10 @@ impl AntiEntropy {
         }
         let wanted = if terms.inherits && !turn.copies.is_rejoining() { SPANS_MAX } else { 0 };
         let complete = spans.iter().take(wanted).map(|span| turn.copies.seen_until(span.first));
-        Answer::Spans(differ, turn.copies.has_all(), complete.collect())
+        // Only a refill inherits, and it stays within one run. Losses in other runs do not matter to it.
+        let has_run =
+            terms.inherits && spans.first().is_some_and(|it| turn.copies.has_run_of(it.first));
+        Answer::Spans(differ, turn.copies.has_all() || has_run, complete.collect())
     }
 
     fn differing_slices(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Location, Object};
 use moim_storage::{Family, Write};
@@ -42,7 +43,8 @@ impl Group {
 
     pub(super) fn on_prepare(&mut self, round: Round, cx: &mut Context<'_>) {
         let ballot = round.ballot;
-        if !self.may_vote(ballot, cx) {
+        // A leader would wait for entries that only the damaged keys include.
+        if !self.may_vote(ballot, cx) || self.keeps_damaged_keys() {
             return;
         }
         let is_new = ballot > self.hard.promised;
@@ -204,25 +206,31 @@ impl Group {
     }
 }
 
-/// Stores an encoded object in an allocation of its own. A stub is changed to name this node as the holder of its rows.
+/// Stores an encoded object in an allocation of its own.
 pub(super) fn put_object(data_key: Bytes, object: &[u8], turn: &mut Turn) {
-    let Ok(mut stored) = StoredObject::decode(Bytes::copy_from_slice(object)) else {
+    let Ok(stored) = StoredObject::decode(Bytes::copy_from_slice(object)) else {
         turn.stats.undecodable += 1;
         let value = Bytes::copy_from_slice(object);
         turn.store.write(Write::Put { family: Family::Data, key: data_key, value });
         return;
     };
-    if let Some(stub) = stored.header.large()
-        && let Some(location) = stub.location().filter(|location| location.node != turn.own())
-    {
-        let stub = stub.to_stub(Location { node: turn.own(), ..location });
-        let encoded = Object::Collection(stub.clone()).encode();
-        stored = StoredObject { header: Header::Collection(stub), encoded };
-    }
+    let stored = with_holder(stored, turn.own());
     turn.store.overwrite(data_key, Some(stored));
 }
 
-fn row_write(place: Place, row: &RowWrite) -> Write {
+/// Changes a stub to name `node` as the holder of its rows.
+pub(super) fn with_holder(stored: StoredObject, node: NodeId) -> StoredObject {
+    if let Some(stub) = stored.header.large()
+        && let Some(location) = stub.location().filter(|location| location.node != node)
+    {
+        let stub = stub.to_stub(Location { node, ..location });
+        let encoded = Object::Collection(stub.clone()).encode();
+        return StoredObject { header: Header::Collection(stub), encoded };
+    }
+    stored
+}
+
+pub(super) fn row_write(place: Place, row: &RowWrite) -> Write {
     let family = Family::Data;
     match row {
         RowWrite::Put(name, value) => {

@@ -90,7 +90,9 @@ impl Group {
         is_urgent: bool,
         cx: &mut Context<'_>,
     ) {
-        if source == cx.turn.own() {
+        if source == cx.turn.own()
+            || (self.keeps_damaged_keys() && self.has_damaged_keys_beyond(index))
+        {
             return;
         }
         if !self.has_keys() {

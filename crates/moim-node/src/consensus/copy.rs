@@ -104,7 +104,7 @@ impl Group {
         if !cx.turn.keeps(Rule::CopyKeepsVotes) {
             self.hard = HardState::default();
         }
-        self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
+        (self.hard.is_copying, self.hard.damaged) = (cx.turn.keeps(Rule::MarkedCopy), None);
         self.hard.store(self.place, &mut cx.turn.store);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.generation = cx.shared.next_number();
@@ -181,9 +181,12 @@ impl Group {
         let Some(copy) = self.copy.as_mut().filter(is_awaited) else { return };
         let (place, applied, replayed) =
             (self.place, self.hard.applied, copy.replayed.unwrap_or(0));
+        let has_accepted = self.hard.accepted.is_some();
         let is_own = |key: &Bytes| keyspace::group_ranges(place).iter().any(|it| it.contains(key));
         let is_usable = |page: &Page| {
-            let is_later = page.before.progress() > applied.progress();
+            // The end of a copy discards the accepted entry, so the copy must include that entry's index.
+            let (theirs, own) = (page.before.progress(), applied.progress());
+            let is_later = theirs > own || (theirs == own && !has_accepted);
             let are_own = page.rows.iter().map(|(key, _)| key).chain(&page.next).all(is_own);
             is_later && are_own && page.before.index >= replayed.max(1)
         };

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
+use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::merkle::Place;
 use moim_storage::{Family, Write};
@@ -14,7 +15,7 @@ use crate::api::BatchId;
 use crate::group::{Ballot, Entry, State};
 use crate::keyspace;
 use crate::store::Store;
-use crate::wire::consensus::{ballot, flag, option, put_ballot, put_option};
+use crate::wire::consensus::{ballot, option, put_ballot, put_option};
 
 const FORMAT: u8 = 1;
 
@@ -29,6 +30,19 @@ pub(super) struct HardState {
     pub(super) lost_until: u64,
     /// Whether the keys are being replaced by a copy.
     pub(super) is_copying: bool,
+    /// Set while the keys that a copy must replace come from a salvage, and have not been dropped yet.
+    pub(super) damaged: Option<DamagedKeys>,
+}
+
+/// The keys of a group that were salvaged from a damaged disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DamagedKeys {
+    /// The version of a cluster record from before any recovery that knows of the damage.
+    pub(super) record: u64,
+    /// Their number.
+    pub(super) keys: u64,
+    /// The latest stamp among them.
+    pub(super) newest: Hlc,
 }
 
 impl HardState {
@@ -38,13 +52,17 @@ impl HardState {
         store.write(Write::Put { family: Family::Meta, key, value: self.encode() })
     }
 
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(96);
         out.put_u8(FORMAT);
         put_ballot(&mut out, self.promised);
         self.applied.put(&mut out);
         out.put_varint(self.lost_until);
-        out.put_u8(self.is_copying.into());
+        // Earlier releases reject the value 2, and then trust neither the votes nor the keys.
+        out.put_u8(if self.damaged.is_some() { 2 } else { self.is_copying.into() });
+        if let Some(DamagedKeys { record, keys, newest }) = self.damaged {
+            [record, keys, newest.as_u64()].into_iter().for_each(|field| out.put_varint(field));
+        }
         put_option(&mut out, self.accepted.as_ref(), |out, (ballot, entry)| {
             put_ballot(out, *ballot);
             out.put_varint(entry.state.index);
@@ -57,6 +75,23 @@ impl HardState {
         encoded: Bytes,
         slots: &[Bytes],
     ) -> Result<(Self, Option<Arc<Entry>>), DecodeError> {
+        Self::decode_with(encoded, slots, |entry| {
+            entry.ok_or(DecodeError::Invalid("accepted entry")).map(Some)
+        })
+    }
+
+    /// Like [`Self::decode`], but keeps as much as it can. The caller must discard the votes if a record was lost.
+    pub(super) fn salvage(encoded: Bytes, slots: &[Bytes]) -> Self {
+        let unusable = Self { is_copying: true, ..Self::default() };
+        Self::decode_with(encoded, slots, Ok).map_or(unusable, |(state, _)| state)
+    }
+
+    /// `check` gets the accepted entry, or `None` if no slot has it.
+    fn decode_with(
+        encoded: Bytes,
+        slots: &[Bytes],
+        check: impl Fn(Option<Arc<Entry>>) -> Result<Option<Arc<Entry>>, DecodeError>,
+    ) -> Result<(Self, Option<Arc<Entry>>), DecodeError> {
         let entries = slots.iter().map(|slot| Entry::decode(slot.clone()).map(Arc::new));
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let find = |index| entries.iter().find(|entry| entry.state.index == index).cloned();
@@ -65,14 +100,26 @@ impl HardState {
             return Err(DecodeError::Invalid("format of a group"));
         }
         let (promised, applied) = (ballot(&mut reader)?, State::take(&mut reader)?);
-        let (lost_until, is_copying) = (reader.varint("record version")?, flag(&mut reader)?);
+        let lost_until = reader.varint("record version")?;
+        let (is_copying, damaged) = match reader.u8("state of the keys")? {
+            0 => (false, None),
+            1 => (true, None),
+            2 => {
+                let (record, keys) =
+                    (reader.varint("record version")?, reader.varint("number of keys")?);
+                let newest = Hlc::from_u64(reader.varint("time")?);
+                (true, Some(DamagedKeys { record, keys, newest }))
+            }
+            _ => return Err(DecodeError::Invalid("state of the keys")),
+        };
         let accepted = option(&mut reader, |reader| {
             let (ballot, entry) = (ballot(reader)?, find(reader.varint("index")?));
-            Ok((ballot, entry.ok_or(DecodeError::Invalid("accepted entry"))?))
+            Ok(check(entry)?.map(|entry| (ballot, entry)))
         })?;
+        let accepted = accepted.flatten();
         reader.finish()?;
         let last = find(applied.index).filter(|entry| entry.state == applied && !is_copying);
-        Ok((Self { promised, accepted, applied, lost_until, is_copying }, last))
+        Ok((Self { promised, accepted, applied, lost_until, is_copying, damaged }, last))
     }
 }
 
@@ -106,6 +153,7 @@ mod tests {
         let ballot = Ballot { record: 3, round: 9, node: NodeId(4), run: 5 };
         let (last, next) = (entry(6), entry(7));
         let state = HardState {
+            damaged: None,
             promised: ballot,
             accepted: Some((ballot, next.clone())),
             applied: last.state,

@@ -18,6 +18,7 @@
 //! | `log`, `watch` | the latest entries, and the watchers that read them |
 //! | `catch_up`, `copy` | fetching missed entries, and copying all keys if no log reaches back |
 //! | `ownership` | loading the groups, and following the cluster record and this node's disk |
+//! | `salvage` | keys that were salvaged from a damaged disk |
 //! | `upkeep` | periodic work: comparing progress, expiry, and asking for entries |
 //! | `shared`, `clock` | the state that all groups share, and the leader's clock |
 //! | `views` | counts of keys, and the status |
@@ -33,6 +34,7 @@ mod leader;
 mod log;
 mod ownership;
 mod requests;
+pub(crate) mod salvage;
 mod shared;
 mod upkeep;
 mod views;

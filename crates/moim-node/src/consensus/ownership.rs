@@ -77,6 +77,8 @@ impl Consensus {
                 self.drop_groups(turn);
                 if is_named {
                     self.mark_loss(turn);
+                } else {
+                    self.date_damaged_keys(turn);
                 }
                 self.shared.is_disk_named = is_named;
                 self.record_changed(turn);

@@ -47,6 +47,8 @@ pub(super) struct Upkeep {
     heard: BTreeSet<NodeId>,
     /// Until this node has caught up after its start: the groups in which it cannot vote, and since when that is so.
     pub(super) starting: Option<(u32, u64)>,
+    /// When this node noticed that a forced recovery allows it to adopt its damaged keys.
+    pub(super) recovered_mono_ms: Option<u64>,
 }
 
 impl Consensus {
@@ -64,6 +66,7 @@ impl Consensus {
             return;
         }
         self.relays.end_lost(turn);
+        self.settle_damaged_keys(turn);
         self.count_moving(turn);
         if turn.now.mono_ms >= self.upkeep.next_report_mono_ms {
             let interval_ms = u64::from(turn.options.exchange_interval_ms);
@@ -198,7 +201,9 @@ impl Group {
         let message = match need {
             Need::Entry => GroupMessage::WantEntry(self.applied()),
             Need::Sweep => GroupMessage::WantSweep(self.applied()),
-            Need::Copy if voters.all().all(|owner| owner == cx.turn.own()) => {
+            Need::Copy
+                if self.hard.damaged.is_none() && voters.all().all(|it| it == cx.turn.own()) =>
+            {
                 return self.abandon_copy(cx);
             }
             Need::Copy => {
@@ -209,7 +214,7 @@ impl Group {
         let Some(&owner) = owners.get(self.asked.1 / 2 % owners.len().max(1)) else { return };
         self.asked = (cx.turn.now.mono_ms, self.asked.1 + 1);
         cx.send(owner, self.place, message);
-        if self.hard.is_copying {
+        if self.hard.is_copying && self.hard.damaged.is_none() {
             self.want_copy(owner, false, cx);
         }
     }

@@ -100,7 +100,10 @@ impl Consensus {
     pub(crate) fn without_vote(&self, turn: &Turn) -> impl Iterator<Item = Place> {
         turn.placement.owned_groups().filter(|place| {
             !self.shared.is_disk_named
-                || self.groups.get(place).is_some_and(|it| it.hard.lost_until > 0)
+                || self
+                    .groups
+                    .get(place)
+                    .is_some_and(|it| it.hard.lost_until > 0 || it.keeps_damaged_keys())
         })
     }
 

@@ -9,6 +9,7 @@
 //! | `comparisons` | when each peer was last found equal |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `inherited` | the completeness of the owners that filled a partition |
+//! | `losses` | partitions that other owners have lost too |
 //! | `progress` | up to what time a partition is complete and stable |
 //! | `refill` | which partitions are missing after a disk was lost |
 //! | `rejoin` | the check at startup for an outdated disk |
@@ -16,6 +17,7 @@
 mod comparisons;
 mod full_disks;
 mod inherited;
+mod losses;
 mod progress;
 mod refill;
 mod rejoin;
@@ -29,6 +31,7 @@ use moim_core::ring::Partition;
 
 pub(crate) use comparisons::Comparisons;
 use inherited::Inherited;
+pub(crate) use losses::RefillTerms;
 pub(crate) use progress::{Progress, Track};
 pub(crate) use refill::Refill;
 pub(crate) use rejoin::RejoinCheck;
@@ -84,9 +87,9 @@ impl Copies {
         self.moving = Refill::of_move(placement);
         self.inherited.keep(|partition| placement.is_owner_of_any(partition));
         if let Some(refill) = &mut self.refill {
-            let owned: BTreeSet<_> =
-                placement.owned().filter(|&at| placement.has_co_owner(at)).collect();
+            let owned: BTreeSet<_> = refill.terms.partitions(placement).collect();
             refill.keep(|partition| owned.contains(&partition));
+            refill.block_unshared(placement);
         }
     }
 
@@ -143,8 +146,12 @@ impl Copies {
     /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns
     /// whether any other node has data to refill from.
     pub(crate) fn begin_refill(&mut self, placement: &Placement) -> bool {
-        let is_shared = |&partition: &Partition| placement.has_co_owner(partition);
-        self.refill = Refill::new(placement.owned().filter(is_shared));
+        let terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        self.refill = Refill::new(terms.partitions(placement));
+        if let Some(refill) = &mut self.refill {
+            refill.terms = terms;
+            refill.block_unshared(placement);
+        }
         self.refill.is_some()
     }
 

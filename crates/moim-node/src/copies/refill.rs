@@ -2,8 +2,9 @@
 //! ready for a partition until it has compared it with enough other owners (INV-6).
 //!
 //! An acknowledged write is on W of the N owners. A node has therefore seen every such write once it has compared with
-//! N−W+1 owners that have all their data, or with all other owners. Readiness is tracked per partition, so finished
-//! partitions serve reads and writes while the rest are still filling.
+//! N−W+1 owners that have all their data. If there are fewer owners, it needs all of them. Owners that have lost data
+//! too do not count (`losses`). Readiness is tracked per partition, so finished partitions serve reads and writes while
+//! the rest are still filling.
 //!
 //! Until a partition is ready, the node stores incoming writes so that it misses nothing new. It does not answer reads,
 //! because it would wrongly report *not found*. It does not acknowledge writes either, because it cannot know whether a
@@ -21,9 +22,10 @@ use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
+use super::RefillTerms;
 use crate::exchange::RUN_PARTITIONS;
 use crate::keyspace;
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, SCRIPTS};
 use crate::owners::Owners;
 use crate::placement::Placement;
 use crate::status::RefillView;
@@ -51,6 +53,9 @@ pub(crate) struct Refill {
     held: Option<BTreeSet<Partition>>,
     /// Whether the ring change takes more partitions away from this node than it brings.
     is_shedding: bool,
+    pub(crate) terms: RefillTerms,
+    /// The partitions that were compared with all other owners, and would be finished if the loss were accepted.
+    exhausted: BTreeSet<Partition>,
 }
 
 impl Refill {
@@ -69,6 +74,8 @@ impl Refill {
             paused: BTreeMap::new(),
             held: None,
             is_shedding: false,
+            terms: RefillTerms::default(),
+            exhausted: BTreeSet::new(),
         };
         (partitions > 0).then_some(refill)
     }
@@ -112,7 +119,7 @@ impl Refill {
     /// Restores a refill from its persisted form.
     pub(crate) fn stored(bits: Option<&Bytes>) -> Option<Self> {
         let refill = Self::new(keyspace::decode_partitions(bits?))?;
-        Some(Self { is_stored: true, ..refill })
+        Some(Self { is_stored: true, terms: keyspace::decode_refill_terms(bits?), ..refill })
     }
 
     /// Drops the partitions that this node no longer owns.
@@ -176,9 +183,17 @@ impl Refill {
         let Some(compared) = self.pending.get_mut(&partition) else { return };
         *compared.entry(peer).or_default() |= peer_filled;
         let is_move = self.held.is_some();
-        if is_enough(placement, partition, compared, is_move) {
+        if !is_enough(placement, partition, compared, (is_move, true)) {
+            return;
+        }
+        if is_move
+            || self.terms.accepts_loss
+            || is_enough(placement, partition, compared, (false, false))
+        {
             self.pending.remove(&partition);
             self.changed = true;
+        } else {
+            self.exhausted.insert(partition);
         }
     }
 
@@ -222,16 +237,57 @@ impl Refill {
     }
 }
 
+/// Partitions that other owners have lost too. See `losses`.
+impl Refill {
+    pub(crate) fn pending(&self) -> impl Iterator<Item = Partition> {
+        self.pending.keys().copied()
+    }
+
+    /// Adds partitions that this node did not know to be its own when the refill began.
+    pub(crate) fn add(&mut self, partitions: impl Iterator<Item = Partition>) {
+        for partition in partitions {
+            self.partitions += u64::from(self.pending.insert(partition, BTreeMap::new()).is_none());
+            self.changed = true;
+        }
+    }
+
+    pub(super) fn block_unshared(&mut self, placement: &Placement) {
+        self.exhausted.extend(self.pending.keys().filter(|&&at| !placement.has_co_owner(at)));
+    }
+
+    pub(super) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
+        let is_blocked = |at: &Partition| {
+            let compared = self.pending.get(at);
+            compared
+                .is_some_and(|it| it.iter().all(|(&peer, &had_all)| had_all || is_refilling(peer)))
+        };
+        self.exhausted.iter().copied().filter(is_blocked).collect()
+    }
+
+    pub(super) fn accept_loss(&mut self, placement: &Placement) {
+        (self.terms.accepts_loss, self.changed) = (true, true);
+        let exhausted = std::mem::take(&mut self.exhausted);
+        self.pending.retain(|&at, compared| {
+            !(exhausted.contains(&at) && is_enough(placement, at, compared, (false, true)))
+        });
+    }
+}
+
 /// Whether the comparisons with these peers cover every acknowledged write in every namespace. For a moving partition,
 /// they must also cover the writes acknowledged and the reads answered under any ring that a coordinator still uses.
+/// With `accepts_loss`, comparisons with all other owners are always enough.
 fn is_enough(
     placement: &Placement,
     partition: Partition,
     compared: &BTreeMap<NodeId, bool>,
-    is_move: bool,
+    (is_move, accepts_loss): (bool, bool),
 ) -> bool {
     let namespaces = placement.namespaces();
     namespaces.every().filter_map(|id| namespaces.get(id)).all(|policy| {
+        // Clients load a missing script again, and a consistent group does not depend on a refill.
+        let accepts_loss = accepts_loss || policy.id() == SCRIPTS || policy.is_consistent();
+        let counts =
+            |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
         let others = placement.other_owners(partition, policy);
         let is_in_force = placement.is_in_force(partition, policy);
         let centres = placement.centres(&others, policy);
@@ -242,13 +298,13 @@ fn is_enough(
             let of_group = others.iter().enumerate().filter(|(at, _)| group >> at & 1 == 1);
             let others: Owners = of_group.map(|(_, &peer)| peer).collect();
             let is_here = at == 0 && (is_in_force || !is_move);
-            is_enough_of(placement, policy, (&others, compared), (is_here, groups.len(), is_move))
+            is_enough_of(policy, (&others, compared), (is_here, groups.len(), is_move))
+                || others.iter().all(|peer| placement.is_gone(*peer) || counts(peer))
         })
     })
 }
 
 fn is_enough_of(
-    placement: &Placement,
     policy: &Namespace,
     (others, compared): (&[NodeId], &BTreeMap<NodeId, bool>),
     (is_here, groups, is_move): (bool, usize, bool),
@@ -269,5 +325,4 @@ fn is_enough_of(
     let needed = usize::from(copies.saturating_sub(least)) + 1;
     let had_all = |peer: &&NodeId| compared.get(peer) == Some(&true);
     others.iter().filter(had_all).count() + own >= needed
-        || others.iter().all(|&peer| placement.is_gone(peer) || compared.contains_key(&peer))
 }

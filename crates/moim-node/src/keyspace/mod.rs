@@ -21,8 +21,9 @@ use moim_storage::{Family, PutMany, Reclaim, Write};
 
 pub(crate) use self::groups::{
     LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
-    group_row, groups_range, split_group_deadline,
+    group_row, groups_range, is_logged, split_group_deadline,
 };
+use crate::copies::RefillTerms;
 
 /// The length of the prefix before the user's key.
 pub const PREFIX_BYTES: usize = 2 + 4 + 4;
@@ -61,7 +62,7 @@ pub const META_COMPLETE: &[u8] = b"complete";
 
 /// The key of the time up to which expiry slices have been dropped. It is in the trees family,
 /// whose other keys are longer.
-const TREES_PASSED: &[u8] = b"passed";
+pub(crate) const TREES_PASSED: &[u8] = b"passed";
 
 /// Sorts after every cell of the trees family. The deadline rows follow, and begin with these bytes.
 pub const TREES_END: [u8; 17] = [0xff; 17];
@@ -171,6 +172,23 @@ pub(crate) fn rows_of_trees(from: &[u8], to: &[u8]) -> (Bytes, Bytes) {
     (row_key(ROWS, &from[..PLACE_BYTES]), row_key(ROWS, &to[..PLACE_BYTES]))
 }
 
+/// Returns the range of the rows of one partition.
+pub(crate) fn rows_of_partition(partition: Partition) -> (Bytes, Bytes) {
+    let (from, to) = partitions_range(partition, partition);
+    (row_key(ROWS, &from), row_key(ROWS, &to))
+}
+
+/// Returns the range of all rows.
+pub(crate) fn all_rows() -> (Bytes, Bytes) {
+    (Bytes::from_static(ROWS), row_key(ROWS, ROWS))
+}
+
+/// Returns the prefix and the id in the key of a row.
+pub(crate) fn split_row(persisted: &[u8]) -> Option<(&[u8], u128)> {
+    let prefix = persisted.get(..ROWS.len() + PLACE_BYTES + size_of::<u128>())?;
+    Some((prefix, u128::from_be_bytes(*prefix.last_chunk()?)))
+}
+
 /// Returns the tree that a row belongs to, or `None` if the key is not that of a row.
 pub fn place_of_row(persisted: &[u8]) -> Option<Place> {
     place_of(persisted.strip_prefix(ROWS)?).map(|(place, ..)| place)
@@ -266,14 +284,27 @@ pub(crate) fn encode_partitions(partitions: impl Iterator<Item = Partition>) -> 
 
 /// Returns the write that stores the partitions that still need a refill, or deletes the list if it
 /// is empty.
-pub(crate) fn refill_write(pending: Vec<Partition>) -> Write {
+pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write {
     let (family, key) = (Family::Meta, Bytes::from_static(META_REFILL));
     if pending.is_empty() {
         return Write::Delete { family, key };
     }
-    let value = encode_partitions(pending.iter().copied());
+    let mut value = encode_partitions(pending.iter().copied());
+    if terms != RefillTerms::default() {
+        // The flags follow the longest bitmap, where earlier releases do not look.
+        let mut bytes = value.to_vec();
+        bytes.resize(usize::from(SLOTS) / 8, 0);
+        bytes.push(u8::from(terms.accepts_loss) | u8::from(terms.is_salvaged) << 1);
+        value = bytes.into();
+    }
     debug_assert!(decode_partitions(&value).eq(pending), "the partitions do not round-trip");
     Write::Put { family, key, value }
+}
+
+/// Decodes the terms in the value that [`refill_write`] stores.
+pub(crate) fn decode_refill_terms(value: &[u8]) -> RefillTerms {
+    let flags = value.get(usize::from(SLOTS) / 8).copied().unwrap_or(0);
+    RefillTerms { accepts_loss: flags & 1 != 0, is_salvaged: flags & 2 != 0 }
 }
 
 /// Decodes the output of [`encode_partitions`].
@@ -432,11 +463,7 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
         return Reclaim::Keep;
     }
     let reclaim = |object: Object| {
-        if groups::is_logged(&object) {
-            moim_core::object::Reclaim::Keep
-        } else {
-            object.reclaim(due_ms)
-        }
+        if is_logged(&object) { moim_core::object::Reclaim::Keep } else { object.reclaim(due_ms) }
     };
     match Object::decode(Bytes::copy_from_slice(encoded)).map(reclaim) {
         Ok(moim_core::object::Reclaim::Shrink(header)) => {

@@ -64,6 +64,9 @@ pub const PROOFS_SINCE: u16 = 0x0105;
 /// The version from which nodes take part in a forced recovery.
 pub(crate) const RECOVERY_SINCE: u16 = 0x0106;
 
+/// The first protocol version in which a survivor reports a blocked refill to the leader of a recovery.
+pub(crate) const BLOCKED_REFILLS_SINCE: u16 = 0x0107;
+
 /// The version from which nodes send each other their cluster settings.
 pub(crate) const SETTINGS_SINCE: u16 = 0x0106;
 

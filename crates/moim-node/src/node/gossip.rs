@@ -188,9 +188,15 @@ impl Node {
     }
 
     fn own_state(&self) -> OwnState {
+        // Peers take a node that returns without this batch for one with an old disk, and it loses its votes.
+        let durable = if self.turn.options.syncs_every_batch {
+            self.turn.durable()
+        } else {
+            self.turn.store.synced_for_certain()
+        };
         OwnState {
             low_watermark: self.low_watermark(),
-            durable: self.turn.durable(),
+            durable,
             load: u32::try_from(self.operations()).unwrap_or(u32::MAX),
             stopping: self.turn.drain.is_announced(),
             refilling: self.turn.copies.refill.is_some(),

@@ -62,6 +62,7 @@ impl Node {
         // The members that a recovery has left out may have raised the level among themselves.
         record.level = record.level.max(self.kept_level);
         self.replica.prepare_removal(&record, &mut self.turn);
+        self.accept_loss_if_forced(&record);
         (self.kept_record, self.kept_level) = (record.version, record.level);
         let (key, value) =
             (Bytes::from_static(keyspace::META_RECORD), wire::encode_record(&record));
@@ -92,6 +93,9 @@ impl Node {
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
         self.turn.copies.ring_changed(&self.turn.placement);
+        if record.version > before + 1 {
+            self.refill_skipped_moves(&gained);
+        }
         if has_strayed {
             self.refill_after_straying();
         }

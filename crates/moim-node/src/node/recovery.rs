@@ -1,7 +1,10 @@
 //! Connects a forced recovery to the rest of the node: its messages, the records that the node may
 //! adopt, and the peers that it fences.
 
+use std::collections::BTreeSet;
+
 use moim_core::NodeId;
+use moim_core::ring::Partition;
 
 use super::Node;
 use crate::api::Effect;
@@ -11,6 +14,7 @@ use crate::membership::{
 use crate::message::Message;
 use crate::recovery::{RecoveryMessage, RecoveryOutcome, RemovalView};
 use crate::stability::Stability;
+use crate::turn::Turn;
 
 impl Node {
     /// Returns the outcome of the [`crate::recovery::RecoveryRequest`] with this id, once there is
@@ -52,6 +56,28 @@ impl Node {
         let is_forced = recoveries(record.version) > recoveries(self.kept_record);
         let is_held = self.recovery.held_by(&self.turn).is_some();
         is_forced || !(is_held || are_recovered_apart(record.version, self.kept_record))
+    }
+
+    /// Lets a blocked refill finish if this record comes from a recovery that has seen this node's disk.
+    pub(super) fn accept_loss_if_forced(&mut self, record: &Record) {
+        let named = record.disks.get(&self.turn.own()).copied().unwrap_or(0);
+        if recoveries(record.version) > recoveries(self.kept_record)
+            && named == self.ring_change.disk()
+        {
+            self.turn.copies.accept_loss(&self.turn.placement);
+            // The decision must be durable together with the record.
+            self.turn.keep_refill();
+        }
+    }
+
+    /// Extends a running refill to the partitions that have moved here under records which the disk has lost.
+    pub(super) fn refill_skipped_moves(&mut self, gained: &BTreeSet<Partition>) {
+        let Turn { copies, placement, .. } = &mut self.turn;
+        let is_due =
+            |&at: &Partition| placement.is_in_force_in_any(at) && placement.has_co_owner(at);
+        if let Some(refill) = &mut copies.refill {
+            refill.add(gained.iter().copied().filter(is_due));
+        }
     }
 
     /// Refuses a peer that a recovery has separated from this node.
@@ -102,6 +128,7 @@ impl Node {
     pub(super) fn refill_after_straying(&mut self) {
         self.stability = Stability::default();
         let begun = self.turn.copies.begin_anew(&self.turn.placement);
+        self.turn.copies.accept_loss(&self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 }

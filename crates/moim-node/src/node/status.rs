@@ -45,6 +45,12 @@ impl Node {
         self.turn.peers.is_majority_briefly_silent()
     }
 
+    /// The number of partitions that this node does not serve until a forced recovery, because so many of their owners
+    /// have lost data that an acknowledged write may be gone.
+    pub fn blocked_partitions(&self) -> u64 {
+        self.turn.blocked_partitions().len() as u64
+    }
+
     /// The current namespace policies.
     pub fn namespaces(&self) -> &Namespaces {
         self.turn.placement.namespaces()

@@ -13,7 +13,7 @@ use moim_core::ring::{Member, Partition};
 use super::plan::layout_copies;
 use crate::membership::{Damage, MemberInfo, Record};
 use crate::namespace::{Namespace, NamespaceEntry, Namespaces};
-use crate::recovery::{NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
+use crate::recovery::{BlockedRefill, NamespaceRisk, RecoveryPlan, RecoveryRefused, Standing};
 
 /// The answers to one attempt.
 #[derive(Debug, Default)]
@@ -39,7 +39,8 @@ impl Survey {
             |node: &&NodeId| self.outdated.contains(node) || self.has_disk(record, **node);
         let reachable = voters.iter().filter(can_vote).count();
         let is_closed = |policy: &Namespace| self.has_closed_group(record, policy);
-        if 2 * reachable > voters.len() && !namespaces.all().any(is_closed) {
+        let is_blocked = self.standings.values().any(|standing| standing.blocked_refill.is_some());
+        if 2 * reachable > voters.len() && !is_blocked && !namespaces.all().any(is_closed) {
             return Err(RecoveryRefused::MajorityReachable { reachable, voters: voters.len() });
         }
         if let Some(&node) = self.outdated.first() {
@@ -88,6 +89,12 @@ impl Survey {
         !self.survives(record, owner)
             || !self.has_disk(record, owner)
             || standing.is_some_and(|standing| standing.without_vote.contains(&place))
+    }
+
+    /// Returns the blocked refill of an owner if it includes this partition.
+    fn refill_of(&self, owner: NodeId, partition: Partition) -> Option<&BlockedRefill> {
+        let refill = self.standings.get(&owner)?.blocked_refill.as_ref();
+        refill.filter(|refill| refill.partitions.contains(&partition))
     }
 
     /// Whether a member has answered, and has not been removed before.
@@ -162,11 +169,14 @@ impl Survey {
         for at in partitions(record, policy) {
             risk.partitions += 1;
             let place = Place { partition: at, namespace: policy.id() };
-            let is_missing = |owner| self.lacks(record, owner, place);
+            let is_refilling = |owner| !is_consistent && self.refill_of(owner, at).is_some();
+            let is_missing = |owner| self.lacks(record, owner, place) || is_refilling(owner);
+            let mut owners = record.ring.holders_of(at, &policy.n);
+            let is_salvaged = |owner| self.refill_of(owner, at).is_some_and(|it| it.is_salvaged);
             match Damage::of((&record.ring, &policy.n), at, policy, is_missing) {
                 Damage::None => {}
-                Damage::Writes => risk.may_lack_writes += 1,
-                Damage::Total => risk.without_copy += 1,
+                Damage::Total if !owners.any(is_salvaged) => risk.without_copy += 1,
+                Damage::Writes | Damage::Total => risk.may_lack_writes += 1,
             }
         }
         risk

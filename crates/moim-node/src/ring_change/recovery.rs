@@ -1,5 +1,6 @@
 //! Forced recovery: the members that are left after a majority is lost make themselves a cluster
-//! again. The majority may be that of the cluster, or that of a consistent group.
+//! again. The majority may be that of the cluster, or that of a consistent group. A recovery also ends
+//! refills that are blocked because several owners have lost data.
 //!
 //! No vote is possible, so the survivors must be unanimous instead.
 //!
@@ -21,10 +22,11 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 use super::forced::Survey;
-use crate::membership::{RECOVERY_SINCE, Record, recovered_version};
+use crate::membership::{BLOCKED_REFILLS_SINCE, RECOVERY_SINCE, Record, recovered_version};
 use crate::message::{Message, OpId};
 use crate::recovery::{
-    LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused, RecoveryRequest, Standing,
+    BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,
+    RecoveryRequest, Standing,
 };
 use crate::status::PeerState;
 use crate::turn::Turn;
@@ -115,8 +117,17 @@ impl Recovery {
             self.hold = Some(Hold { leader, op, until_mono_ms: turn.now.mono_ms + HOLD_MS });
         }
         let in_contact = in_contact(record, turn);
-        let standing =
-            Standing { version: record.version, disk, is_busy, in_contact, without_vote };
+        let is_understood =
+            leader == turn.own() || turn.peers.speaks(leader, BLOCKED_REFILLS_SINCE);
+        let blocked_refill = blocked_refill(turn).filter(|_| is_understood);
+        let standing = Standing {
+            version: record.version,
+            disk,
+            is_busy,
+            in_contact,
+            without_vote,
+            blocked_refill,
+        };
         turn.send_plain(
             leader,
             Message::Recovery(Box::new(RecoveryMessage::Answer { op, standing })),
@@ -180,6 +191,14 @@ impl Recovery {
     pub(crate) fn record_changed(&mut self) {
         self.hold = None;
     }
+}
+
+fn blocked_refill(turn: &Turn) -> Option<BlockedRefill> {
+    let refill = turn.copies.refill.as_ref().filter(|_| !turn.blocked_partitions().is_empty())?;
+    Some(BlockedRefill {
+        partitions: refill.pending().collect(),
+        is_salvaged: refill.terms.is_salvaged,
+    })
 }
 
 /// Returns the members that this node is connected to, or has missed for too short a time to call

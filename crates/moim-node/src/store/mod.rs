@@ -87,6 +87,8 @@ pub(crate) struct Store {
     next_batch: BatchId,
     unsynced: VecDeque<UnsyncedBatch>,
     unsynced_bytes: u64,
+    /// Whether the current batch changes the meta family, and the last durable batch that did.
+    meta_batches: (bool, BatchId),
     trees: Trees,
     dropped: Option<DroppedTrees>,
     /// Keys whose headers must stay in memory, and how many groups of writes wait for each.
@@ -102,6 +104,7 @@ struct UnsyncedBatch {
     id: BatchId,
     bytes: u64,
     since_mono_ms: u64,
+    changes_meta: bool,
 }
 
 impl Store {
@@ -122,6 +125,7 @@ impl Store {
             next_batch: BatchId(stored.0 + 1),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
+            meta_batches: (false, stored),
             trees: Trees::default(),
             dropped: None,
             pinned: BTreeMap::new(),
@@ -400,6 +404,8 @@ impl Store {
     /// Adds a write to this turn's batch, and returns the batch.
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.batch_bytes += write.bytes() as u64;
+        self.meta_batches.0 |=
+            matches!(&write, Write::Put { family: Family::Meta, key, .. } if key != META_BATCH);
         self.batch.push(write);
         self.next_batch
     }
@@ -437,7 +443,8 @@ impl Store {
         let (id, since_mono_ms) = (self.next_batch, mono_ms);
         let is_later = self.unsynced.back().is_none_or(|last| last.id < id);
         assert!(is_later, "batches must be committed in order");
-        self.unsynced.push_back(UnsyncedBatch { id, bytes, since_mono_ms });
+        let changes_meta = std::mem::take(&mut self.meta_batches.0);
+        self.unsynced.push_back(UnsyncedBatch { id, bytes, since_mono_ms, changes_meta });
         self.unsynced_bytes += bytes;
         effects.push(Effect::Commit(self.next_batch, batch));
         stats.commits += 1;
@@ -493,10 +500,18 @@ impl Store {
             && let Some(oldest) = self.unsynced.pop_front()
         {
             self.unsynced_bytes -= oldest.bytes;
+            if oldest.changes_meta {
+                self.meta_batches.1 = oldest.id;
+            }
         }
         let is_counted = !self.unsynced.is_empty() || self.unsynced_bytes == 0;
         debug_assert!(is_counted, "unsynced bytes remain without an unsynced batch");
         self.evict();
+    }
+
+    /// The last batch that survives a power failure, whatever the configured durability.
+    pub(crate) fn synced_for_certain(&self) -> BatchId {
+        self.meta_batches.1
     }
 
     /// The size of the writes that are waiting for a sync, in bytes.

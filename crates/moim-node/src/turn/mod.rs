@@ -33,7 +33,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::{Hlc, HlcClock};
 use moim_core::merkle::Place;
-use moim_core::ring::PartitionCount;
+use moim_core::ring::{Partition, PartitionCount};
 use moim_storage::Family;
 
 use deadlines::Deadlines;
@@ -497,10 +497,16 @@ impl Turn {
         let Some(pending) = self.copies.refill.as_mut().and_then(Refill::take_change) else {
             return;
         };
+        let terms = self.copies.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
         if pending.is_empty() {
             self.copies.refill = None;
         }
-        self.store.write(crate::keyspace::refill_write(pending));
+        self.store.write(crate::keyspace::refill_write(pending, terms));
+    }
+
+    /// The partitions whose refill waits for a forced recovery, because other owners have lost them too.
+    pub(crate) fn blocked_partitions(&self) -> BTreeSet<Partition> {
+        self.copies.blocked(|peer| self.gossip.is_refilling(peer))
     }
 
     /// Locates a key, using the prefetched result if there is one. Returns `None` if there is no

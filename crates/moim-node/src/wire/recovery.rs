@@ -11,7 +11,7 @@ use super::{consensus, namespace};
 use crate::keyspace;
 use crate::membership::{LOSSES_MAX, Loss};
 use crate::message::OpId;
-use crate::recovery::{RecoveryMessage, Standing};
+use crate::recovery::{BlockedRefill, RecoveryMessage, Standing};
 
 pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
     match message {
@@ -21,7 +21,7 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
         }
         RecoveryMessage::Answer { op, standing } => {
             out.put_u64(op.0);
-            out.put_u8(2);
+            out.put_u8(if standing.blocked_refill.is_some() { 4 } else { 2 });
             out.put_u64(standing.version);
             out.put_u64(standing.disk);
             out.put_u8(u8::from(standing.is_busy));
@@ -29,6 +29,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
             out.put_varint(standing.without_vote.len() as u64);
             for &place in &standing.without_vote {
                 consensus::put_place(out, place);
+            }
+            if let Some(BlockedRefill { partitions, is_salvaged }) = &standing.blocked_refill {
+                out.put_length_prefixed(&keyspace::encode_partitions(partitions.iter().copied()));
+                out.put_u8(u8::from(*is_salvaged));
             }
         }
         RecoveryMessage::Release { op } => {
@@ -42,19 +46,26 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
     let op = OpId(reader.u64("attempt")?);
     match reader.u8("recovery step")? {
         step @ (0 | 1) => Ok(RecoveryMessage::Ask { op, holds: step == 1 }),
-        2 => {
+        step @ (2 | 4) => {
             let (version, disk) = (reader.u64("version")?, reader.u64("disk")?);
             let is_busy = reader.u8("busy")? != 0;
             let in_contact = nodes(reader)?;
             let groups = 0..reader.count("groups", reader.remaining())?;
             let without_vote =
                 groups.map(|_| consensus::place(reader)).collect::<Result<_, _>>()?;
-            let standing = Standing { version, disk, is_busy, in_contact, without_vote };
+            let blocked_refill = (step == 4).then(|| blocked_refill(reader)).transpose()?;
+            let standing =
+                Standing { version, disk, is_busy, in_contact, without_vote, blocked_refill };
             Ok(RecoveryMessage::Answer { op, standing })
         }
         3 => Ok(RecoveryMessage::Release { op }),
         _ => Err(DecodeError::Invalid("recovery step")),
     }
+}
+
+fn blocked_refill(reader: &mut Reader) -> Result<BlockedRefill, DecodeError> {
+    let partitions = keyspace::decode_partitions(&reader.slice("partitions")?).collect();
+    Ok(BlockedRefill { partitions, is_salvaged: consensus::flag(reader)? })
 }
 
 pub(super) fn put_losses(out: &mut Vec<u8>, losses: &[Loss]) {

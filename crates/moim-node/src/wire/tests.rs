@@ -26,7 +26,7 @@ use crate::message::{
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
-use crate::recovery::{RecoveryMessage, Standing};
+use crate::recovery::{BlockedRefill, RecoveryMessage, Standing};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
 
 fn info(node: u64) -> MemberInfo {
@@ -281,15 +281,25 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     questions.chain(replies).collect()
 }
 
-fn recovery(op: OpId) -> [Message; 4] {
+fn recovery(op: OpId) -> [Message; 5] {
     let place =
         Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
-    let standing = Standing { version: 3, disk: 4, is_busy: true, in_contact, without_vote };
+    let standing = Standing {
+        version: 3,
+        disk: 4,
+        is_busy: true,
+        in_contact,
+        without_vote,
+        blocked_refill: None,
+    };
+    let blocked_refill =
+        Some(BlockedRefill { partitions: [place.partition].into(), is_salvaged: true });
     let ask = |holds| RecoveryMessage::Ask { op, holds };
     [
         ask(false),
         ask(true),
+        RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },
         RecoveryMessage::Answer { op, standing },
         RecoveryMessage::Release { op },
     ]

@@ -1,0 +1,193 @@
+//! Groups whose keys were salvaged from a damaged disk, so that any key may be missing or outdated.
+//!
+//! The owner of such keys neither serves nor supplies them, and does not vote. It keeps them until another owner has
+//! applied at least as much, and then takes a copy.
+//!
+//! If no such owner exists, the group waits for a forced recovery. Each owner then adopts its damaged keys under a
+//! history of its own. The recovery continues from the most advanced owner. The others notice that their histories
+//! differ and take a copy, so all owners end with the same keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::codec::Reader;
+use moim_core::merkle::Place;
+use moim_core::object::Header;
+use moim_core::ring::Partition;
+use moim_storage::{Batch, Family, Write};
+
+use super::Consensus;
+use super::acceptor::{row_write, with_holder};
+use super::group::Group;
+use super::hard_state::{DamagedKeys, HardState};
+use super::shared::Context;
+use crate::group::{Contents, Entry, LoggedKind, State};
+use crate::keyspace;
+use crate::membership::recoveries;
+use crate::stored::StoredObject;
+use crate::turn::Turn;
+
+/// After a forced recovery, an owner that is known to lack keys waits this many milliseconds for a better copy.
+const BETTER_COPY_MS: u64 = 3_000;
+
+/// The keys of one group that a salvage has kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Census {
+    keys: u64,
+    newest: Hlc,
+}
+
+impl Census {
+    pub(crate) fn count(&mut self, object: &Header) {
+        (self.keys, self.newest) = (self.keys + 1, self.newest.max(object.written()));
+    }
+}
+
+/// Decodes the states among meta entries. An accepted entry that is missing counts as not accepted.
+fn states(meta: &BTreeMap<Bytes, Bytes>) -> BTreeMap<Place, HardState> {
+    let (from, to) = keyspace::groups_range();
+    let state = |(key, value): (&Bytes, &Bytes)| {
+        let mut name = Reader::new(key.slice(keyspace::META_GROUPS.len()..));
+        let place = crate::wire::consensus::place(&mut name).ok()?;
+        name.finish().ok()?;
+        let slots = [false, true].map(|is_odd| meta.get(&keyspace::group_key(place, Some(is_odd))));
+        let slots: Vec<Bytes> = slots.into_iter().flatten().cloned().collect();
+        Some((place, HardState::salvage(value.clone(), &slots)))
+    };
+    meta.range(from..to).filter_map(state).collect()
+}
+
+/// Returns the writes of the entries that were accepted and not applied. The next batch usually applies them.
+pub(crate) fn redo(meta: &BTreeMap<Bytes, Bytes>, own: NodeId) -> Batch {
+    let (family, mut batch) = (Family::Data, Batch::new());
+    for (place, hard) in states(meta) {
+        let Some((_, entry)) = hard.accepted.filter(|_| !hard.is_copying) else { continue };
+        let data_key = |key: &[u8]| keyspace::data_key(place.partition, place.namespace, key);
+        let put = |key: &[u8], object: &Bytes| {
+            let value = with_holder(StoredObject::decode(object.clone()).ok()?, own).encoded;
+            Some(Write::Put { family, key: data_key(key), value })
+        };
+        batch.extend(entry.changes.iter().filter_map(|change| match &change.kind {
+            LoggedKind::String(object) => put(&change.key, object),
+            LoggedKind::Collection => None,
+            LoggedKind::Deleted | LoggedKind::Expired => {
+                Some(Write::Delete { family, key: data_key(&change.key) })
+            }
+        }));
+        batch.extend(entry.collections.iter().filter_map(|(key, object)| put(key, object)));
+        batch.extend(entry.rows.iter().map(|row| row_write(place, row)));
+    }
+    batch
+}
+
+/// Returns the writes that mark the keys of the groups in the `lacking` partitions as damaged. `stored` has the groups'
+/// meta entries, and `record` is the version of the stored cluster record.
+pub(crate) fn mark(
+    stored: &BTreeMap<Bytes, Bytes>,
+    kept: &BTreeMap<Place, Census>,
+    lacking: &BTreeSet<Partition>,
+    record: u64,
+) -> Batch {
+    let mut states = states(stored);
+    for &place in kept.keys() {
+        states.entry(place).or_default();
+    }
+    states.retain(|place, _| lacking.contains(&place.partition));
+    let mark = |(place, mut hard): (Place, HardState)| {
+        let Census { keys, newest } = kept.get(&place).copied().unwrap_or_default();
+        // The keys of an unfinished copy are dropped anyway.
+        let is_useful = !hard.is_copying || hard.damaged.is_some();
+        if is_useful && (keys > 0 || hard.applied.index > 0) {
+            (hard.is_copying, hard.damaged) = (true, Some(DamagedKeys { record, keys, newest }));
+        }
+        Write::Put {
+            family: Family::Meta,
+            key: keyspace::group_key(place, None),
+            value: hard.encode(),
+        }
+    };
+    states.into_iter().map(mark).collect()
+}
+
+impl Group {
+    /// Whether this owner keeps damaged keys, and has not found an owner to replace them.
+    pub(super) fn keeps_damaged_keys(&self) -> bool {
+        self.hard.damaged.is_some() && self.copy.is_none()
+    }
+
+    /// Whether this owner's damaged keys may include writes that an owner at this index lacks.
+    pub(super) fn has_damaged_keys_beyond(&self, index: u64) -> bool {
+        let accepted = self.hard.accepted.as_ref().map_or(0, |(_, entry)| entry.state.index);
+        // A recovery may have continued from a lower index since these keys were written.
+        let is_current =
+            |it: DamagedKeys| recoveries(self.hard.applied.record) >= recoveries(it.record);
+        index == 0
+            || self.hard.damaged.is_some_and(is_current) && index < self.applied().max(accepted)
+    }
+
+    /// Takes the damaged keys as this owner's state, under a time that no other owner has.
+    fn adopt_damaged_keys(&mut self, damaged: DamagedKeys, cx: &mut Context<'_>) {
+        let mut state = self.hard.applied;
+        if let Some((_, entry)) = self.hard.accepted.take() {
+            self.write_keys(&entry, cx);
+            state = entry.state;
+        }
+        let rank = self.voters(cx.turn).all().take_while(|&owner| owner != cx.turn.own()).count();
+        let after = Hlc::from_millis(state.time.max(damaged.newest).millis() + 1);
+        let time = Hlc::from_u64(after.as_u64() + rank as u64);
+        let keys = (damaged.keys + state.keys).saturating_sub(self.hard.applied.keys);
+        let state = State { index: state.index.max(1), time, keys, ..state };
+        let contents = Contents { state, before: time, ..Contents::default() };
+        let entry = Arc::new(Entry::decode(contents.encode()).expect("an empty entry is valid"));
+        (self.hard.is_copying, self.hard.damaged) = (false, None);
+        self.log.clear(&mut cx.turn.store.log_bytes);
+        self.append(&entry, cx);
+        self.arrive_at(&entry, cx);
+    }
+}
+
+impl Consensus {
+    /// Adopts damaged keys once a forced recovery has accepted the loss. Called on every tick of the upkeep.
+    pub(super) fn settle_damaged_keys(&mut self, turn: &mut Turn) {
+        let version = turn.placement.version();
+        let is_before_recovery = |group: &Group| {
+            let damaged = group.hard.damaged.filter(|_| group.copy.is_none())?;
+            (recoveries(damaged.record) < recoveries(version)).then_some((group.place, damaged))
+        };
+        let due: Vec<_> = self.groups.values().filter_map(|it| is_before_recovery(it)).collect();
+        if due.is_empty() || !self.shared.is_disk_named {
+            self.upkeep.recovered_mono_ms = None;
+            return;
+        }
+        let since_ms = *self.upkeep.recovered_mono_ms.get_or_insert(turn.now.mono_ms);
+        let has_waited = turn.now.mono_ms >= since_ms + BETTER_COPY_MS;
+        let mut has_adopted = false;
+        for (place, damaged) in due {
+            self.with_group(place, turn, |group, cx| {
+                if has_waited || damaged.keys == group.hard.applied.keys {
+                    group.adopt_damaged_keys(damaged, cx);
+                    has_adopted = true;
+                }
+            });
+        }
+        if has_adopted {
+            self.report(&turn.peers.connected(), turn);
+        }
+    }
+
+    /// Called with a record that does not name this node's disk. A recovery up to that record has not seen the damage,
+    /// so it has not accepted the loss.
+    pub(super) fn date_damaged_keys(&mut self, turn: &mut Turn) {
+        let version = turn.placement.version();
+        for group in self.groups.values_mut() {
+            let is_older = |it: &&mut DamagedKeys| recoveries(it.record) < recoveries(version);
+            if let Some(damaged) = group.hard.damaged.as_mut().filter(is_older) {
+                damaged.record = version;
+                group.hard.store(group.place, &mut turn.store);
+            }
+        }
+    }
+}

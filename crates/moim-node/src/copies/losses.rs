@@ -1,0 +1,51 @@
+//! Decides what a refill does when other owners have lost data too.
+//!
+//! An acknowledged write may have been only on those owners and on this node. The partition is then *blocked*: the node
+//! has taken whatever the other owners still have, but does not serve it (INV-6). A forced recovery accepts the loss.
+
+use std::collections::BTreeSet;
+
+use moim_core::NodeId;
+use moim_core::ring::Partition;
+
+use super::Copies;
+use crate::exchange::RUN_PARTITIONS;
+use crate::placement::Placement;
+
+/// The rules of a refill. They are stored with its partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RefillTerms {
+    /// Whether it is enough to compare with all other owners, even if they have lost data too.
+    pub(crate) accepts_loss: bool,
+    /// Whether the node has kept the undamaged records of its partitions.
+    pub(crate) is_salvaged: bool,
+}
+
+impl RefillTerms {
+    /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
+    pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
+        let waits = self.is_salvaged && !self.accepts_loss;
+        placement.owned().filter(move |&at| waits || placement.has_co_owner(at))
+    }
+}
+
+impl Copies {
+    /// Returns the blocked partitions. An owner that only seemed to lack data, because it was starting, blocks none.
+    pub(crate) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
+        self.refill.as_ref().map(|refill| refill.blocked(is_refilling)).unwrap_or_default()
+    }
+
+    /// Lets the running refill finish with the data that the other owners still have.
+    pub(crate) fn accept_loss(&mut self, placement: &Placement) {
+        if let Some(refill) = &mut self.refill {
+            refill.accept_loss(placement);
+        }
+    }
+
+    /// Whether this node has the acknowledged writes of all its partitions in one run of a refill.
+    pub(crate) fn has_run_of(&self, partition: Partition) -> bool {
+        let run = partition.get() / RUN_PARTITIONS;
+        let is_in_run = |at: Partition| at.get() / RUN_PARTITIONS == run;
+        !self.is_rejoining() && self.refill.as_ref().is_none_or(|it| !it.pending().any(is_in_run))
+    }
+}
