@@ -317,6 +317,19 @@ tests:
             exp_annotations:
               summary: "a has set damaged data aside."
               runbook_url: docs/runbooks/alerts.md#moimdamageddatasetaside
+  - interval: 1m
+    input_series:
+      - {series: 'moim_blocked_partitions{job="moim", instance="a"}', values: 0x4 12x25}
+      - {series: 'moim_blocked_partitions{job="moim", instance="b"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: MoimRefillBlocked, eval_time: 4m, exp_alerts: []}
+      - alertname: MoimRefillBlocked
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has lost data that too few other owners can confirm."
+              runbook_url: docs/runbooks/alerts.md#moimrefillblocked
   # Cluster "moim" had its last backup after one hour. In the other cluster, only server b heard of the backup after 25 hours,
   # and then it stopped.
   - interval: 5m

@@ -169,6 +169,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has set damaged data aside."
           runbook_url: docs/runbooks/alerts.md#moimdamageddatasetaside
+      - alert: MoimRefillBlocked
+        expr: max by (job, instance) (moim_blocked_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost data that too few other owners can confirm."
+          runbook_url: docs/runbooks/alerts.md#moimrefillblocked
   - name: moim-backups
     rules:
       # The limit suits daily backups that take less than six hours. The timestamp is the start of the last backup, or 0.

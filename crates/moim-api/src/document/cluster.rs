@@ -202,6 +202,11 @@ pub struct Local {
     pub disk_size_bytes: u64,
     /// When each remaining directory of damaged data was set aside, in Unix seconds.
     pub set_aside_s: Vec<u64>,
+    /// The partitions that it does not serve until `moim cluster recover`, because so many of their
+    /// owners have lost data that an acknowledged write may be gone.
+    pub blocked_partitions: u64,
+    /// Whether it has lost its data, and no other member has sent it the cluster record yet.
+    pub lost_cluster_record: bool,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
     /// Reads coordinated here per second, over the last ten seconds.

@@ -131,6 +131,9 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         keys_estimate: engine.keys_estimate,
         disk_bytes: engine.tables_bytes,
         set_aside_s: site.context.set_aside_s.clone(),
+        blocked_partitions: site.context.handle.view(Node::blocked_partitions),
+        lost_cluster_record: site.context.is_former_member
+            && site.context.handle.view(|node| node.record().is_none()),
         disk_available_bytes,
         disk_size_bytes,
         disk_room: site.context.handle.view(Node::disk_room).to_string(),

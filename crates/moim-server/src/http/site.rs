@@ -38,6 +38,8 @@ pub struct Context {
     pub distrust: Rc<dyn Fn() -> Option<String>>,
     /// When damaged data was set aside that is still there, in Unix seconds.
     pub set_aside_s: Vec<u64>,
+    /// Whether the node was a member of a cluster, and has started without its record.
+    pub is_former_member: bool,
     /// When the process started.
     pub started: Instant,
     /// Limits.

@@ -62,7 +62,7 @@ pub(super) async fn note_others(handle: NodeHandle, shards: usize, notes: Notes)
     while handle.view(members) <= shards {
         sleep(NOTE_EVERY).await;
     }
-    let noted = tokio::task::spawn_blocking(move || notes.has_others()).await;
+    let noted = tokio::task::spawn_blocking(move || notes.was_member()).await;
     if let Ok(Err(error)) = noted {
         warn!("failed to record that other servers hold replicas: {error}");
     }

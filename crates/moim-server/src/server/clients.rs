@@ -276,11 +276,18 @@ fn http_context(
             disk.metrics(),
             vec![compaction.metric()],
             space.metrics(),
-            vec![Metric::gauge(
-                "moim_storage_set_aside",
-                "Directories of damaged data that were set aside and not removed since.",
-                count(set_aside),
-            )],
+            vec![
+                Metric::gauge(
+                    "moim_storage_set_aside",
+                    "Directories of damaged data that were set aside and not removed since.",
+                    count(set_aside),
+                ),
+                Metric::gauge(
+                    "moim_blocked_partitions",
+                    "Partitions that this node does not serve until `moim cluster recover`, because too many owners have lost data.",
+                    count(handle.view(Node::blocked_partitions)),
+                ),
+            ],
             links.stats().metrics(),
             transport.metrics(),
             of_clients(),
@@ -294,6 +301,7 @@ fn http_context(
         disk_space: Rc::new(move || watched.space()),
         distrust: Rc::new(move || distrustful.distrust()),
         set_aside_s: session.set_aside.clone(),
+        is_former_member: session.is_former_member,
         started: Instant::now(),
         settings: http::Settings {
             password: (!node.password.is_empty())

@@ -4,6 +4,7 @@
 //! - the node's identity, which is generated once and never reused;
 //! - the version of the disk format;
 //! - the storage engine's directory;
+//! - a marker while the node runs (`run_marker`);
 //! - damaged engine directories that were set aside, which only the operator deletes.
 //!
 //! Invariant: an identity is synced to disk before any peer learns of it. If it were lost later,
@@ -56,14 +57,23 @@ const FIRST_DISK_FORMAT: u32 = 1;
 /// What data that was set aside is called, before the time in Unix seconds.
 const ASIDE_PREFIX: &str = "data.corrupt-";
 
+/// The names of a salvaged engine's directory while it is being built, and once it is complete.
+const SALVAGING_DIRECTORY: &str = "data.salvaging";
+const SALVAGED_DIRECTORY: &str = "data.salvaged";
+
 /// Takes notes on an open data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Notes(PathBuf);
 
 impl Notes {
-    /// There are others who hold copies of the data.
-    pub(super) fn has_others(&self) -> Result<(), ServerError> {
-        Format::change(&self.0, |format| format.has_others = true)
+    /// Records that the node has been a member of a cluster with other servers. It never founds a cluster again.
+    pub(super) fn was_member(&self) -> Result<(), ServerError> {
+        Format::change(&self.0, |format| (format.has_others, format.was_member) = (true, true))
+    }
+
+    /// Whether [`Self::was_member`] has been recorded.
+    pub(super) fn is_former_member(&self) -> bool {
+        Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
     }
 
     /// The node is about to write data of this feature level. Versions that cannot read it refuse the directory from now on.
@@ -87,6 +97,10 @@ pub(super) struct Directory {
     pub(super) identity: Identity,
     /// The identity was there, but no data beside it: whatever this node held is lost.
     pub(super) is_emptied: bool,
+    /// Whether the directory had only the identity, as after an operator has restored it to a new disk.
+    pub(super) is_restored: bool,
+    /// Whether the last run ended during a salvage. The engine may open without finding the damage again.
+    pub(super) is_salvage_due: bool,
     _lock: Lock,
 }
 
@@ -106,6 +120,9 @@ impl Directory {
     ) -> Result<Self, ServerError> {
         make(path)?;
         let lock = lock(&path.join(LOCK_FILE))?;
+        let is_salvage_due = path.join(ENGINE_DIRECTORY).exists()
+            && [SALVAGING_DIRECTORY, SALVAGED_DIRECTORY].iter().any(|it| path.join(it).exists());
+        settle_salvage(path)?;
         let has_data = path.join(ENGINE_DIRECTORY).exists();
         let mut is_emptied = !has_data;
         let identity = match std::fs::read_to_string(path.join(IDENTITY_FILE)) {
@@ -124,14 +141,28 @@ impl Directory {
             }
             Err(_missing) => {
                 is_emptied = false;
+                // An identity without this file would look restored.
+                Format::change(path, |_| {})?;
                 Identity::draw(path, machine, id_prefix)?
             }
         };
+        let is_restored = is_emptied && Format::read(path)?.is_none();
         if Format::read(path)?.is_none() {
             let disk_format = if has_data { FIRST_DISK_FORMAT } else { BASE_DISK_FORMAT };
-            Format { disk_format, has_others: false }.write(path)?;
+            Format { disk_format, ..Format::default() }.write(path)?;
         }
-        Ok(Self { path: path.to_owned(), identity, is_emptied, _lock: lock })
+        Ok(Self {
+            path: path.to_owned(),
+            identity,
+            is_emptied,
+            is_restored,
+            is_salvage_due,
+            _lock: lock,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Where the engine keeps its files.
@@ -165,22 +196,37 @@ impl Directory {
 
     /// Whether others held copies of what lay here, as far as that was noted.
     pub(super) fn had_others(&self) -> Result<bool, ServerError> {
-        // Data is set aside only where others can fill the node again.
+        // The first release noted nothing, but data that was set aside shows that there was a cluster.
         let noted = Format::read(&self.path)?.is_some_and(|format| format.has_others);
         Ok(noted || !self.set_aside().is_empty())
     }
 
-    /// Moves the engine's files out of the way, to a directory named after the time, and says where to.
-    pub(super) fn set_engine_aside(&mut self, unix_s: u64) -> Result<PathBuf, ServerError> {
+    /// Whether the node has been a member of a cluster with other servers.
+    pub(super) fn was_member(&self) -> Result<bool, ServerError> {
+        Ok(Format::read(&self.path)?.is_some_and(|format| format.was_member))
+    }
+
+    /// Where a salvage builds the new engine.
+    pub(super) fn salvaging(&self) -> PathBuf {
+        self.path.join(SALVAGING_DIRECTORY)
+    }
+
+    /// Deletes an unfinished salvage.
+    pub(super) fn discard_salvage(&self) -> Result<(), ServerError> {
+        settle_salvage(&self.path)
+    }
+
+    /// Replaces the engine's directory with the salvaged one. Returns the new path of the damaged one, which is named
+    /// after the time.
+    pub(super) fn adopt_salvage(&self, unix_s: u64) -> Result<PathBuf, ServerError> {
         // Two in one second: the later one is dated on.
         let aside = (unix_s..=u64::MAX)
             .map(|second| self.path.join(format!("{ASIDE_PREFIX}{second}")))
             .find(|aside| !aside.exists())
             .expect("there are more seconds than directories");
-        std::fs::rename(self.engine(), &aside).map_err(|error| fault(&aside, &error))?;
-        sync(&self.path)?;
-        self.is_emptied = true;
-        Ok(aside)
+        rename(&self.path, &self.salvaging(), &self.path.join(SALVAGED_DIRECTORY))?;
+        rename(&self.path, &self.engine(), &aside)?;
+        settle_salvage(&self.path).map(|()| aside)
     }
 
     /// When data was set aside, in Unix seconds, oldest first; of what nobody has removed since.
@@ -194,7 +240,30 @@ impl Directory {
     }
 }
 
+/// Finishes the adoption of a complete salvage if the damaged data has been moved away. Deletes any other salvage.
+fn settle_salvage(directory: &Path) -> Result<(), ServerError> {
+    let (engine, salvaged) = (directory.join(ENGINE_DIRECTORY), directory.join(SALVAGED_DIRECTORY));
+    if salvaged.exists() && !engine.exists() {
+        rename(directory, &salvaged, &engine)?;
+    }
+    for unused in [salvaged, directory.join(SALVAGING_DIRECTORY)].iter().filter(|it| it.exists()) {
+        std::fs::remove_dir_all(unused).map_err(|error| fault(unused, &error))?;
+    }
+    Ok(())
+}
+
+/// Renames an entry of a directory, durably.
+fn rename(directory: &Path, from: &Path, to: &Path) -> Result<(), ServerError> {
+    std::fs::rename(from, to).map_err(|error| fault(to, &error))?;
+    sync(directory)
+}
+
 impl Identity {
+    fn checksum(&self) -> String {
+        let text = format!("{} {}", self.node, self.machine);
+        format!("{:016x}", moim_core::fingerprint(text.as_bytes()))
+    }
+
     fn draw(
         directory: &Path,
         machine: Option<MachineId>,
@@ -209,14 +278,15 @@ impl Identity {
     }
 
     fn text(&self) -> String {
-        let Self { node, machine } = self;
+        let (Self { node, machine }, checksum) = (self, self.checksum());
         format!(
             "# The identity of this node, generated once. It belongs to the data in this directory: never copy it to \
              another node,\n\
              # never edit it.\n\
              format = {IDENTITY_FORMAT}\n\
              node = \"{node}\"\n\
-             machine = \"{machine}\"\n"
+             machine = \"{machine}\"\n\
+             checksum = \"{checksum}\"\n"
         )
     }
 
@@ -236,7 +306,12 @@ impl Identity {
                 format!("has no {name} of 16 hexadecimal digits: restore the file from a backup")
             })
         };
-        Ok(Self { node: NodeId(id("node")?), machine: MachineId(id("machine")?) })
+        let identity = Self { node: NodeId(id("node")?), machine: MachineId(id("machine")?) };
+        // Earlier releases wrote no checksum.
+        if table.get("checksum").is_some_and(|it| it.as_str() != Some(&identity.checksum())) {
+            return Err("does not match its checksum: restore the file from a backup".to_owned());
+        }
+        Ok(identity)
     }
 }
 
@@ -252,11 +327,13 @@ struct Format {
     disk_format: u32,
     /// Whether nodes of other servers hold copies of it.
     has_others: bool,
+    /// Whether the node has been a member of a cluster with other servers.
+    was_member: bool,
 }
 
 impl Default for Format {
     fn default() -> Self {
-        Self { disk_format: BASE_DISK_FORMAT, has_others: false }
+        Self { disk_format: BASE_DISK_FORMAT, has_others: false, was_member: false }
     }
 }
 
@@ -285,8 +362,12 @@ impl Format {
                 ),
             )
         })?;
-        let has_others = table.get("has_others").and_then(toml::Value::as_bool).unwrap_or(false);
-        Ok(Some(Self { disk_format, has_others }))
+        let flag = |name| table.get(name).and_then(toml::Value::as_bool).unwrap_or(false);
+        Ok(Some(Self {
+            disk_format,
+            has_others: flag("has_others"),
+            was_member: flag("was_member"),
+        }))
     }
 
     /// Writes it anew if that changes anything.
@@ -299,13 +380,16 @@ impl Format {
     }
 
     fn write(self, directory: &Path) -> Result<(), ServerError> {
-        let Self { disk_format, has_others } = self;
+        let Self { disk_format, has_others, was_member } = self;
         let mut text = format!(
             "# The format of the directory `data`. Moim writes this file; never edit it.\n\
              disk_format = {disk_format}\n"
         );
         if has_others {
             text.push_str("has_others = true\n");
+        }
+        if was_member {
+            text.push_str("was_member = true\n");
         }
         write(directory, FORMAT_FILE, &text)
     }
@@ -346,7 +430,7 @@ pub(super) fn lock(path: &Path) -> Result<Lock, ServerError> {
 }
 
 /// A rename is durable when the directory is.
-fn sync(directory: &Path) -> Result<(), ServerError> {
+pub(super) fn sync(directory: &Path) -> Result<(), ServerError> {
     File::open(directory).and_then(|file| file.sync_all()).map_err(|error| fault(directory, &error))
 }
 
@@ -473,18 +557,39 @@ mod tests {
     }
 
     #[test]
+    fn an_identity_with_a_changed_digit_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        let Identity { node, .. } = Directory::open(parent.path()).unwrap().identity;
+        let file = parent.path().join(IDENTITY_FILE);
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, text.replace(&node.to_string(), &NodeId(node.0 ^ 1).to_string()))
+            .unwrap();
+        assert!(refused(parent.path()).contains("does not match its checksum"));
+    }
+
+    #[test]
     fn damaged_data_is_set_aside_and_never_overwritten() {
         let parent = tempfile::tempdir().unwrap();
-        let mut directory = Directory::open(parent.path()).unwrap();
-        assert!(!directory.is_emptied);
+        let directory = Directory::open(parent.path()).unwrap();
+        std::fs::create_dir(directory.engine()).unwrap();
         for number in 0..2 {
-            std::fs::create_dir(directory.engine()).unwrap();
             std::fs::write(directory.engine().join("file"), number.to_string()).unwrap();
-            let aside = directory.set_engine_aside(1_000).unwrap();
+            std::fs::create_dir(directory.salvaging()).unwrap();
+            let aside = directory.adopt_salvage(1_000).unwrap();
             assert!(aside.ends_with(format!("data.corrupt-{}", 1_000 + number)));
             assert_eq!(std::fs::read_to_string(aside.join("file")).unwrap(), number.to_string());
         }
-        assert!(directory.is_emptied);
         assert_eq!(directory.set_aside(), [1_000, 1_001]);
+    }
+
+    #[test]
+    fn only_a_complete_salvage_is_adopted_after_a_crash() {
+        for (name, is_adopted) in [(SALVAGING_DIRECTORY, false), (SALVAGED_DIRECTORY, true)] {
+            let parent = tempfile::tempdir().unwrap();
+            drop(Directory::open(parent.path()).unwrap());
+            std::fs::create_dir(parent.path().join(name)).unwrap();
+            assert_eq!(Directory::open(parent.path()).unwrap().is_emptied, !is_adopted);
+            assert!(!parent.path().join(name).exists());
+        }
     }
 }

@@ -1,7 +1,4 @@
-//! Opens the configured storage engine, and replaces a damaged one with an empty one.
-//!
-//! Damaged data is set aside and never repaired or deleted. The node then refills from the other
-//! replicas. A node without other servers leaves its data in place and stops with an error.
+//! Opens the configured storage engine, and replaces a damaged one with its salvaged copy (`salvage`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,22 +7,18 @@ use std::time::Duration;
 use moim_node::{keyspace, wire};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::memory::MemoryEngine;
+use moim_storage::salvage::{Ending, check_log_tail};
 use moim_storage::tables::TableOptions;
 use moim_storage::{Engine, Family, ReclaimRule, StorageError};
-use tracing::{error, warn};
+use tracing::warn;
 
 use super::directory::Directory;
 use super::error::ServerError;
 use super::home::Home;
+use super::run_marker::{self, LastRun};
 use super::space::Space;
-use super::upgrade;
-use crate::clock;
+use super::{salvage, upgrade};
 use crate::config::{Config, EngineKind, Memory, NodeConfig};
-
-/// How often data may be set aside within [`OFTEN`]: beyond it the machine is at fault, and filling it anew would only
-/// load the others.
-const SET_ASIDE_MAX: usize = 3;
-const OFTEN: Duration = Duration::from_hours(1);
 
 /// A compaction needs room for up to one table of each of its inputs, and a flush for up to two and a half memory
 /// tables. Both must fit into the tenth of the disk that stays free, so they are smaller on disks below 16 GiB.
@@ -49,8 +42,8 @@ impl PassedTime {
     }
 }
 
-/// Opens the engine, or an empty one if it is damaged. A node that had others and lost its data is refused when nobody says
-/// who they are: it would found a cluster of its own, and acknowledge writes that nobody else has.
+/// Opens the engine, and salvages it if it is damaged. Fails if the node has lost its data and the configuration names
+/// none of the servers that have other copies.
 pub(super) fn open(
     config: &Config,
     directory: &mut Directory,
@@ -67,39 +60,48 @@ pub(super) fn open(
         EngineKind::Lsm => {
             if directory.is_emptied {
                 warn!("found a node identity but no data; starting empty");
-            }
-            match open_on_disk(config, directory, passed) {
-                Err(ServerError::Storage(StorageError::Corruption(what))) => {
-                    renew(config, directory, (passed, what))
+                if directory.had_others()? || (directory.is_restored && may_be_filled(config)) {
+                    directory.notes().was_member()?;
                 }
-                opened => opened,
             }
+            let last_run = LastRun::read(directory);
+            let checked = if directory.is_salvage_due {
+                Err(StorageError::Corruption("the last run ended during a salvage".to_owned()))
+            } else {
+                check_log_tail(&directory.engine(), last_run.ending())
+            };
+            let opened = checked
+                .map_err(ServerError::from)
+                .and_then(|()| open_on_disk(config, directory, passed));
+            let engine = match opened {
+                Err(ServerError::Storage(StorageError::Corruption(what))) => {
+                    renew(config, directory, passed, (what, last_run.ending()))?
+                }
+                opened => opened?,
+            };
+            if last_run.may_have_lost_writes() {
+                warn!(
+                    "the machine has restarted since this node last ran, and node.durability was not 'sync', so the \
+                     node may have lost acknowledged writes. It serves each partition once it has compared it with \
+                     the other owners"
+                );
+                moim_node::salvage::note_power_failure(&*engine)?;
+            }
+            run_marker::write(directory, config.node.durability);
+            Ok(engine)
         }
     }
 }
 
-/// Sets damaged data aside and opens an empty engine in its place. The damaged one must be closed.
+/// Replaces a damaged engine with its salvaged copy, and opens that. The damaged engine must be closed.
 pub(super) fn renew(
     config: &Config,
     directory: &mut Directory,
-    (passed, what): (&PassedTime, String),
+    passed: &PassedTime,
+    (what, ending): (String, Ending),
 ) -> Result<Arc<dyn Engine>, ServerError> {
-    let error = StorageError::Corruption(what).to_string();
-    if !may_be_filled(config) {
-        return Err(ServerError::Damaged { error, data: directory.engine() });
-    }
-    let now_s = clock::wall_ms() / 1_000;
-    let recently = |second: &&u64| now_s.saturating_sub(**second) < OFTEN.as_secs();
-    let times = directory.set_aside().iter().filter(recently).count();
-    if times >= SET_ASIDE_MAX {
-        return Err(ServerError::DamagedAgain { error, times });
-    }
-    let aside = directory.set_engine_aside(now_s)?;
-    error!(
-        "{error}; the damaged data was set aside as {}, where you can inspect and delete it. This node starts empty \
-         and refills from the other replicas",
-        aside.display()
-    );
+    let sizes = (&tables(&config.node), options(&config.node)?);
+    salvage::replace(directory, sizes, (what, ending), may_be_filled(config))?;
     open_on_disk(config, directory, passed)
 }
 
@@ -111,7 +113,7 @@ pub(super) fn may_be_filled(config: &Config) -> bool {
 /// Whether nodes of other servers hold copies of what is here, by the configuration or by the cluster's record.
 pub(super) fn has_others(config: &Config, engine: &dyn Engine) -> Result<bool, ServerError> {
     let record = match engine.get(Family::Meta, keyspace::META_RECORD) {
-        // The node meets it again when it begins, and then its data is set aside.
+        // The node finds the damage again when it starts, and its data is then salvaged.
         Err(StorageError::Corruption(_)) => None,
         record => record?,
     };
@@ -161,17 +163,20 @@ fn open_on_disk(
     directory: &Directory,
     passed: &PassedTime,
 ) -> Result<Arc<dyn Engine>, ServerError> {
-    let memtable_bytes = usize::try_from(memtable_bytes(&config.node)).unwrap_or(usize::MAX);
-    let tables = tables(&config.node);
+    let (tables, options) = (tables(&config.node), options(&config.node)?);
     upgrade::run(directory, &tables)?;
-    let options = LsmOptions {
-        hash_seed: super::node::random()?,
-        idle_after: Duration::from_millis(config.node.log_rest_ms.into()),
-        ..LsmOptions::for_memtable(memtable_bytes)
-    };
     let engine =
         DiskLsm::open_directory(&directory.engine(), &tables, options, Some(rule(passed)))?;
     Ok(Arc::new(engine))
+}
+
+fn options(node: &NodeConfig) -> Result<LsmOptions, ServerError> {
+    let memtable_bytes = usize::try_from(memtable_bytes(node)).unwrap_or(usize::MAX);
+    Ok(LsmOptions {
+        hash_seed: super::node::random()?,
+        idle_after: Duration::from_millis(node.log_rest_ms.into()),
+        ..LsmOptions::for_memtable(memtable_bytes)
+    })
 }
 
 /// Returns a node's share of one `part` of its file system, so that files can be sized to fit the disk's margin.

@@ -36,15 +36,28 @@ pub enum ServerError {
     /// The storage engine cannot be opened or read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// What is on disk is damaged, and there is no other node to be filled from. It was left where it is.
+    /// The damage includes the cluster record, and no other node can supply it. The data was left in place.
     #[error(
-        "{error}; node.found names no other server to refill from. If the cluster has others, list them in \
+        "{error}; the cluster record is lost, and node.found names no other server to refill from. If the cluster has others, list them in \
          node.found (--found) or one of them in node.join (--join), and start again. Otherwise restore a backup, or \
          move {data} away to start empty"
     )]
     Damaged {
         /// What the engine says.
         error: String,
+        /// Where the data is.
+        data: PathBuf,
+    },
+    /// The undamaged data could not be copied. The data was left in place.
+    #[error(
+        "{error}; the salvage of the undamaged data failed: {cause}. It needs free space for the commit log and for \
+         each damaged table. Remove the cause and start again, or move {data} away to refill from the other servers"
+    )]
+    Salvage {
+        /// The damage that the engine reported.
+        error: String,
+        /// Why the salvage failed.
+        cause: StorageError,
         /// Where the data is.
         data: PathBuf,
     },

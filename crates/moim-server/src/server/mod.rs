@@ -11,6 +11,7 @@
 mod chores;
 mod clients;
 mod copies;
+mod data_loss_log;
 mod descriptors;
 mod directory;
 mod engine;
@@ -23,6 +24,8 @@ pub(crate) mod proven;
 mod removal;
 mod reserve;
 mod ring_change_log;
+mod run_marker;
+mod salvage;
 mod session;
 mod settings;
 mod space;

@@ -12,6 +12,7 @@ use moim_node::keyspace::StoredTrees;
 use moim_node::membership::{MemberInfo, Settings};
 use moim_node::options::Options;
 use moim_node::{Boot, keyspace};
+use moim_storage::salvage::Ending;
 use moim_storage::{Engine, Family, PageLimit, StorageError};
 use tokio::task::LocalSet;
 use tracing::warn;
@@ -22,8 +23,8 @@ use super::error::ServerError;
 use super::listeners::{Addresses, Ports};
 use super::session;
 use super::stopping::{Stop, Stopping};
-use super::{copies, engine, settings};
-use crate::config::{Config, EngineKind, Memory, NodeConfig};
+use super::{copies, engine, run_marker, settings};
+use crate::config::{Config, DurabilityKind, EngineKind, Memory, NodeConfig};
 use crate::net::Certificates;
 use crate::shards::Shard;
 
@@ -67,8 +68,8 @@ impl ShardServer {
         self.directory.identity.node
     }
 
-    /// Serves on this thread until `stop` is ready. When its data turns out to be damaged, the node ends and begins
-    /// again with none, at the same addresses and under the same identity.
+    /// Serves on this thread until `stop` is ready. If the node finds damaged data, it restarts with the
+    /// salvaged part, at the same addresses and under the same identity.
     pub(super) fn serve(
         mut self,
         shard: &Shard,
@@ -93,9 +94,13 @@ impl ShardServer {
                     "the damaged storage engine could not be closed".to_owned(),
                 ));
             }
-            self.engine = engine::renew(&self.config, &mut self.directory, (&self.passed, what))?;
+            let damage = (what, Ending::MachineKeptRunning);
+            self.engine = engine::renew(&self.config, &mut self.directory, &self.passed, damage)?;
         };
         runtime.shutdown_timeout(SYSTEM_CALLS);
+        if self.config.node.engine == EngineKind::Lsm {
+            run_marker::end(&self.directory, &*self.engine, self.config.node.durability);
+        }
         if !engine::close(self.engine) {
             warn!("the storage engine is still in use and will be closed when the process exits");
         }
@@ -137,6 +142,8 @@ fn boot(
 ) -> Result<Boot, ServerError> {
     let Settings { partitions, max_clock_skew_ms, namespaces } = settings::load(config)?;
     copies::check(engine, &namespaces)?;
+    // A former member without a record has lost its data. A new cluster would answer "not found" for all keys.
+    let may_found = config.node.engine == EngineKind::Memory || !directory.was_member()?;
     Ok(Boot {
         info: info(&config.node, addresses, directory),
         run: random()?,
@@ -151,7 +158,7 @@ fn boot(
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
-        founding_members: config.node.founding_members(),
+        founding_members: if may_found { config.node.founding_members() } else { 0 },
         partitions,
         namespaces,
         options: Options { max_clock_skew_ms, ..options(config) },
@@ -213,6 +220,8 @@ fn options(config: &Config) -> Options {
         catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,
         disk_used_percent_max: node.disk_used_percent_max,
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
+        syncs_every_batch: node.engine == EngineKind::Memory
+            || node.durability == DurabilityKind::Sync,
         unsynced_bytes_max: memory.unsynced_bytes,
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
         tasks_bytes_max,

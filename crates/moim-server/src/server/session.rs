@@ -88,6 +88,8 @@ pub(super) struct NodeSession {
     pub(super) compaction: Arc<CompactionLimiter>,
     faults: Arc<Faults>,
     pub(super) set_aside: Vec<u64>,
+    /// Whether the node was a member of a cluster, and has started without its record.
+    pub(super) is_former_member: bool,
     room: Arc<Room>,
     pub(super) shard: Shard,
     stopping: Stopping,
@@ -112,6 +114,8 @@ pub(super) async fn serve(
         stopping,
     } = parts;
     let former_address = boot.former_peer_address();
+    let is_former_member =
+        boot.stored_record.is_none() && notes.as_ref().is_some_and(Notes::is_former_member);
     let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
         NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping), transport)?;
@@ -124,7 +128,7 @@ pub(super) async fn serve(
         }
         session.handle.shared().left.notify_one();
     }
-    session.set_aside = set_aside;
+    (session.set_aside, session.is_former_member) = (set_aside, is_former_member);
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
     session.meet();
     session.check_move(former_address).await?;
@@ -239,6 +243,7 @@ impl NodeSession {
             compaction,
             faults,
             set_aside: Vec::new(),
+            is_former_member: false,
             room,
             shard,
             stopping,
@@ -284,6 +289,11 @@ impl NodeSession {
         if let Some(record) = self.handle.view(|node| node.record().cloned()) {
             return self.links.adopt(&record);
         }
+        if self.is_former_member {
+            return info!(
+                "this node has lost its data, and asks the other members for the cluster record"
+            );
+        }
         if !found.is_empty() && !found.contains(&own) {
             // Who takes it for a node to ask, as in other stores, gets a cluster on each machine.
             if let [one] = &found[..] {
@@ -319,6 +329,7 @@ impl NodeSession {
             spawn_local(one_slot::follow_configuration(self.handle.clone()));
             spawn_local(super::ring_change_log::watch(self.handle.clone()));
         }
+        spawn_local(super::data_loss_log::watch(self.handle.clone(), self.is_former_member));
         spawn_local(settings::warn_of_overridden(self.config.clone(), self.handle.clone()));
         let node = &self.config.node;
         let memory = Memory::of(node);
@@ -444,7 +455,8 @@ impl NodeSession {
             if !engine::may_be_filled(&self.config) {
                 if log.admits("engine", "damaged") {
                     error!(
-                        "{error}; reads of the damaged data fail, and node.found and node.join name no other server to refill from"
+                        "{error}; reads of the damaged data fail, and node.found and node.join name no other server to refill from. \
+                         See docs/runbooks/damaged-data.md"
                     );
                 }
                 continue;
@@ -453,7 +465,7 @@ impl NodeSession {
                 return error;
             }
             warn!(
-                "{error}; this node will restart empty and refill as soon as all other members are connected"
+                "{error}; this node will salvage its data and refill the rest as soon as all other members are connected"
             );
             tokio::select! {
                 () = self.all_connected() => return error,

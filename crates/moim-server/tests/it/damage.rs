@@ -130,11 +130,11 @@ fn a_directory_that_is_lost_begins_empty_under_the_same_identity() {
 }
 
 #[test]
-fn a_node_without_others_keeps_its_damaged_data_where_it_is() {
+fn a_node_without_others_leaves_its_data_in_place_if_the_record_is_lost() {
     let mut cluster = start(1);
     cluster.put(0, "k", "v");
     cluster.stop(0);
-    damage_manifest(&cluster, 0);
+    fs::remove_dir_all(data(&cluster, 0).join("commit-log")).unwrap();
     let error = Server::open(cluster.config(0).clone()).unwrap_err();
     assert!(matches!(error, ServerError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("no other server to refill from"), "{error}");

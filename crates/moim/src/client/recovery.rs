@@ -34,6 +34,8 @@ enum Verb {
     /// Run it against any survivor while all survivors are running. Every member that cannot be
     /// reached is fenced and can never serve again with its data directory. Data that only those
     /// members had is lost. If they can be started again, do that instead.
+    ///
+    /// It also ends the wait of servers that have lost the same partitions to damaged disks.
     Recover(Recover),
 }
 
@@ -82,9 +84,11 @@ impl Recover {
             follow(&node)?;
         }
         if recovery.recovered && !node.json() {
-            print::line(
-                "the survivors are a cluster again: start new servers with --join (`moim node add`)",
-            )?;
+            print::line(if recovery.lost.is_empty() {
+                "the servers continue with the data that is left: `moim status` shows when they are ready"
+            } else {
+                "the survivors are a cluster again: start new servers with --join (`moim node add`)"
+            })?;
         }
         Ok(Ending::Done)
     }

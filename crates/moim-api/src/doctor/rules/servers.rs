@@ -122,6 +122,8 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
                 "Read its log, remove the cause, and restart it. If the disk is broken, replace \
                  it like a lost disk (docs/runbooks/lost-disk.md).",
             )
+        } else if let Some(finding) = data_loss(answer) {
+            finding
         } else if transfers.any(|transfer| transfer.reason == "refill") {
             Finding::warning(
                 Check::NotReady,
@@ -145,6 +147,29 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
         finding.at(&server.address)
     };
     survey.answers().filter(|(_, answer)| !answer.status.ready).map(finding).collect()
+}
+
+/// Reports a server that has lost data and cannot get it back from the other servers.
+fn data_loss(answer: &Answer) -> Option<Finding> {
+    let locals = super::machines::locals(answer);
+    if locals.iter().any(|local| local.lost_cluster_record) {
+        return Some(Finding::critical(
+            Check::NotReady,
+            "The server has lost its data, and reaches no member that has the cluster record. It \
+             does not found a new cluster.",
+            "Start a server that still has its data. If there is none, start a new cluster with \
+             empty directories and restore a backup (docs/runbooks/damaged-data.md).",
+        ));
+    }
+    let blocked: u64 = locals.iter().map(|local| local.blocked_partitions).sum();
+    let problem = format!(
+        "The server does not serve {}. It has lost data there, and too few other owners are \
+         intact, so an acknowledged write may be gone.",
+        crate::words::counted(blocked, "partition")
+    );
+    let remedy = "Run `moim cluster recover --dry-run`. A recovery accepts the loss and continues \
+         with the data that is left (docs/runbooks/damaged-data.md).";
+    (blocked > 0).then(|| Finding::critical(Check::NotReady, problem, remedy))
 }
 
 /// Reports advertised addresses that clients cannot use.

@@ -94,6 +94,7 @@ impl Server {
             disk_space: Rc::new(|| (1, 2)),
             distrust: Rc::new(|| Some("the peer at a:1 has another secret".to_owned())),
             set_aside_s: Vec::new(),
+            is_former_member: false,
             started: Instant::now(),
             settings: setup.settings,
             experiments: setup.faults.then_some(experiments),

@@ -1,0 +1,335 @@
+//! Several servers have damaged files, or lose power, at the same time. No server reports an existing key as missing,
+//! and the cluster keeps every key that some disk still has.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use moim_e2e::{Cluster, Connection, Reply, Runbook, Server, eventually, wait_until};
+
+const ALL: [u16; 3] = [1, 2, 3];
+const KEYS: usize = 40;
+
+/// An available namespace and a consistent one.
+const NAMESPACES: [&str; 2] = ["0", "locks"];
+
+fn start(servers: u16, configure: impl Fn(&mut Server)) -> Result<Cluster> {
+    let cluster = Cluster::start_with(servers, |server| {
+        server.set("cluster.partitions", 256);
+        configure(server);
+    })?;
+    cluster.moim(&["namespace", "create", "locks", "mode=consistent"])?.successful()?;
+    for namespace in NAMESPACES {
+        for number in 0..KEYS {
+            eventually("a key is written", || {
+                connect(&cluster, 1, namespace)?.expect(&[
+                    "SET",
+                    &key(number),
+                    &value(namespace, number),
+                ])
+            })?;
+        }
+    }
+    cluster.moim(&["repair"])?.successful()?;
+    Ok(cluster)
+}
+
+fn connect(cluster: &Cluster, server: u16, namespace: &str) -> Result<Connection> {
+    let mut connection = cluster.redis(server)?;
+    connection.expect(&["SELECT", namespace])?;
+    Ok(connection)
+}
+
+/// All keys share a slot, so one consistent group has them all.
+fn key(number: usize) -> String {
+    format!("{{tag}}key:{number}")
+}
+
+/// A value that does not compress, so that it can be found in tables.
+fn value(namespace: &str, number: usize) -> String {
+    let seed = (number + 100 * namespace.len()) as u64;
+    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let states = std::iter::successors(Some(seed), next).skip(2).take(600);
+    states.map(|state| char::from(b'0' + (state >> 58).to_le_bytes()[0])).collect()
+}
+
+/// Fails if a server returns a wrong value or none. Returns the number of reads that were rejected.
+fn count_rejected(cluster: &Cluster, server: u16) -> Result<usize> {
+    let mut rejected = 0;
+    for namespace in NAMESPACES {
+        let mut connection = connect(cluster, server, namespace)?;
+        let gets = (0..KEYS).map(|number| moim_e2e::redis::command(&["GET", &key(number)]));
+        connection.send(&gets.collect::<Vec<_>>().concat())?;
+        for number in 0..KEYS {
+            let reply = connection.receive()?;
+            let is_right = reply == Reply::from(value(namespace, number).as_str());
+            ensure!(
+                is_right || reply.error_code().is_some(),
+                "key {number} of {namespace}: {reply}"
+            );
+            rejected += usize::from(!is_right);
+        }
+    }
+    Ok(rejected)
+}
+
+fn await_all_keys(cluster: &Cluster) -> Result<()> {
+    for server in cluster.running() {
+        cluster.await_ready(server)?;
+        wait_until("all keys are served", || Ok(count_rejected(cluster, server)? == 0))?;
+    }
+    Ok(())
+}
+
+fn await_blocked(cluster: &Cluster, server: u16) -> Result<()> {
+    eventually("the refill is blocked", || {
+        let status = cluster.status(server)?;
+        ensure!(status["local"]["blocked_partitions"].as_u64() > Some(0), "{status}");
+        Ok(())
+    })
+}
+
+/// Waits until a server has written its keys to tables, and has emptied its log.
+fn await_flush(cluster: &Cluster, server: u16) -> Result<()> {
+    wait_until("the keys are in tables", || {
+        let is_flushed = cluster.metric(server, "moim_storage_memtable_bytes")? < 10_000.0;
+        Ok(is_flushed && find(cluster, server, "tables", &value("locks", KEYS - 1)).is_ok())
+    })
+}
+
+/// Returns each file in a directory of the engine that has the middle of a value, with its last position there.
+fn find(
+    cluster: &Cluster,
+    server: u16,
+    directory: &str,
+    value: &str,
+) -> Result<Vec<(PathBuf, usize)>> {
+    let (part, mut found) = (&value.as_bytes()[300..316], Vec::new());
+    for entry in fs::read_dir(cluster.directory(server).join("data").join(directory))? {
+        let path = entry?.path();
+        let content = fs::read(&path).unwrap_or_default();
+        let used = content.chunks(4_096).rposition(|block| block != [0; 4_096]).unwrap_or(0);
+        let content = &content[..content.len().min((used + 1) * 4_096)];
+        found.extend(content.windows(part.len()).rposition(|it| it == part).map(|at| (path, at)));
+    }
+    ensure!(!found.is_empty(), "no file in {directory} of server {server} has the value");
+    Ok(found)
+}
+
+/// Flips the lowest bit in some bytes of a value.
+fn damage(
+    cluster: &Cluster,
+    server: u16,
+    (directory, value): (&str, String),
+    bytes: usize,
+) -> Result<()> {
+    for (path, at) in find(cluster, server, directory, &value)? {
+        let flipped: Vec<u8> = value.bytes().skip(300).take(bytes).map(|byte| byte ^ 1).collect();
+        fs::File::options().write(true).open(path)?.write_all_at(&flipped, at as u64)?;
+    }
+    Ok(())
+}
+
+/// Damages other keys in the log of each server.
+fn damage_logs(cluster: &Cluster, servers: &[u16], bytes: usize) -> Result<()> {
+    for (&server, number) in servers.iter().zip([10, 20, KEYS - 1]) {
+        for namespace in NAMESPACES {
+            damage(cluster, server, ("commit-log", value(namespace, number)), bytes)?;
+        }
+    }
+    Ok(())
+}
+
+fn launch(cluster: &Cluster, servers: &[u16]) -> Result<()> {
+    servers.iter().try_for_each(|&server| cluster.launch(server))
+}
+
+#[test]
+fn one_flipped_bit_on_every_server_is_corrected() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.kill(&ALL)?;
+    damage_logs(&cluster, &ALL, 1)?;
+    cluster.start_founders()?;
+    await_all_keys(&cluster)?;
+    ensure!(ALL.iter().all(|&server| cluster.log(server).contains("no data is lost")));
+    ensure!(cluster.moim(&["doctor"])?.output().contains("data.corrupt-"));
+    Ok(())
+}
+
+#[test]
+fn a_lost_record_on_every_server_waits_for_the_runbook() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.kill(&ALL)?;
+    damage_logs(&cluster, &ALL, 16)?;
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    ensure!(count_rejected(&cluster, 2)? == 2 * KEYS);
+    ensure!(cluster.get(2, "/readyz")?.status == 503);
+    wait_until("the log names the remedy", || Ok(cluster.log(2).contains("moim cluster recover")))?;
+
+    let mut runbook = Runbook::open("damaged-data")?;
+    ensure!(runbook.try_next(&cluster)?.stdout.contains("moim cluster recover"));
+    let plan = runbook.run_next(&cluster)?.stdout;
+    ensure!(plan.contains("may lack") && !plan.contains("no surviving copy"), "{plan}");
+    runbook.run_next(&cluster)?;
+    await_all_keys(&cluster)?;
+    runbook.run_rest(&cluster)?;
+    // Each owner has all keys.
+    cluster.kill(&[1])?;
+    await_all_keys(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn three_damaged_servers_of_five_report_no_key_as_missing() -> Result<()> {
+    let cluster = start(5, |_| {})?;
+    let servers = cluster.founders();
+    cluster.kill(&servers)?;
+    let is_owner = |&server: &u16| find(&cluster, server, "commit-log", &value("0", 0)).is_ok();
+    let owners: Vec<u16> = servers.iter().copied().filter(is_owner).collect();
+    ensure!(owners.len() == 3, "{owners:?}");
+    damage_logs(&cluster, &owners, 16)?;
+    launch(&cluster, &servers)?;
+    owners.iter().try_for_each(|&server| await_blocked(&cluster, server))?;
+    ensure!(count_rejected(&cluster, owners[0])? == 2 * KEYS);
+    cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()?;
+    await_all_keys(&cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn one_server_recovers_from_each_kind_of_damage_by_itself() -> Result<()> {
+    let cluster = start(3, |server| server.set("node.log_rest_ms", 2_000))?;
+    let (directory, data) = (cluster.directory(3), cluster.directory(3).join("data"));
+    let table = || Ok::<_, anyhow::Error>(find(&cluster, 3, "tables", &value("0", 20))?.remove(0));
+    let kinds: [&dyn Fn() -> Result<()>; 6] = [
+        &|| damage(&cluster, 3, ("tables", value("0", 20)), 16),
+        &|| {
+            table().and_then(|(path, at)| {
+                Ok(fs::File::options().write(true).open(path)?.set_len(at as u64)?)
+            })
+        },
+        &|| Ok(fs::remove_file(table()?.0)?),
+        &|| Ok(fs::remove_file(data.join("tables/manifest"))?),
+        &|| Ok(fs::remove_file(data.join("commit-log/control"))?),
+        &|| Ok(fs::remove_dir_all(data.join("commit-log"))?),
+    ];
+    for harm in kinds {
+        await_flush(&cluster, 3)?;
+        cluster.stop(3)?;
+        harm()?;
+        cluster.launch(3)?;
+        let aside = eventually("the damaged files are set aside", || {
+            cluster.redis_at(3, "ALL")?.call(&["GET", &key(20)])?;
+            let second = cluster.status(3)?["local"]["set_aside_s"][0].as_u64();
+            second.context("nothing is set aside")
+        })?;
+        cluster.await_ready(3)?;
+        cluster.await_all_up(&ALL)?;
+        // Server 3 is needed for every quorum.
+        cluster.stop(1)?;
+        await_all_keys(&cluster)?;
+        cluster.restart(&[1])?;
+        fs::remove_dir_all(directory.join(format!("data.corrupt-{aside}")))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn servers_without_their_data_found_no_new_cluster() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.call(1, &["SET", "key", "value"])?;
+    cluster.kill(&ALL)?;
+    ALL.iter()
+        .try_for_each(|&server| fs::remove_dir_all(cluster.directory(server).join("data")))?;
+    // The second start finds an empty engine.
+    for start in 1..=2 {
+        launch(&cluster, &ALL)?;
+        for server in ALL {
+            let alarms = || cluster.log(server).matches("does not found a new cluster").count();
+            wait_until("the log names the problem", || Ok(alarms() == start))?;
+            ensure!(cluster.get(server, "/readyz")?.status == 503);
+        }
+        ensure!(cluster.moim(&["doctor"])?.output().contains("restore a backup"));
+        cluster.kill(&ALL)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_single_server_keeps_its_undamaged_keys() -> Result<()> {
+    let cluster = start(1, |_| {})?;
+    cluster.kill(&[1])?;
+    damage(&cluster, 1, ("commit-log", value("0", 20)), 16)?;
+    cluster.launch(1)?;
+    await_blocked(&cluster, 1)?;
+    ensure!(count_rejected(&cluster, 1)? == 2 * KEYS);
+    cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()?;
+    cluster.await_ready(1)?;
+    ensure!(cluster.call(1, &["EXISTS", &key(20)])? == Reply::Integer(0));
+    cluster.call(1, &["SET", &key(20), &value("0", 20)])?;
+    await_all_keys(&cluster)
+}
+
+/// Makes a killed server's machine look as if it had restarted.
+fn change_boot_id(cluster: &Cluster, server: u16) -> Result<()> {
+    let marker = cluster.directory(server).join("running.toml");
+    Ok(fs::write(&marker, fs::read_to_string(&marker)?.replace("boot_id = \"", "boot_id = \"0"))?)
+}
+
+#[test]
+fn a_server_that_lost_power_does_not_deny_its_unsynced_writes() -> Result<()> {
+    let cluster = start(3, |server| server.set("node.durability", "interval"))?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    cluster.call(1, &["SET", "last", &value("last", 0)])?;
+    cluster.kill(&[1, 2])?;
+    // The power failure takes the log of server 1 from this write on.
+    for (path, at) in find(&cluster, 1, "commit-log", &value("last", 0))? {
+        let file = fs::File::options().write(true).open(path)?;
+        let bytes = file.metadata()?.len();
+        file.set_len(at as u64)?;
+        file.set_len(bytes)?;
+    }
+    change_boot_id(&cluster, 1)?;
+    launch(&cluster, &[1, 3])?;
+    cluster.await_ready(3)?;
+    cluster.await_connected(&[1, 3], 2)?;
+    eventually("server 1 is refilling", || {
+        ensure!(cluster.get(1, "/readyz")?.text().contains("refilling"));
+        Ok(())
+    })?;
+    let reply = cluster.redis(3)?.call(&["GET", "last"])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    // Its votes were synced.
+    eventually("the consistent namespace serves", || {
+        connect(&cluster, 3, "locks")?.expect(&["GET", &key(1)])
+    })?;
+
+    cluster.restart(&[2])?;
+    await_all_keys(&cluster)?;
+    cluster.kill(&[2])?;
+    let reply = eventually("the key is read", || cluster.call(3, &["GET", "last"]))?;
+    ensure!(reply == Reply::from(value("last", 0).as_str()), "{reply}");
+    Ok(())
+}
+
+#[test]
+fn servers_that_lose_power_together_need_no_operator() -> Result<()> {
+    let cluster = start(3, |server| server.set("node.durability", "interval"))?;
+    cluster.kill(&ALL)?;
+    ALL.into_iter().try_for_each(|server| change_boot_id(&cluster, server))?;
+    cluster.start_founders()?;
+    await_all_keys(&cluster)?;
+
+    // Neither a clean stop nor a killed process causes a refill.
+    cluster.stop(1)?;
+    ensure!(!cluster.directory(1).join("running.toml").exists());
+    cluster.kill(&[2])?;
+    cluster.restart(&[1, 2])?;
+    for server in [1, 2] {
+        ensure!(cluster.log(server).matches("may have lost acknowledged writes").count() == 1);
+    }
+    Ok(())
+}
