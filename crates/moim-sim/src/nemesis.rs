@@ -56,6 +56,8 @@ pub enum Fault {
     LostDisk,
     /// A disk is replaced by a copy of it from earlier.
     OldDisk,
+    /// Several disks lose some of their records at the same moment.
+    DamagedDisks,
     /// A clock is set.
     ClockSet,
     /// A clock is set further off than nodes tolerate.

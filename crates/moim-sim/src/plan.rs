@@ -279,6 +279,9 @@ fn draw_shape(
         (Profile::TwoAway, _) if random.fork("two of three").chance(500) => {
             Shape { n: 3, r: 2, w: 2, ..shape }
         }
+        (Profile::DamagedDisks, _) if random.fork("three copies").chance(400) => {
+            Shape { n: 3, r: 2, w: 2, ..shape }
+        }
         (_, Workload::Rivals) => shape.at_other_levels(rivals),
         _ => shape,
     }
@@ -318,7 +321,7 @@ impl Plan {
             return Self::draw_cluster(settings, random);
         }
         let of_groups = &mut random.fork("groups");
-        let drawn = Groups::draw_profile(of_groups);
+        let drawn = Groups::draw_profile(of_groups).or_damage(settings.seed);
         let profile = settings.profile.unwrap_or(drawn);
         let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
         let ring_changes = settings.ring_changes.or(Some(has_changes));
@@ -330,7 +333,7 @@ impl Plan {
 
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
         // Drawn in any case: naming the profile that a seed draws must not change its run.
-        let drawn = Profile::draw(random);
+        let drawn = Profile::draw(random).or_damage(settings.seed);
         let profile = settings.profile.unwrap_or(drawn);
         let rivals = &mut random.fork("rivals");
         let workload = draw_workload((profile, settings.workload), rivals, random);
@@ -464,7 +467,12 @@ impl Plan {
     /// from N-W+1 others, one of which has it, it comes back before another may go. Where there is one copy, it goes with its disk,
     /// and nothing is promised of it.
     pub fn disks_lost_max(&self) -> u8 {
-        let loses = self.nemesis.has_any(&[Fault::LostDisk, Fault::OldDisk, Fault::Remove]);
+        let loses = self.nemesis.has_any(&[
+            Fault::LostDisk,
+            Fault::OldDisk,
+            Fault::DamagedDisks,
+            Fault::Remove,
+        ]);
         let tolerated = if self.shape.n == 1 { 1 } else { self.shape.w - 1 };
         if loses { tolerated } else { 0 }
     }

@@ -70,10 +70,12 @@ pub enum Profile {
     HourOff,
     /// Disks are low on space for a long time, or full, while the ring changes.
     FullDisks,
+    /// Several disks at once lose some of their records.
+    DamagedDisks,
 }
 
 /// Every profile.
-pub const PROFILES: [Profile; 27] = [
+pub const PROFILES: [Profile; 28] = [
     Profile::Calm,
     Profile::Lossy,
     Profile::Partitions,
@@ -101,6 +103,7 @@ pub const PROFILES: [Profile; 27] = [
     Profile::Namespaces,
     Profile::HourOff,
     Profile::FullDisks,
+    Profile::DamagedDisks,
 ];
 
 /// What a profile asks for.
@@ -276,6 +279,19 @@ const FULL_DISKS: Shape = Shape {
 /// Runs of a thousand that have the profile [`Profile::FullDisks`].
 const FULL_DISK_RUNS: u32 = 40;
 
+const DAMAGED_DISKS: Shape = Shape {
+    nodes: &[5, 5, 6],
+    faults: &[(5, Fault::DamagedDisks), (2, Fault::Crash), (1, Fault::Split), (1, Fault::Pause)],
+    pace: STEADY,
+    ..FIVE
+};
+
+/// The first seed that may draw [`Profile::DamagedDisks`]. Lower seeds keep the profiles with which they found bugs.
+const DAMAGE_SEEDS_FROM: u64 = 1_000_000;
+
+/// The number of runs in a thousand, from that seed on, that have the profile [`Profile::DamagedDisks`].
+const DAMAGE_RUNS: u32 = 50;
+
 impl Shape {
     /// The same where three copies are read and written at quorums: often at that, sometimes at all three.
     #[must_use]
@@ -334,6 +350,14 @@ impl Profile {
             () if has_cancellations => Self::Cancellations,
             () => other,
         }
+    }
+
+    /// Replaces a drawn profile with [`Self::DamagedDisks`] for some seeds.
+    #[must_use]
+    pub fn or_damage(self, seed: u64) -> Self {
+        let is_drawn =
+            seed >= DAMAGE_SEEDS_FROM && Random::new(seed).fork("damage").chance(DAMAGE_RUNS);
+        if is_drawn { Self::DamagedDisks } else { self }
     }
 
     /// Chooses which namespaces a run uses.
@@ -419,6 +443,7 @@ impl Profile {
             Self::Namespaces => NAMESPACES,
             Self::HourOff => HOUR_OFF,
             Self::FullDisks => FULL_DISKS,
+            Self::DamagedDisks => DAMAGED_DISKS,
         }
     }
 
@@ -452,6 +477,7 @@ impl Profile {
             Self::Namespaces => "namespaces",
             Self::HourOff => "hour-off",
             Self::FullDisks => "full-disks",
+            Self::DamagedDisks => "damaged-disks",
         }
     }
 }
@@ -480,7 +506,10 @@ mod tests {
     #[test]
     fn names_lead_back_to_their_profile_and_each_is_drawn() {
         let mut random = Random::new(5);
-        let drawn: Vec<_> = (0..2_000).map(|_| Profile::draw(&mut random)).collect();
+        let drawn: Vec<_> = (DAMAGE_SEEDS_FROM..)
+            .take(2_000)
+            .map(|seed| Profile::draw(&mut random).or_damage(seed))
+            .collect();
         for profile in PROFILES {
             assert_eq!(profile.name().parse(), Ok(profile));
             assert!(drawn.contains(&profile), "{profile} is never drawn");

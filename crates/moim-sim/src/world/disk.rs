@@ -34,6 +34,13 @@ impl Disk {
         self.logged = Some(Logged::new(&self.synced, random));
     }
 
+    /// Returns a disk on which these writes are synced.
+    pub(crate) fn with(writes: &Batch) -> Self {
+        let mut disk = Self::default();
+        apply(&mut disk.synced, writes);
+        disk.copy()
+    }
+
     /// Takes a batch; reads see it at once.
     pub(crate) fn commit(&mut self, id: BatchId, batch: Batch) {
         apply(&mut self.applied, &batch);

@@ -8,7 +8,7 @@ use moim_node::membership::Record;
 use moim_node::{Outcome, keyspace};
 use moim_storage::Family;
 
-use super::ledger::{Entry, Fate};
+use super::ledger::{Entry, Fate, Ledger};
 use super::{Disaster, Failed, SECOND_US};
 use crate::check::Property;
 use crate::history::{Key, Use, Value};
@@ -88,6 +88,26 @@ impl Disaster<'_> {
             }
             Some(Object::Collection(_)) | None => {}
         }
+    }
+
+    /// Reads every key at the namespace's level. A read may fail, but must not miss an acknowledged write.
+    pub(super) fn read_before_recovery(&mut self) -> Result<(), Failed> {
+        let mut strict = Ledger(self.ledger.0.clone());
+        for key in self.keys.clone() {
+            strict.protect(&key, |_, _| true);
+            let node = *self.random.pick(&self.world.members());
+            let Some(Outcome::Found(found)) =
+                self.world.look_at(node, &key, Action::Get, (None, None))
+            else {
+                self.world.count("reads rejected before a recovery");
+                continue;
+            };
+            let seen: Vec<_> = found.versions.iter().map(|it| (value_of(it), it.written)).collect();
+            if let Some(what) = strict.judge(&key, &seen) {
+                return Err((Property::ReadsSeeWrites, format!("before the recovery, {what}")));
+            }
+        }
+        Ok(())
     }
 
     /// Reads every key from all its owners through every member.

@@ -5,7 +5,8 @@
 //!
 //! 1. A client writes. A ring change may be under way.
 //! 2. At least half of the voters crash, are cut off, or lose their disks. Members that are cut off
-//!    go on as a cluster of their own.
+//!    go on as a cluster of their own. In the profile `damaged-disks`, their disks are damaged
+//!    instead, and sometimes all disks are. No read may then miss an acknowledged write.
 //! 3. The operator repeats the recovery until it succeeds. Successors join, and the client
 //!    overwrites and deletes keys.
 //! 4. The lost members return, either at once or after the survivors could have forgotten the
@@ -27,10 +28,12 @@ use moim_node::{Input, Node};
 
 use super::World;
 use super::disk::Disk;
+use super::faults::damage::Damaged;
 use super::server::Part;
 use crate::check::Property;
 use crate::history::Key;
 use crate::nemesis::Fault;
+use crate::profile::Profile;
 use crate::random::Random;
 use ledger::{Fate, Ledger};
 
@@ -66,6 +69,7 @@ enum Kind {
     Crashed,
     CutOff,
     DisksLost,
+    DisksDamaged,
 }
 
 struct Disaster<'world> {
@@ -84,6 +88,8 @@ impl World {
     /// Plays the act on a cluster that is at rest. Returns the machines that the disaster has struck.
     pub(crate) fn play_disaster(&mut self, mut random: Random) -> Result<BTreeSet<usize>, Failed> {
         let kind = *random.pick(&[Kind::Crashed, Kind::CutOff, Kind::CutOff, Kind::DisksLost]);
+        let kind =
+            if self.plan.profile == Profile::DamagedDisks { Kind::DisksDamaged } else { kind };
         self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(500)).collect();
         let (keys, ledger) = (clients::keys(), Ledger::default());
         let (struck, lost) = (BTreeSet::new(), BTreeSet::new());
@@ -104,6 +110,10 @@ impl Disaster<'_> {
         self.world.heal_all();
         self.until("the cluster heals before the disaster", World::is_ready)?;
         self.strike(&members);
+        if self.kind == Kind::DisksDamaged {
+            self.wait(8 * SECOND_US);
+            self.read_before_recovery()?;
+        }
         self.world.begin_faults();
         let forced = self.recover()?;
         self.go_on_apart(&forced)?;
@@ -131,6 +141,9 @@ impl Disaster<'_> {
         while self.struck.len() < count {
             self.struck.insert(others.swap_remove(self.random.index(others.len())));
         }
+        if self.kind == Kind::DisksDamaged && self.random.chance(500) {
+            self.struck.extend(members);
+        }
         let (kind, struck) = (self.kind, self.struck.clone());
         self.world.trace.line(self.world.now_us, format_args!("disaster: {kind:?} {struck:?}"));
         self.world.count_fault("majorities lost");
@@ -140,6 +153,10 @@ impl Disaster<'_> {
     }
 
     fn strike_one(&mut self, node: usize) {
+        if self.kind == Kind::DisksDamaged {
+            self.world.damage_disk(node, Damaged::LogExceptRecord);
+            return self.world.start(node);
+        }
         if self.kind != Kind::CutOff {
             self.world.crash_now(node, true);
         }
@@ -179,7 +196,7 @@ impl Disaster<'_> {
             self.world.count_fault("forced recoveries");
             for key in self.keys.clone() {
                 for owner in self.owners(&forced, &key) {
-                    if !self.struck.contains(&owner) {
+                    if self.kind == Kind::DisksDamaged || !self.struck.contains(&owner) {
                         self.protect_held(&forced, &key, owner);
                     }
                 }

@@ -9,6 +9,7 @@
 //! | `links` | cut, slow and unreliable links |
 //! | `machines` | crashes, pauses and restarts |
 //! | `disks` | slow, full, failed and lost disks |
+//! | `damage` | damaged disks, of which the undamaged records are salvaged |
 //! | `clocks` | clock jumps and drift |
 //! | `ring` | nodes that join, leave or change their weight |
 //! | `namespaces` | namespaces that are created, deleted or changed |
@@ -16,6 +17,7 @@
 //! | `upgrade` | a rolling upgrade, and raising the feature level |
 
 mod clocks;
+pub(super) mod damage;
 mod disks;
 mod links;
 mod machines;
@@ -117,6 +119,7 @@ impl World {
             Fault::DiskFailure => self.fail_disk(node, lasts_us),
             Fault::LostDisk => self.lose_disk(node, lasts_us, false),
             Fault::OldDisk => self.lose_disk(node, lasts_us, true),
+            Fault::DamagedDisks => self.damage_disks(node, lasts_us),
             Fault::ClockSet => self.set_clock(node, self.plan.shape.clock_reach_ms),
             Fault::ClockFarOff => self.set_clock_far_off(node, lasts_us),
             Fault::ClockDrift => self.let_clock_drift(node, lasts_us),
