@@ -38,6 +38,7 @@ mod dispatch;
 mod encode;
 mod failure;
 mod flow;
+mod keyspace_lines;
 mod memcached;
 mod order;
 mod parse;

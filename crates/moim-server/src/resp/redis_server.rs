@@ -15,6 +15,7 @@ use super::blocking::Waits;
 use super::command::{self, Configuration, Scripts};
 use super::connection::{Closing, Connection};
 use super::failure;
+use super::keyspace_lines::KeyspaceLines;
 use super::memcached;
 use super::pubsub::PubSub;
 use super::rate::Rate;
@@ -82,6 +83,7 @@ pub struct RedisServer {
     pub(crate) throttle: Throttle,
     pub(crate) pubsub: PubSub,
     pub(crate) waits: Waits,
+    pub(crate) keyspace_lines: KeyspaceLines,
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
@@ -136,6 +138,7 @@ impl RedisServer {
             store,
             pubsub: PubSub::default(),
             waits: Waits::default(),
+            keyspace_lines: KeyspaceLines::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),

@@ -121,7 +121,8 @@ async fn keep_probing(server: Weak<RedisServer>) {
 
 /// Asks a key's owner for a wake-up, and wakes the key's waiters at once if it has a value or must have one.
 pub(crate) fn probe(server: &Rc<RedisServer>, waited: &WaitedKey) {
-    let WaitedKey { hash, namespace, key, must_exist } = waited.clone();
+    let WaitedKey { hash, namespace, key, group } = waited.clone();
+    let must_exist = group.is_some();
     let code = Code::single(OwnedArguments::of(&[b"exists", &*key]));
     let action = Action::Run(Box::new(Program::of(Code { wants_wake_up: true, ..code }, [])));
     let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };

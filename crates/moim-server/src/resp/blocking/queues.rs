@@ -24,8 +24,9 @@ pub(crate) struct WaitedKey {
     pub(super) hash: WaitedKeyHash,
     pub(super) namespace: NamespaceId,
     pub(crate) key: Bytes,
-    /// Whether the wait ends if the key is missing, as that of `XREADGROUP` does.
-    pub(crate) must_exist: bool,
+    /// The consumer group of `XREADGROUP`. Each group has its own queue, because its consumers compete for entries as
+    /// blocking pops do. Their wait ends if the key is missing.
+    pub(crate) group: Option<Bytes>,
 }
 
 impl WaitedKey {
@@ -34,7 +35,7 @@ impl WaitedKey {
             hash: WaitedKeyHash::of(namespace, key),
             namespace,
             key: Bytes::copy_from_slice(key),
-            must_exist: false,
+            group: None,
         }
     }
 }
@@ -107,8 +108,7 @@ impl Queues {
 
     /// Handles a wake-up.
     pub(super) fn wake(&mut self, hash: WaitedKeyHash) {
-        let first =
-            WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), must_exist: false };
+        let first = WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), group: None };
         let keys = self.by_key.range(first..).map(|(key, _)| key);
         for key in keys.take_while(|key| key.hash == hash).cloned().collect::<Vec<_>>() {
             self.advance(&key, |sweep| sweep.is_woken = true);

@@ -2,6 +2,7 @@
 //! meaning in Moim are left out.
 
 use std::fmt::Write as _;
+use std::time::Instant;
 
 use moim_node::api::DiskRoom;
 use moim_node::pubsub::{Kind, Subscriptions};
@@ -11,7 +12,7 @@ use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
 use super::conversation::REDIS_VERSION;
-use super::counts::{Population, databases};
+use super::counts::{Counts, Population, databases};
 use super::memory::{human, mebibytes};
 use super::walk::Walk;
 use super::{Call, Decided, Step, memory};
@@ -76,24 +77,35 @@ pub(super) fn info(call: &Call<'_>) -> Decided {
             keyspace_at = Some(lines.0.len());
         }
     }
+    // A client that names the section gets a new count.
+    let (port, now) = (call.connection.port, Instant::now());
+    if let Some(at) = keyspace_at.filter(|_| !asks("keyspace"))
+        && let Some(kept) = call.server().keyspace_lines.reuse(port, now)
+    {
+        lines.0.insert_str(at, &kept);
+        return Ok(Step::Done(Reply::Verbatim(lines.0)));
+    }
     // A node without a ring knows of no keys.
     let (Some(at), Ok(walk)) = (keyspace_at, Walk::new(call)) else {
         return Ok(Step::Done(Reply::Verbatim(lines.0)));
     };
     let Lines(mut text) = lines;
     Ok(Step::Task(Box::pin(async move {
-        text.insert_str(at, &keyspace(&walk).await);
+        let (section, partitions) = keyspace(&walk).await;
+        walk.server.keyspace_lines.note(port, &section, partitions, now);
+        text.insert_str(at, &section);
         Reply::Verbatim(text)
     })))
 }
 
 /// Databases that have keys: of the whole cluster on the plain port, of the partitions that this node leads on the
-/// cluster port. Left out is what too few nodes can tell of.
-async fn keyspace(walk: &Walk) -> String {
+/// cluster port. A database is left out if too few nodes answer. Also returns the number of partitions with keys.
+async fn keyspace(walk: &Walk) -> (String, usize) {
     let store = &walk.server.store;
     let databases = databases(store);
     let namespaces: Vec<_> = databases.iter().map(|(_, namespace)| *namespace).collect();
     let counts = walk.counts(&namespaces).await;
+    let partitions = counts.iter().flatten().map(Counts::len).sum();
     let now_ms = store.now().wall_ms;
     let mut lines = Lines(String::new());
     for ((name, _), counts) in databases.iter().zip(counts) {
@@ -103,7 +115,7 @@ async fn keyspace(walk: &Walk) -> String {
             lines.put(name, format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
         }
     }
-    lines.0
+    (lines.0, partitions)
 }
 
 fn server(server: &RedisServer, port: Port, lines: &mut Lines) {

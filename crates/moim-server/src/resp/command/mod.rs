@@ -22,6 +22,7 @@ mod data;
 mod elements;
 mod events;
 mod first_release;
+mod flush;
 mod function;
 mod info;
 mod introspect;

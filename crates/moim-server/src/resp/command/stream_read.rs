@@ -77,7 +77,7 @@ impl Reading {
         let mut indexes = BTreeMap::<WaitedKey, Vec<usize>>::new();
         for index in 0..self.ids.len() {
             let mut key = WaitedKey::new(self.template.namespace, self.key(index));
-            key.must_exist = self.group.is_some();
+            key.group.clone_from(&self.group);
             indexes.entry(key).or_default().push(index);
         }
         let (connection, keys) =
@@ -92,7 +92,9 @@ impl Reading {
             let key = wait.next_turn(self.command.borrow()).await?;
             match self.attempt(&indexes[key]).await {
                 Some(reply) if self.ends_wait(&reply) => return Ok(reply),
-                // The key's other waiters may have other ids or belong to other groups.
+                // The group has no entry for its other consumers either. After a failure, the next probe brings a turn.
+                _ if self.group.is_some() => wait.end_turn(key, Finding::Empty),
+                // The key's other readers may have other ids.
                 _ => wait.end_turn(key, Finding::MaybeMore),
             }
         }

@@ -11,8 +11,8 @@ use super::super::arguments::Arguments;
 use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, consistent,
-    conversation, data, function, info, introspect, memory, moim, moves, object, pubsub, refused,
-    script, server, stream_read, transaction, walk,
+    conversation, data, flush, function, info, introspect, memory, moim, moves, object, pubsub,
+    refused, script, server, stream_read, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -33,7 +33,7 @@ fn handler_of(name: &str, flags: Flag) -> Handler {
         "scan" => walk::scan,
         "dbsize" => walk::dbsize,
         "randomkey" => walk::randomkey,
-        "flushdb" => walk::flushdb,
+        "flushdb" => flush::flushdb,
         "publish" | "spublish" => pubsub::publish,
         "ping" => conversation::ping,
         "echo" => conversation::echo,
@@ -62,7 +62,7 @@ const OWN: &[Command] = commands! {
 
     // Keys.
     "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
-    "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" walk::flushall, "Deletes all keys of all namespaces, one by one.";
+    "flushall" -1 [WRITE DANGEROUS ON_KEYSPACE] (0 0 0) {ALL_SHARDS ALL_SUCCEEDED} Server "1.0.0" flush::flushall, "Deletes all keys of all namespaces, one by one.";
     "object" -2 [CONTAINER] (0 0 0) Generic "2.2.3" refused::subcommand, "Subcommands that inspect a value.";
     "object|idletime" 3 [READONLY] (2 2 1 [RO]) {VARIES} Generic "2.2.3" object::idletime, "Returns the seconds since the key was last read or written.";
     "object|help" 2 [LOADING STALE] (0 0 0) Generic "6.2.0" introspect::help, "Lists the subcommands.";

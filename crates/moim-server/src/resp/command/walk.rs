@@ -1,4 +1,4 @@
-//! Commands about all keys, such as `SCAN` and `FLUSHDB`. They page through the partitions, a limited number at a time.
+//! Commands about all keys, such as `SCAN` and `KEYS`. They page through the partitions, a limited number at a time.
 //!
 //! A cursor consists of a partition and a hash, so the server keeps no state between two calls of `SCAN`, and any node
 //! can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
@@ -11,8 +11,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::{KeyType, check_flush};
-use moim_core::NamespaceId;
+use moim_commands::{KeyType, Protocol};
 use moim_core::ring::{Partition, Slot};
 use moim_node::api::{Action, KeysPage};
 use moim_node::{Outcome, Request};
@@ -55,6 +54,9 @@ const STEPS_AT_ONCE: usize = 1 << 18;
 /// Bytes of a key that are matched before the steps are looked at: with the longest pattern, about as many as there may be.
 const PART_BYTES: usize = 4_096;
 
+/// The most bytes of the header of an array.
+const HEADER_BYTES_MAX: usize = 24;
+
 /// Where a page begins: a partition and a hash.
 type PagePosition = (Partition, u32);
 
@@ -75,12 +77,12 @@ impl Walk {
     }
 
     /// Like [`Self::new`], without the partitions that a consistent namespace with one slot does not use.
-    fn narrow(call: &Call<'_>) -> Result<Self, Reply> {
+    pub(super) fn narrow(call: &Call<'_>) -> Result<Self, Reply> {
         Self::new(call).map(Self::without_unused_groups)
     }
 
     /// Listing a partition of a consistent namespace needs its majority, and may make its owners elect a leader.
-    fn without_unused_groups(mut self) -> Self {
+    pub(super) fn without_unused_groups(mut self) -> Self {
         let (namespace, store) = (self.template.namespace, &self.server.store);
         let slot = store.only_slot(namespace).filter(|_| store.is_consistent(namespace));
         let only = store.record(|record| Some(record?.ring.partitions().of(slot?)));
@@ -119,17 +121,24 @@ impl Walk {
     }
 
     /// The keys that match a pattern, unless a reply with them would take more than `bytes_max`.
-    pub(super) async fn list(
+    pub(super) async fn list(self, pattern: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, Reply> {
+        let mut listed = Vec::new();
+        // A listed key shares the memory of its whole page, so it is copied.
+        let collect = |key: Bytes| listed.push(Bytes::copy_from_slice(&key));
+        self.each_match(pattern, bytes_max, collect).await.map(|()| listed)
+    }
+
+    async fn each_match(
         mut self,
         pattern: &[u8],
         bytes_max: usize,
-    ) -> Result<Vec<Bytes>, Reply> {
-        let mut sieve = Sieve::of(pattern)?;
-        let (mut listed, mut bytes) = (Vec::new(), 0);
+        mut visit: impl FnMut(Bytes),
+    ) -> Result<(), Reply> {
+        let (mut sieve, mut bytes) = (Sieve::of(pattern)?, 0);
         let collect = async |keys: Vec<Bytes>| {
             for key in sieve.pick(keys).await {
                 bytes += size_of::<Reply>() + key.len();
-                listed.push(key);
+                visit(key);
             }
             if bytes > bytes_max {
                 Err(reply_too_large(bytes_max))
@@ -138,7 +147,7 @@ impl Walk {
             }
         };
         self.pass_over_empty().await;
-        self.each_page(collect).await.map(|()| listed)
+        self.each_page(collect).await
     }
 
     fn store(&self) -> &Store {
@@ -170,25 +179,47 @@ impl Walk {
     /// All pages of all partitions. `visit` may stop the walk.
     pub(super) async fn each_page(
         &self,
+        visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
+    ) -> Result<(), Reply> {
+        self.resume(&mut self.start(), visit).await
+    }
+
+    /// The position of a walk that has not begun.
+    pub(super) fn start(&self) -> Position {
+        Position {
+            open: self.partitions.iter().map(|partition| (*partition, 0)).collect(),
+            pages: 0,
+        }
+    }
+
+    /// Visits the pages from a position on. After a failure, the position is at the page that has failed.
+    pub(super) async fn resume(
+        &self,
+        position: &mut Position,
         mut visit: impl AsyncFnMut(Vec<Bytes>) -> Result<ControlFlow<()>, Reply>,
     ) -> Result<(), Reply> {
-        let mut open: VecDeque<_> =
-            self.partitions.iter().map(|partition| (*partition, 0)).collect();
-        while !open.is_empty() {
-            let count = open.len().min(PARTITIONS_AT_ONCE);
-            let wanted: Vec<_> = open.drain(..count).collect();
+        while !position.open.is_empty() {
+            let wanted: Vec<_> = position.open.iter().copied().take(PARTITIONS_AT_ONCE).collect();
             let pages = self.pages(&wanted, PAGE_KEYS).await?;
             for ((partition, _), page) in wanted.into_iter().zip(pages) {
-                if let Some(next_hash) = page.next_hash {
-                    open.push_front((partition, next_hash));
-                }
                 if !page.keys.is_empty() && visit(page.keys).await?.is_break() {
                     return Ok(());
                 }
+                position.open.pop_front();
+                position.open.extend(page.next_hash.map(|next_hash| (partition, next_hash)));
+                position.pages += 1;
             }
         }
         Ok(())
     }
+}
+
+/// How far a walk has come.
+pub(super) struct Position {
+    /// The next page of each partition that is not finished.
+    open: VecDeque<PagePosition>,
+    /// The number of pages that are finished.
+    pub(super) pages: u64,
 }
 
 /// Picks the keys that match a pattern. That may take long, so others have their turn now and then.
@@ -243,8 +274,20 @@ pub(super) fn keys(call: &Call<'_>) -> Decided {
     let (pattern, walk) = (call.get(1).to_vec(), Walk::narrow(call)?);
     let bytes_max = call.server().settings.output_bytes_max;
     Ok(Step::Task(Box::pin(async move {
-        let reply = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
-        walk.list(&pattern, bytes_max).await.map_or_else(|error| error, reply)
+        // The keys are encoded as they arrive, after some room for the header. They have the same bytes in both protocols.
+        let (mut encoded, mut count) = (vec![0; HEADER_BYTES_MAX], 0);
+        let encode = |key| {
+            Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded);
+            count += 1;
+        };
+        if let Err(error) = walk.each_match(&pattern, bytes_max, encode).await {
+            return error;
+        }
+        let mut header = Vec::new();
+        Reply::put_array_header(&mut header, count);
+        let start = HEADER_BYTES_MAX - header.len();
+        encoded[start..HEADER_BYTES_MAX].copy_from_slice(&header);
+        Reply::Encoded(Bytes::from(encoded).slice(start..))
     })))
 }
 
@@ -276,77 +319,6 @@ pub(super) fn randomkey(call: &Call<'_>) -> Decided {
             Err(error) => error,
         }
     })))
-}
-
-/// `FLUSHDB [ASYNC|SYNC]`: deletes what it finds while it walks. What is written meanwhile may stay.
-pub(super) fn flushdb(call: &Call<'_>) -> Decided {
-    check_flush(call.arguments)?;
-    let mut walk = Walk::narrow(call)?;
-    Ok(Step::Task(Box::pin(async move {
-        walk.pass_over_empty().await;
-        walk.delete_all().await.map_or_else(|error| error, |()| Reply::OK)
-    })))
-}
-
-/// `FLUSHALL [ASYNC|SYNC]`: as `FLUSHDB`, for every namespace.
-pub(super) fn flushall(call: &Call<'_>) -> Decided {
-    check_flush(call.arguments)?;
-    let walk = Walk::new(call)?;
-    let ids = |namespaces: &moim_node::namespace::Namespaces| {
-        namespaces.all().map(moim_node::namespace::Namespace::id).collect::<Vec<NamespaceId>>()
-    };
-    let namespaces = call.server().store.namespaces(ids);
-    Ok(Step::Task(Box::pin(async move {
-        let counts = walk.current_counts(&namespaces).await;
-        let mut has_deleted = false;
-        for (namespace, counts) in namespaces.into_iter().zip(counts) {
-            let mut walk = walk.clone();
-            walk.template.namespace = namespace;
-            if let Some(counts) = counts {
-                walk.partitions.retain(|partition| counts.contains_key(partition));
-            }
-            if let Err(error) = walk.without_unused_groups().delete(&mut has_deleted).await {
-                return error;
-            }
-        }
-        Reply::OK
-    })))
-}
-
-impl Walk {
-    pub(super) async fn delete_all(&self) -> Result<(), Reply> {
-        self.delete(&mut false).await
-    }
-
-    /// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
-    /// reports the command as not done.
-    async fn delete(&self, has_deleted: &mut bool) -> Result<(), Reply> {
-        let (namespace, store) = (self.template.namespace, self.store());
-        let delete = |key| Request {
-            key,
-            action: Action::Delete { context: None },
-            ..self.template.clone()
-        };
-        let delete_page = async |keys: Vec<Bytes>| {
-            let mut first_error = None;
-            for outcome in store.all_silently(keys.into_iter().map(delete).collect()).await {
-                let Outcome::Failed(failure) = outcome else {
-                    *has_deleted = true;
-                    continue;
-                };
-                let error = failure::reply(&failure, namespace, store);
-                *has_deleted |= failure::is_in_doubt(&error);
-                first_error.get_or_insert(error);
-            }
-            first_error.map_or(Ok(ControlFlow::Continue(())), Err)
-        };
-        match self.each_page(delete_page).await {
-            Err(error) if *has_deleted && store.is_consistent(namespace) => {
-                Err(failure::done_in_part(&error))
-            }
-            result => result,
-        }
-    }
 }
 
 /// What stands behind the cursor of `SCAN`.
