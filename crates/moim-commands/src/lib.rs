@@ -63,6 +63,9 @@ mod testing;
 pub mod tip;
 mod work;
 
+#[cfg(test)]
+mod size_tests;
+
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
 pub use errors::{
@@ -73,7 +76,7 @@ pub use flag::Flag;
 pub use key_places::{KeyPlaces, MoreKeys};
 pub use keys::{
     Collections, Edit, Hash, Held, KEYS_MAX, KeyType, Keys, List, NewValue, Refusal, Rules, Set,
-    SortedSet, Value, View, WRITTEN_BYTES_MAX,
+    SortedSet, Value, View, WRITTEN_BYTES_MAX, Want,
 };
 pub use keyspace::{KeyQuery, Listings, check_flush};
 pub use moim_core::object::stream::Stream;

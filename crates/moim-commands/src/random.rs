@@ -10,6 +10,9 @@ const REPEATED_PICKS_MAX: u64 = 1_000_000;
 /// The work of picking one element and putting it into a reply, in nanoseconds.
 const PICK_NS: u64 = 150;
 
+/// Picking at least this part of a collection shuffles a list of all positions.
+const SHUFFLED_PART: usize = 32;
+
 /// Parses `count [word]` at position 2, where `word` is `WITHVALUES` or `WITHSCORES`. Returns the count and whether the
 /// word is there.
 pub(crate) fn count_with(arguments: Arguments<'_>, word: &str) -> Result<(i64, bool), Reply> {
@@ -32,7 +35,9 @@ pub(crate) fn count_with(arguments: Arguments<'_>, word: &str) -> Result<(i64, b
 pub(crate) fn picks(keys: &mut Keys, length: usize, count: i64) -> Result<Vec<usize>, Reply> {
     let wanted = count.unsigned_abs();
     if count >= 0 || length == 0 {
-        return distinct(keys, length, usize::try_from(wanted).unwrap_or(usize::MAX));
+        let count = usize::try_from(wanted).unwrap_or(usize::MAX);
+        keys.spend(count.min(length) as u64 * PICK_NS)?;
+        return Ok(distinct(keys, length, count));
     }
     if wanted > REPEATED_PICKS_MAX {
         return Err(Reply::error(format!(
@@ -44,20 +49,26 @@ pub(crate) fn picks(keys: &mut Keys, length: usize, count: i64) -> Result<Vec<us
     Ok((0..wanted).map(|_| below(keys, length)).collect())
 }
 
-/// Up to `count` distinct random positions in a collection of `length` elements, and charges for them.
-pub(crate) fn distinct(keys: &mut Keys, length: usize, count: usize) -> Result<Vec<usize>, Reply> {
-    keys.spend(count.min(length) as u64 * PICK_NS)?;
+/// Up to `count` distinct random positions in a collection of `length` elements.
+pub(crate) fn distinct(keys: &mut Keys, length: usize, count: usize) -> Vec<usize> {
     if count >= length {
-        return Ok((0..length).collect());
+        return (0..length).collect();
     }
-    // The first steps of a Fisher-Yates shuffle. The map holds only the positions whose content has been swapped.
+    // These are the first steps of a Fisher-Yates shuffle.
+    if count >= length / SHUFFLED_PART {
+        let mut all = Vec::from_iter(0..length);
+        (0..count).for_each(|at| all.swap(at, at + below(keys, length - at)));
+        all.truncate(count);
+        return all;
+    }
+    // The map holds only the positions whose content has been swapped.
     let mut swapped = BTreeMap::new();
     let pick = |at: usize| {
         let other = at + below(keys, length - at);
         let displaced = swapped.remove(&at).unwrap_or(at);
         if other == at { displaced } else { swapped.insert(other, displaced).unwrap_or(other) }
     };
-    Ok((0..count).map(pick).collect())
+    (0..count).map(pick).collect()
 }
 
 fn below(keys: &mut Keys, bound: usize) -> usize {

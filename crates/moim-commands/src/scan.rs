@@ -4,8 +4,11 @@
 //! That order depends on nothing else. So a cursor is valid on every node and after any change of the collection, and a
 //! scan returns every element that is present from its first page to its last.
 
+use moim_core::object::{Contents, Element};
+
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
-use crate::{Arguments, Reply, syntax_error};
+use crate::work::{Work, charge_bytes};
+use crate::{Arguments, Keys, Reply, syntax_error};
 
 /// A collection of up to this many elements is returned as one page, whatever the cursor and the count. Redis does the
 /// same with small collections.
@@ -14,15 +17,12 @@ const WHOLE_ELEMENTS_MAX: usize = 128;
 /// The elements of a page if the client names no count.
 const DEFAULT_COUNT: usize = 10;
 
-/// Each page looks at every name, so a page has at least this fraction of the elements. That keeps the cost of a whole
-/// scan proportional to the size of the collection.
+/// A page has at least this fraction of the elements. That bounds the cost of a whole scan even if the collection is loaded
+/// and indexed again for each page.
 const PAGES_MAX: usize = 256;
 
-/// Some clients parse a cursor as a double, which holds 53 bits.
-const CURSOR_BITS: u32 = 52;
-
-/// The work of hashing and ranking one name, apart from its bytes, in nanoseconds.
-const NAME_NS: u64 = 30;
+/// The work of hashing and sorting one name, apart from its bytes, in nanoseconds.
+const NAME_NS: u64 = 80;
 
 /// Parses a cursor as C's `strtoul` does, without leading spaces.
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, Reply> {
@@ -80,43 +80,34 @@ impl Scan {
         Ok(scan)
     }
 
-    /// The most work that [`Self::page`] does on `elements` elements of `bytes` bytes in all, in nanoseconds.
-    pub(crate) fn work_ns(&self, elements: usize, bytes: usize) -> u64 {
-        let matching = self.pattern.as_ref().map_or(0, |pattern| pattern.steps(bytes + 256));
-        elements as u64 * NAME_NS + (bytes / 8 + matching) as u64
-    }
-
-    /// Selects a page from all elements of a collection. Returns the next cursor and the elements that match.
-    pub(crate) fn page<T>(
+    /// Selects a page of a collection. Returns the next cursor and the elements that match, in the order in which a small
+    /// collection lists them.
+    pub(crate) fn page<'a>(
         &mut self,
-        elements: impl Iterator<Item = T>,
-        name: impl Fn(&T) -> &[u8],
-    ) -> (u64, Vec<T>) {
-        let mut page: Vec<T> = elements.collect();
-        let mut next = 0;
-        if page.len() > WHOLE_ELEMENTS_MAX {
-            let rank = |element: &T| moim_core::fingerprint(name(element)) >> (64 - CURSOR_BITS);
-            let ranks: Vec<u64> = page.iter().map(rank).collect();
-            next = self.end_of_page(&ranks);
-            let mut is_on_page =
-                ranks.iter().map(|rank| *rank >= self.cursor && (next == 0 || *rank < next));
-            page.retain(|_| is_on_page.next() == Some(true));
-        }
+        keys: &mut Keys,
+        contents: &'a Contents,
+    ) -> Result<(u64, Vec<&'a Element>), Reply> {
+        let (next, mut page) = if contents.len() <= WHOLE_ELEMENTS_MAX {
+            (0, contents.range(0..contents.len()).collect())
+        } else {
+            if !contents.has_scan_index() {
+                keys.spend(contents.len() as u64 * NAME_NS)?;
+                charge_bytes(keys, contents.bytes())?;
+            }
+            contents.scan(self.cursor, self.count.max(contents.len() / PAGES_MAX))
+        };
+        Work::Lookup.charge(keys, page.len())?;
+        page.retain(|field| !(1..=keys.now_ms()).contains(&field.expires_ms()));
         if let Some(pattern) = &mut self.pattern {
-            page.retain(|element| pattern.matches(name(element)));
+            let bytes: usize = page.iter().map(|element| element.name().len()).sum();
+            keys.spend(pattern.steps(bytes + 256) as u64)?;
+            page.retain(|element| pattern.matches(element.name()));
         }
-        (next, page)
-    }
-
-    /// The lowest rank after this page, or 0 if this page is the last. Elements of equal rank share a page.
-    fn end_of_page(&self, ranks: &[u64]) -> u64 {
-        let count = self.count.max(ranks.len() / PAGES_MAX);
-        let mut left: Vec<u64> = ranks.iter().copied().filter(|it| *it >= self.cursor).collect();
-        if left.len() <= count {
-            return 0;
-        }
-        let (_, last, later) = left.select_nth_unstable(count - 1);
-        later.iter().copied().filter(|rank| rank > last).min().unwrap_or(0)
+        page.sort_unstable_by(|a, b| {
+            let by_score = a.score().total_cmp(&b.score());
+            by_score.then_with(|| (a.ordinal(), a.name()).cmp(&(b.ordinal(), b.name())))
+        });
+        Ok((next, page))
     }
 }
 
@@ -129,7 +120,12 @@ mod tests {
 
     fn page(options: &str, names: &BTreeSet<String>) -> (u64, Vec<String>) {
         let mut scan = Scan::parse(command(&format!("SSCAN k {options}")).borrow(), None).unwrap();
-        scan.page(names.iter().cloned(), |name| name.as_bytes())
+        let mut set = Contents::new(crate::Kind::Set);
+        for name in names {
+            set.put_member(name.clone().into());
+        }
+        let (next, page) = scan.page(&mut Keys::default(), &set).unwrap();
+        (next, page.iter().map(|it| String::from_utf8_lossy(it.name()).into_owned()).collect())
     }
 
     #[test]

@@ -235,6 +235,9 @@ fn run(keys: &mut Keys, arguments: Arguments<'_>, may_store: bool) -> Result<Rep
     let source = Source::load(keys, arguments.get(1))?;
     let elements = options.select(keys, &source)?;
     let count = elements.len() * options.gets.len();
+    if options.destination.is_some() {
+        keys.check_written_elements(count as u64)?;
+    }
     keys.spend(count as u64 * if options.destination.is_some() { STORE_NS } else { VALUE_NS })?;
     let mut values = Vec::with_capacity(count);
     for element in &elements {

@@ -2,6 +2,9 @@
 
 use crate::{Keys, Reply};
 
+/// The work of removing one element, in nanoseconds.
+const REMOVAL_NS: u64 = 800;
+
 /// One operation on one element of a collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
@@ -9,7 +12,7 @@ pub(crate) enum Work {
     Visit,
     /// Finding the element by its name or rank.
     Lookup,
-    /// Adding, replacing or removing the element.
+    /// Adding or replacing the element.
     Change,
 }
 
@@ -23,6 +26,11 @@ impl Work {
         };
         keys.spend((elements as u64).saturating_mul(element_ns))
     }
+}
+
+/// Charges for removing so many elements. Unlike other work, this never refuses the program.
+pub(crate) fn charge_removal(keys: &mut Keys, elements: usize) {
+    keys.spend_on_removal((elements as u64).saturating_mul(REMOVAL_NS));
 }
 
 /// Charges for comparing or copying so many bytes.

@@ -13,6 +13,7 @@
 //! | [`message`], [`exchange`], [`wire`] | messages between nodes, and their encoding |
 //! | [`namespace`], [`options`] | policies and limits |
 //! | [`update`], [`program`] | read-modify-write commands on one key or several |
+//! | `wanted` | which large collections a program needs, and whether they fit into memory |
 //! | [`keyspace`] | the layout of all persisted keys |
 //! | `node` | owns the parts below, and dispatches inputs, messages and timers to them |
 //! | `coordinator` | the write path, the read path and read repair |
@@ -81,6 +82,7 @@ mod stored;
 mod target;
 mod turn;
 pub mod update;
+mod wanted;
 pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};

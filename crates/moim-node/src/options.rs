@@ -68,6 +68,9 @@ pub struct Options {
     /// The most memory that the decoded elements of one collection may take, in bytes. Must not
     /// exceed [`Self::large_cache_bytes`].
     pub collection_bytes_max: u64,
+    /// The most memory that the large collections of one program may take, in bytes. The same limit holds for all running
+    /// steps together. Should be at least twice `collection_bytes_max`, so that `LMOVE` works on any two lists.
+    pub step_bytes_max: u64,
     /// The size of the pages in which a large collection is fetched, loaded and staged, in bytes.
     /// It bounds the length of a turn.
     pub catch_up_page_bytes: u64,
@@ -184,6 +187,11 @@ impl Options {
         self.log_bytes_max.unwrap_or(self.cache_bytes / 4)
     }
 
+    /// The most memory that the strings and small collections of one step may take.
+    pub(crate) fn kept_bytes_max(&self) -> u64 {
+        self.step_bytes_max.min(crate::program::KEPT_BYTES_MAX)
+    }
+
     /// The part of a cache of this size that large collections may take.
     pub const fn large_cache_bytes(cache_bytes: u64) -> u64 {
         cache_bytes / 8 * 7
@@ -216,6 +224,7 @@ impl Options {
         cached_value_large_bytes: 768,
         large_collection_bytes: 16 << 10,
         collection_bytes_max: Self::large_cache_bytes(256 << 20),
+        step_bytes_max: 2 * Self::large_cache_bytes(256 << 20),
         catch_up_page_bytes: 256 << 10,
         catch_up_waiting_bytes_max: 32 << 20,
         disk_used_percent_max: 90,

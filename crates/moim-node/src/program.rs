@@ -14,8 +14,8 @@ use crate::api::{Failure, Found, Outcome};
 /// The most keys that a program may name while the cluster's feature level is the lowest. Release 2 accepts no more.
 pub const BASE_KEYS_MAX: usize = 1_024;
 
-/// The maximum size of the values that one step keeps in memory. For further keys, it only records
-/// that they exist.
+/// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
+/// that they exist. A node with little memory has a lower limit.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
 
 /// The most bytes of a collection that a node fetches for a client, in order to work on all its elements.
@@ -150,16 +150,11 @@ impl Found {
             .is_some_and(|it| it.is_large() && it.size().bytes > COPIED_BYTES_MAX)
     }
 
-    /// Like [`Self::held`], but omits the value if the program's keys take more than [`KEPT_BYTES_MAX`]. `kept_bytes`
+    /// Like [`Self::held`], but omits the value if the program's keys take more than `bytes_max`. `kept_bytes`
     /// counts the memory of the keys that were loaded so far.
-    pub fn held_within(&self, kept_bytes: &mut u64) -> Held {
-        match &self.collection {
-            // It is in the cache already.
-            Some(collection) if collection.is_large() && collection.is_indexed() => {
-                return self.held();
-            }
-            Some(collection) if *kept_bytes > KEPT_BYTES_MAX => return omitted(collection),
-            _ => {}
+    pub fn held_within(&self, kept_bytes: &mut u64, bytes_max: u64) -> Held {
+        if let Some(collection) = self.collection.as_ref().filter(|_| *kept_bytes > bytes_max) {
+            return omitted(collection);
         }
         let held = self.held();
         if let Held::Collection(contents) = &held {
@@ -167,11 +162,15 @@ impl Found {
             return held;
         }
         *kept_bytes += held.bytes();
-        if *kept_bytes > KEPT_BYTES_MAX { held.omitted() } else { held }
+        if *kept_bytes > bytes_max { held.omitted() } else { held }
     }
 }
 
 fn omitted(collection: &Collection) -> Held {
+    if let Some(location) = collection.location() {
+        let length = collection.known_length();
+        return Held::Stub { collection: collection.to_stub(location), length };
+    }
     let expires_ms = collection.expires_ms();
     collection.kind().map_or(Held::Missing, |kind| Held::OmittedCollection { kind, expires_ms })
 }
@@ -199,8 +198,8 @@ pub fn outcome_of(refusal: Refusal) -> Outcome {
         Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
         Refusal::Needs(need) => return Outcome::Ran(Some(need.encode())),
         Refusal::Omitted => Reply::error(
-            "TOOLARGE the values of these keys take more than 128 MiB together; nothing was changed. Read fewer keys \
-             at once",
+            "TOOLARGE the values of these keys take more than 128 MiB together, or more than half of \
+             node.memory_bytes; nothing was changed. Read fewer keys at once",
         ),
         Refusal::Other(error) => error,
     };

@@ -19,6 +19,9 @@ use crate::options::Mutation;
 /// The rows of a collection up to this length are deleted one by one. Deleting a range makes the engine flush sooner.
 const DELETED_SINGLY_MAX: u64 = 1_024;
 
+/// A write deletes at least this many adjacent rows as a range. A queue that is trimmed by fewer keeps single deletions.
+const RANGE_ROWS_MIN: usize = 8_192;
+
 /// How long staged rows wait for a write that uses them, in milliseconds. Repairs and retries come back sooner.
 const STAGED_MS: u64 = 30_000;
 
@@ -91,7 +94,8 @@ impl Rows {
         let is_ahead = |it: &&Staged| stored.is_none_or(|(_, state)| !state.has_seen(&it.state));
         let ahead = staged.as_ref().filter(is_ahead).map(|it| (it.id, &it.state));
         let mut starts = ahead.into_iter().chain(stored);
-        let changed = starts.find_map(|(id, state)| Some((id, new.rows_after(state)?)));
+        let changed =
+            starts.find_map(|(id, state)| Some((id, new.rows_after(state, RANGE_ROWS_MIN)?)));
         if let Some(staged) = staged {
             let prefix = keyspace::rows_prefix(key, staged.id);
             if changed.as_ref().is_some_and(|(id, _)| *id == staged.id) {
@@ -110,6 +114,11 @@ impl Rows {
             changes.removed.clear();
         }
         writes.extend(changes.removed.iter().map(|name| delete(&prefix, name)));
+        writes.extend(changes.removed_ranges.iter().map(|names| Write::DeleteRange {
+            family: Family::Data,
+            from: keyspace::row_key(&prefix, &names.start),
+            to: keyspace::row_key(&prefix, &names.end),
+        }));
         put_all(&prefix, changes.added, writes);
         id
     }

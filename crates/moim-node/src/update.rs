@@ -87,6 +87,7 @@ impl Update {
                 Held::Omitted { .. }
                 | Held::Collection(_)
                 | Held::OmittedCollection { .. }
+                | Held::Stub { .. }
                 | Held::Siblings(_) => Some(Bytes::new()),
             }),
             Self::Take => Reply::Value(strings::take(keys, key)?),

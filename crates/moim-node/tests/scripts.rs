@@ -674,6 +674,7 @@ impl World {
             "hints" => return self.hints(node),
             "stored" => return self.stored(node, words[2]),
             "base" => return self.base(node, words[2]),
+            "loads" => return self.loads(),
             "compact" => self.compact(node),
             "recover" => return self.recover(node, &words[2..]),
             "removal" => return self.removal(node),
@@ -945,6 +946,10 @@ fn run(script: &str) -> String {
             match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
                 Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,
+                Some(("step_bytes_max", Ok(bytes))) => {
+                    // As in a server, the cache holds half as much.
+                    (options.step_bytes_max, options.cache_bytes) = (bytes, bytes / 7 * 4);
+                }
                 Some(("unsynced_bytes_max", Ok(bytes))) => options.unsynced_bytes_max = bytes,
                 Some(("sweep_page_keys", Ok(keys))) => {
                     options.sweep_page_keys = keys.try_into().unwrap();

@@ -8,8 +8,10 @@ use moim_core::object::Amount;
 use crate::scan::{self, Scan};
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
-use crate::work::Work;
-use crate::{Arguments, Hash, Keys, Reply, double, not_a_float, number, random, wrong_arity};
+use crate::work::{Work, charge_removal};
+use crate::{
+    Arguments, Hash, Keys, Kind, Reply, View as _, double, not_a_float, number, random, wrong_arity,
+};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -76,7 +78,7 @@ fn hsetnx(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 fn hdel(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
     let mut hash = keys.hash(key)?;
-    Work::Change.charge(keys, arguments.len() - 2)?;
+    charge_removal(keys, arguments.len() - 2);
     let removed = arguments.skip(2).filter(|name| hash.remove(name)).count();
     keys.save(key, hash)?;
     Ok(Reply::count(removed))
@@ -144,7 +146,7 @@ fn hmget(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn hlen(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(Reply::count(keys.hash(arguments.get(1))?.len()))
+    keys.length(arguments.get(1), Kind::Hash).map(Reply::count)
 }
 
 /// The hash of a command that visits all fields.
@@ -188,15 +190,16 @@ fn hrandfield(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
 fn hscan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     scan::cursor(arguments.get(2))?;
-    let hash = whole(keys, arguments)?;
+    let hash = keys.hash(arguments.get(1))?;
     if hash.is_empty() {
         return Ok(scan::reply(0, Vec::new()));
     }
     let mut scan = Scan::parse(arguments, Some("NOVALUES"))?;
-    keys.spend(scan.work_ns(hash.len(), hash.iter().map(|(name, _)| name.len()).sum()))?;
-    let (cursor, page) = scan.page(hash.iter(), |(name, _)| name);
+    let contents = hash.into_contents();
+    let (cursor, page) = scan.page(keys, &contents)?;
     let parts = if scan.names_only { 1 } else { 2 };
-    let shown = page.into_iter().flat_map(|(name, value)| [name, value].into_iter().take(parts));
+    let shown =
+        page.into_iter().flat_map(|field| [field.name(), field.value()].into_iter().take(parts));
     Ok(scan::reply(cursor, shown.map(bulk).collect()))
 }
 

@@ -5,7 +5,7 @@
 
 use moim_core::object::{Contents, Kind};
 
-use super::{Collections, Hash, Held, Keys, List, Refusal, Set, SortedSet};
+use super::{Collections, Hash, Held, KeyType, Keys, List, Refusal, Set, SortedSet, Want};
 use crate::{Expiry, Reply, wrong_type};
 
 /// The work of copying one element, in nanoseconds.
@@ -95,6 +95,7 @@ impl Keys {
             Held::Missing => Ok(None),
             Held::Collection(contents) => Ok(Some(contents)),
             Held::OmittedCollection { .. } => Err(self.refuse(Refusal::Omitted)),
+            Held::Stub { .. } => Err(self.want(key, Want::Elements)),
             Held::Value(_) | Held::Omitted { .. } | Held::Siblings(_) => Err(wrong_type()),
         }
     }
@@ -135,11 +136,14 @@ impl Keys {
         self.put_collection(key, contents)
     }
 
-    fn contents(&mut self, key: &[u8], kind: Kind) -> Result<Contents, Reply> {
-        match self.collection(key)? {
-            None => Ok(Contents::new(kind)),
-            Some(contents) if contents.kind() == kind => Ok(contents),
-            Some(_) => Err(wrong_type()),
+    /// The key's collection of this type, which is empty if the key is missing. Fails with `WRONGTYPE` for another type.
+    pub(super) fn contents(&mut self, key: &[u8], kind: Kind) -> Result<Contents, Reply> {
+        match self.look(key)? {
+            Held::Missing => Ok(Contents::new(kind)),
+            held if held.key_type() != Some(KeyType::Collection(kind)) => Err(wrong_type()),
+            Held::Collection(contents) => Ok(contents),
+            Held::Stub { .. } => Err(self.want(key, Want::Elements)),
+            _ => Err(self.refuse(Refusal::Omitted)),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The methods of [`Keys`] that work on a value of any type.
 
-use super::{Held, KeyType, Keys, Refusal, Value};
+use super::{Held, KeyType, Keys, Refusal, Value, Want};
 use crate::work::Work;
 use crate::{Expiry, Reply};
 
@@ -38,6 +38,10 @@ impl Keys {
                 contents.set_expires_ms(expires_ms);
                 self.put_collection(key, contents)?;
             }
+            Held::Stub { .. } if (1..=self.now_ms()).contains(&expires_ms) => {
+                return self.delete(key);
+            }
+            Held::Stub { .. } => return Err(self.want(key, Want::Elements)),
             Held::Omitted { .. } | Held::OmittedCollection { .. } => {
                 return Err(self.refuse(Refusal::Omitted));
             }
@@ -60,6 +64,11 @@ impl Keys {
                 contents.remove_expired_fields(self.now_ms(), usize::MAX);
                 let expiry = Expiry::of_deadline(contents.expires_ms());
                 self.store(target, contents, expiry)?;
+            }
+            Held::Stub { collection, length } => {
+                let fields_expire = collection.next_field_deadline_ms().is_some();
+                self.check_written_elements(length.filter(|_| !fields_expire).unwrap_or(0) as u64)?;
+                return Err(self.want(source, Want::Elements));
             }
             Held::Omitted { .. } | Held::OmittedCollection { .. } => {
                 return Err(self.refuse(Refusal::Omitted));

@@ -66,8 +66,11 @@ impl List {
 
     /// Removes the items with these ranks.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        for rank in (ranks.start..ranks.end.min(self.len())).rev() {
-            self.0.remove_at(rank);
-        }
+        self.0.remove_range(ranks);
+    }
+
+    /// Removes the items with these ranks, which must ascend and exist.
+    pub fn remove_ranks(&mut self, ranks: &[usize]) {
+        self.0.remove_ranks(ranks);
     }
 }

@@ -11,6 +11,7 @@
 //! | `types` | stored states, rules, edits and refusals |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
+//! | `stubs` | large collections whose elements are loaded on demand |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
@@ -24,6 +25,7 @@ mod set;
 mod sorted_set;
 mod stream;
 mod strings;
+mod stubs;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -33,9 +35,10 @@ pub use hash::Hash;
 pub use list::List;
 pub use set::Set;
 pub use sorted_set::SortedSet;
+pub use stubs::Want;
 pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Value};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 
 use bytes::Bytes;
 use moim_core::object::stream::IdLane;
@@ -99,6 +102,8 @@ struct Run {
     undo: Vec<(Bytes, Option<Entry>)>,
     /// Keys that were not loaded, each with the number of those that the run met before it.
     unread: BTreeMap<Bytes, usize>,
+    /// The stubs of which the run needed more.
+    wanted: BTreeMap<Bytes, Want>,
     refusal: Option<Refusal>,
     listings: Option<Listings>,
     /// The state of [`Keys::draw`].
@@ -109,6 +114,8 @@ struct Run {
     rewritten_bytes: u64,
     written_elements: u64,
     work_ns: u64,
+    /// The work of removing elements, which has no limit.
+    removal_ns: u64,
     script_ns: u64,
     wants_wake_up: bool,
 }
@@ -135,9 +142,20 @@ impl Keys {
         self.fencing_number
     }
 
-    /// Supplies what a key holds. A key that is loaded or written already keeps its value.
+    /// Supplies what a key holds. A key that is loaded or written already keeps its value, unless that is a stub.
     pub fn load(&mut self, key: Bytes, held: Held) {
-        self.entries.entry(key).or_insert_with(|| Entry { held, ..Entry::default() }).loaded = true;
+        match self.entries.entry(key) {
+            btree_map::Entry::Vacant(vacant) => {
+                vacant.insert(Entry { held, loaded: true, ..Entry::default() });
+            }
+            btree_map::Entry::Occupied(known) => {
+                let entry = known.into_mut();
+                entry.loaded = true;
+                if matches!(entry.held, Held::Stub { .. }) {
+                    entry.held = held;
+                }
+            }
+        }
     }
 
     /// Whether a finished run has changed this key.
@@ -174,7 +192,7 @@ impl Keys {
 
     /// An estimate of the processor time that the last run took, in nanoseconds.
     pub fn spent_ns(&self) -> u64 {
-        self.run.work_ns.saturating_add(self.run.script_ns)
+        self.run.work_ns.saturating_add(self.run.removal_ns).saturating_add(self.run.script_ns)
     }
 
     /// The changes of all finished runs, in the order of their keys.
@@ -299,6 +317,12 @@ impl Keys {
             "ERR the commands would keep the node busy for more than about a second; nothing was changed. Work on \
              smaller values, or send fewer commands in one transaction or script",
         ))
+    }
+
+    /// Counts the work of removing elements. It makes later programs wait for the next turn, and never refuses this one.
+    /// The work is bounded, because a program can remove each element only once.
+    pub(crate) fn spend_on_removal(&mut self, work_ns: u64) {
+        self.run.removal_ns = self.run.removal_ns.saturating_add(work_ns);
     }
 
     /// Counts the time that a script has taken. Scripts have limits of their own.

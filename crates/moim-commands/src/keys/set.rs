@@ -48,4 +48,9 @@ impl Set {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member).is_some()
     }
+
+    /// Removes the members with these ranks, which must ascend and exist.
+    pub fn remove_ranks(&mut self, ranks: &[usize]) {
+        self.0.remove_ranks(ranks);
+    }
 }

@@ -75,9 +75,6 @@ impl SortedSet {
 
     /// Removes the members with these ranks.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        let members: Vec<Bytes> = self.range(ranks).map(|(member, _)| member.clone()).collect();
-        for member in members {
-            self.remove(&member);
-        }
+        self.0.remove_by_score(ranks);
     }
 }

@@ -4,7 +4,7 @@ use moim_core::object::Contents;
 use moim_core::object::stream::{IdLane, Stream};
 
 use super::{Keys, View};
-use crate::{Reply, wrong_type};
+use crate::{Kind, Reply};
 
 /// The most bytes by which deliveries may take a stream beyond the limit of a collection.
 const DELIVERY_BYTES_MAX: u64 = 16 << 20;
@@ -18,9 +18,7 @@ impl View for Stream {
 impl Keys {
     /// The key's stream, or `None` if the key is missing. Fails with `WRONGTYPE` for another type.
     pub fn stream(&mut self, key: &[u8]) -> Result<Option<Stream>, Reply> {
-        self.collection(key)?
-            .map(|contents| Stream::of(contents).ok_or_else(wrong_type))
-            .transpose()
+        self.contents(key, Kind::Stream).map(Stream::of)
     }
 
     /// Saves a stream whose entries were delivered or claimed. It may exceed the limit of a collection, so that consumers

@@ -12,7 +12,9 @@ impl Keys {
         match self.look(key)? {
             Held::Missing => Ok(None),
             Held::Value(value) => Ok(Some(value)),
-            Held::Collection(_) | Held::OmittedCollection { .. } => Err(wrong_type()),
+            Held::Collection(_) | Held::OmittedCollection { .. } | Held::Stub { .. } => {
+                Err(wrong_type())
+            }
             Held::Omitted { .. } => Err(self.refuse(Refusal::Omitted)),
             Held::Siblings(siblings) => Err(self.refuse(Refusal::Conflict { siblings })),
         }

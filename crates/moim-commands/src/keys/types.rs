@@ -1,7 +1,7 @@
 //! The data that [`super::Keys`] exchanges with its caller: stored states and rules in, edits and refusals out.
 
 use bytes::Bytes;
-use moim_core::object::{Contents, Increments, ItemMeta, Kind, Version};
+use moim_core::object::{Collection, Contents, Increments, ItemMeta, Kind, Version};
 use moim_core::ring::Slot;
 
 use crate::program::Need;
@@ -68,6 +68,13 @@ pub enum Held {
         /// When it expires, in Unix milliseconds; 0 for never.
         expires_ms: u64,
     },
+    /// A large collection whose elements the caller loads only if a command needs them.
+    Stub {
+        /// The collection. Only its type, its size and its deadlines are used.
+        collection: Collection,
+        /// Its [length](Collection::known_length), if that is known.
+        length: Option<usize>,
+    },
     /// This many concurrent versions, in a `siblings` namespace.
     Siblings(u32),
 }
@@ -80,6 +87,7 @@ impl Held {
             | Self::Omitted { expires_ms }
             | Self::OmittedCollection { expires_ms, .. } => *expires_ms,
             Self::Collection(contents) => contents.expires_ms(),
+            Self::Stub { collection, .. } => collection.expires_ms(),
             Self::Missing | Self::Siblings(_) => 0,
         }
     }
@@ -90,12 +98,14 @@ impl Held {
             Self::Value(_) | Self::Omitted { .. } | Self::Siblings(_) => Some(KeyType::String),
             Self::Collection(contents) => Some(KeyType::Collection(contents.kind())),
             Self::OmittedCollection { kind, .. } => Some(KeyType::Collection(*kind)),
+            Self::Stub { collection, .. } => collection.kind().map(KeyType::Collection),
         }
     }
 
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
+            Self::Stub { collection, .. } => collection.is_live(now_ms),
             Self::Collection(contents) if contents.expired_fields(now_ms) == contents.len() => {
                 false
             }
@@ -111,6 +121,7 @@ impl Held {
             Self::Missing
             | Self::Omitted { .. }
             | Self::OmittedCollection { .. }
+            | Self::Stub { .. }
             | Self::Siblings(_) => 0,
         }
     }
@@ -128,6 +139,7 @@ impl Held {
             Self::Missing
             | Self::Omitted { .. }
             | Self::OmittedCollection { .. }
+            | Self::Stub { .. }
             | Self::Siblings(_) => self,
         }
     }
@@ -228,7 +240,7 @@ pub enum Refusal {
         /// How many.
         siblings: u32,
     },
-    /// The program needs a value that is [`Held::Omitted`] or [`Held::OmittedCollection`].
+    /// The program needs a value that is [`Held::Omitted`] or [`Held::OmittedCollection`], or more of a [`Held::Stub`].
     Omitted,
     /// The program can run once the client's node supplies this.
     Needs(Need),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Answer;
 use crate::multi_pop::MultiPop;
-use crate::work::Work;
+use crate::work::{Work, charge_removal};
 use crate::{Arguments, Keys, List, Reply, range, syntax_error, wrong_arity};
 
 /// An end of a list.
@@ -82,8 +82,13 @@ fn take(keys: &mut Keys, key: &[u8], end: End, count: usize) -> Result<Option<Ve
         return Ok(None);
     }
     let count = count.min(list.len());
-    Work::Change.charge(keys, count)?;
-    let items = (0..count).map(|_| Reply::value(end.pop(&mut list))).collect();
+    charge_removal(keys, count);
+    let ranks = if end == End::Left { 0..count } else { list.len() - count..list.len() };
+    let mut items: Vec<_> = list.range(ranks.clone()).cloned().map(Reply::Bulk).collect();
+    if end == End::Right {
+        items.reverse();
+    }
+    list.remove_range(ranks);
     keys.save(key, list)?;
     Ok(Some(items))
 }

@@ -6,8 +6,8 @@ mod ends;
 use bytes::Bytes;
 
 use crate::table::{Command, Function};
-use crate::work::{Work, charge_bytes};
-use crate::{Arguments, Keys, List, Reply, range, syntax_error};
+use crate::work::{Work, charge_bytes, charge_removal};
+use crate::{Arguments, Keys, Kind, List, Reply, range, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
 type Answer = Result<Reply, Reply>;
 
 fn llen(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(Reply::count(keys.list(arguments.get(1))?.len()))
+    keys.length(arguments.get(1), Kind::List).map(Reply::count)
 }
 
 fn lindex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -79,7 +79,7 @@ fn ltrim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         // As in Redis, the command aborts a transaction that watches the list, even if it removes nothing.
         return keys.rewrite(key).map(|()| Reply::OK);
     }
-    Work::Change.charge(keys, list.len() - kept.len())?;
+    charge_removal(keys, list.len() - kept.len());
     list.remove_range(kept.end..list.len());
     list.remove_range(0..kept.start);
     keys.save(key, list)?;
@@ -156,12 +156,9 @@ fn lrem(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let matches_max = or_unlimited(magnitude(count));
     let search = Search { from_right: count < 0, matches_max, ..Search::first(arguments.get(3)) };
     let mut ranks = search.run(keys, &list)?;
-    Work::Change.charge(keys, ranks.len())?;
-    // Removing from the right leaves the ranks of the other matches as they are.
+    charge_removal(keys, ranks.len());
     ranks.sort_unstable();
-    for rank in ranks.iter().rev() {
-        list.remove(*rank);
-    }
+    list.remove_ranks(&ranks);
     keys.save(key, list)?;
     Ok(Reply::count(ranks.len()))
 }

@@ -146,6 +146,9 @@ impl Code {
             if out.len() + reply.weight() > self.reply_bytes_max {
                 keys.refuse(Refusal::Other(reply_too_large(self.reply_bytes_max)));
             }
+            if keys.wants_stubs() {
+                continue;
+            }
             if keys.is_refused() {
                 break;
             }

@@ -19,6 +19,14 @@ fn operand(keys: &mut Keys, key: &[u8]) -> Result<Set, Reply> {
     keys.members(key)
 }
 
+/// The sizes of the sets with these names.
+fn lengths<'a>(
+    keys: &mut Keys,
+    names: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<usize>, Reply> {
+    names.map(|name| keys.members(name).map(|set| set.len())).collect()
+}
+
 /// Charges for looking up each of these members in another set.
 fn charge<'a>(
     keys: &mut Keys,
@@ -54,12 +62,20 @@ fn intersection<'a>(
     Ok(result)
 }
 
-fn union<'a>(keys: &mut Keys, names: impl Iterator<Item = &'a [u8]>) -> Result<Members, Reply> {
+/// A union that `is_stored` is refused as soon as it has more members than a program may write.
+fn union<'a>(
+    keys: &mut Keys,
+    names: impl Iterator<Item = &'a [u8]>,
+    is_stored: bool,
+) -> Result<Members, Reply> {
     let mut result = Members::new();
     for name in names {
         let set = operand(keys, name)?;
         charge(keys, set.iter())?;
         result.extend(set.iter().cloned());
+        if is_stored {
+            keys.check_written_elements(result.len() as u64)?;
+        }
     }
     Ok(result)
 }
@@ -91,6 +107,7 @@ fn reply(members: Members) -> Reply {
 
 /// Replaces the key, whatever its type. An empty result deletes it.
 fn store(keys: &mut Keys, key: &[u8], members: Members) -> Answer {
+    keys.check_written_elements(members.len() as u64)?;
     Work::Change.charge(keys, members.len())?;
     let (count, mut set) = (members.len(), Set::default());
     for member in members {
@@ -105,7 +122,7 @@ pub(super) fn sinter(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 pub(super) fn sunion(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    union(keys, arguments.skip(1)).map(reply)
+    union(keys, arguments.skip(1), false).map(reply)
 }
 
 pub(super) fn sdiff(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -113,16 +130,23 @@ pub(super) fn sdiff(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 pub(super) fn sinterstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    if let [only] = lengths(keys, arguments.skip(2))?[..] {
+        keys.check_written_elements(only as u64)?;
+    }
     let members = intersection(keys, arguments.skip(2))?;
     store(keys, arguments.get(1), members)
 }
 
 pub(super) fn sunionstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    let members = union(keys, arguments.skip(2))?;
+    let at_least = lengths(keys, arguments.skip(2))?.into_iter().max();
+    keys.check_written_elements(at_least.unwrap_or(0) as u64)?;
+    let members = union(keys, arguments.skip(2), true)?;
     store(keys, arguments.get(1), members)
 }
 
 pub(super) fn sdiffstore(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let at_least = lengths(keys, arguments.skip(2))?.into_iter().reduce(usize::saturating_sub);
+    keys.check_written_elements(at_least.unwrap_or(0) as u64)?;
     let members = difference(keys, arguments.skip(2))?;
     store(keys, arguments.get(1), members)
 }

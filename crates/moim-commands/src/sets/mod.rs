@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::scan::{self, Scan};
 use crate::table::{Command, Function};
-use crate::work::Work;
-use crate::{Arguments, Keys, Reply, number, random, range, syntax_error};
+use crate::work::{Work, charge_removal};
+use crate::{Arguments, Keys, Kind, Reply, View as _, number, random, range, syntax_error};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -57,7 +57,7 @@ fn sadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 fn srem(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
     let mut set = keys.members(key)?;
-    Work::Change.charge(keys, arguments.len() - 2)?;
+    charge_removal(keys, arguments.len() - 2);
     let removed = arguments.skip(2).filter(|member| set.remove(member)).count();
     keys.save(key, set)?;
     Ok(Reply::count(removed))
@@ -72,13 +72,11 @@ fn spop(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     };
     let key = arguments.get(1);
     let mut set = keys.members(key)?;
-    let ranks = random::distinct(keys, set.len(), count.unwrap_or(1))?;
-    Work::Change.charge(keys, ranks.len())?;
-    let mut popped: Vec<Bytes> =
-        ranks.into_iter().filter_map(|rank| set.at(rank).cloned()).collect();
-    for member in &popped {
-        set.remove(member);
-    }
+    let mut ranks = random::distinct(keys, set.len(), count.unwrap_or(1));
+    charge_removal(keys, ranks.len());
+    ranks.sort_unstable();
+    let mut popped: Vec<Bytes> = ranks.iter().filter_map(|&rank| set.at(rank).cloned()).collect();
+    set.remove_ranks(&ranks);
     keys.save(key, set)?;
     Ok(if count.is_some() { Reply::Set(listed(popped)) } else { Reply::value(popped.pop()) })
 }
@@ -102,7 +100,7 @@ fn smove(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
 }
 
 fn scard(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(Reply::count(keys.members(arguments.get(1))?.len()))
+    keys.length(arguments.get(1), Kind::Set).map(Reply::count)
 }
 
 fn sismember(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -144,11 +142,9 @@ fn sscan(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     if set.is_empty() {
         return Ok(scan::reply(0, Vec::new()));
     }
-    let mut scan = Scan::parse(arguments, None)?;
-    Work::Visit.charge(keys, 2 * set.len())?;
-    keys.spend(scan.work_ns(set.len(), set.iter().map(Bytes::len).sum()))?;
-    let (cursor, page) = scan.page(set.iter(), |member| member);
-    Ok(scan::reply(cursor, listed(page.into_iter().cloned())))
+    let contents = set.into_contents();
+    let (cursor, page) = Scan::parse(arguments, None)?.page(keys, &contents)?;
+    Ok(scan::reply(cursor, listed(page.into_iter().map(|member| member.name().clone()))))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Member, REPLY_NS, lookup_ns, reply_of, store};
+use super::{LOOKUP_NS, Member, REPLY_NS, lookup_ns, reply_of, store};
 use crate::{Arguments, KeyType, Keys, Kind, Reply, Set, SortedSet, double, range, syntax_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,12 +87,12 @@ impl Source {
         }
     }
 
-    /// All members with their weighted scores.
+    /// All members with their weighted scores, in the order of names.
     fn iter(&self) -> Box<dyn Iterator<Item = (&Bytes, f64)> + '_> {
         match &self.members {
-            Members::Sorted(set) => {
-                Box::new(set.iter().map(|(name, score)| (name, zero_if_nan(score * self.weight))))
-            }
+            Members::Sorted(set) => Box::new(
+                set.by_name().map(|(name, score)| (name, zero_if_nan(score * self.weight))),
+            ),
             Members::Plain(set) => Box::new(set.iter().map(|name| (name, self.weight))),
         }
     }
@@ -107,6 +107,7 @@ struct Combination {
     with_scores: bool,
     /// An intersection stops after this many members.
     limit: usize,
+    output: Output,
 }
 
 impl Combination {
@@ -131,7 +132,8 @@ impl Combination {
         let sources = arguments.skip(first).take(count).map(|key| Source::load(keys, key));
         let sources = sources.collect::<Result<_, _>>()?;
         let (aggregate, limit) = (Aggregate::Sum, usize::MAX);
-        let mut combination = Self { operation, sources, aggregate, with_scores: false, limit };
+        let mut combination =
+            Self { operation, sources, aggregate, with_scores: false, limit, output };
         combination.parse_options(arguments.tail(first + count), output)?;
         Ok(combination)
     }
@@ -170,6 +172,7 @@ impl Combination {
         if self.operation != Operation::Difference {
             self.sources.sort_by_key(Source::len);
         }
+        self.check_result(keys, self.members_at_least())?;
         match self.operation {
             Operation::Union => self.union(keys),
             Operation::Intersection => self.intersection(keys),
@@ -177,10 +180,33 @@ impl Combination {
         }
     }
 
+    /// The number of members that the result must have, judging by the sizes of the sources.
+    fn members_at_least(&self) -> usize {
+        let lengths = self.sources.iter().map(Source::len);
+        match self.operation {
+            Operation::Union => lengths.max().unwrap_or(0),
+            Operation::Intersection if self.sources.len() > 1 => 0,
+            Operation::Intersection | Operation::Difference => {
+                lengths.reduce(usize::saturating_sub).unwrap_or(0)
+            }
+        }
+    }
+
+    /// Refuses a command that would have to store more members than a program may write.
+    fn check_result(&self, keys: &mut Keys, members: usize) -> Result<(), Reply> {
+        if self.output == Output::Store {
+            keys.check_written_elements(members as u64)
+        } else {
+            Ok(())
+        }
+    }
+
     fn union(&self, keys: &mut Keys) -> Result<Vec<Member>, Reply> {
+        keys.spend(self.sources.iter().map(|source| source.len() as u64 * LOOKUP_NS).sum())?;
         let mut scores = BTreeMap::new();
         for (name, next) in self.sources.iter().flat_map(Source::iter) {
-            keys.spend(lookup_ns(name))?;
+            keys.spend(lookup_ns(name) - LOOKUP_NS)?;
+            self.check_result(keys, scores.len())?;
             let aggregate = |score: &mut f64| *score = self.aggregate.apply(*score, next);
             scores.entry(name).and_modify(aggregate).or_insert(next);
         }
@@ -197,6 +223,7 @@ impl Combination {
             });
             keys.spend(lookups * lookup_ns(name))?;
             members.extend(score.map(|score| (name.clone(), score)));
+            self.check_result(keys, members.len())?;
             if members.len() == self.limit {
                 break;
             }

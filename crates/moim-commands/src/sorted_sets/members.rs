@@ -1,10 +1,11 @@
 //! Commands that add, remove or look up members by name, and commands that sample or scan them.
 
 use bytes::Bytes;
+use moim_core::object::Element;
 
 use super::{CHANGE_NS, Order, REPLY_NS, lookup_ns, reply_of, without_negative_zero};
 use crate::scan::{self, Scan};
-use crate::{Arguments, Keys, Reply, decimal, random, syntax_error, wrong_arity};
+use crate::{Arguments, Keys, Kind, Reply, View as _, decimal, random, syntax_error, wrong_arity};
 
 /// The options of `ZADD`. `GEOADD` has the first three.
 #[derive(Clone, Copy, Debug, Default)]
@@ -125,7 +126,7 @@ fn score_reply(score: Option<f64>) -> Reply {
 pub(super) fn zrem(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     let (key, names) = (arguments.get(1), arguments.skip(2));
     let mut set = keys.sorted_set(key)?;
-    keys.spend(names.clone().map(|name| CHANGE_NS + lookup_ns(name)).sum())?;
+    keys.spend_on_removal(names.clone().map(|name| CHANGE_NS + lookup_ns(name)).sum());
     let before = set.len();
     for name in names {
         set.remove(name);
@@ -136,7 +137,7 @@ pub(super) fn zrem(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, R
 }
 
 pub(super) fn zcard(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
-    Ok(Reply::count(keys.sorted_set(arguments.get(1))?.len()))
+    keys.length(arguments.get(1), Kind::SortedSet).map(Reply::count)
 }
 
 pub(super) fn zscore(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
@@ -199,13 +200,12 @@ pub(super) fn zscan(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, 
     if set.is_empty() {
         return Ok(scan::reply(0, Vec::new()));
     }
-    let mut scan = Scan::parse(arguments, None)?;
-    keys.spend(scan.work_ns(set.len(), set.iter().map(|(name, _)| name.len()).sum()))?;
-    let (cursor, page) = scan.page(set.iter(), |(name, _)| name);
+    let contents = set.into_contents();
+    let (cursor, page) = Scan::parse(arguments, None)?.page(keys, &contents)?;
     keys.spend(page.len() as u64 * REPLY_NS)?;
     // A scan returns scores as strings, also in RESP3.
-    let pair = |(name, score): (&Bytes, f64)| {
-        [Reply::Bulk(name.clone()), Reply::text(decimal::general(score, 17))]
+    let pair = |member: &Element| {
+        [Reply::Bulk(member.name().clone()), Reply::text(decimal::general(member.score(), 17))]
     };
     Ok(scan::reply(cursor, page.into_iter().flat_map(pair).collect()))
 }

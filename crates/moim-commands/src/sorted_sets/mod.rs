@@ -23,6 +23,7 @@ use bytes::Bytes;
 
 pub(crate) use self::members::{AddOptions, add};
 use crate::table::{Command, Function};
+use crate::work::charge_removal;
 use crate::{Expiry, Keys, Reply, SortedSet};
 
 #[rustfmt::skip]
@@ -70,7 +71,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
 /// The work of finding a short name in a collection, in nanoseconds.
 const LOOKUP_NS: u64 = 200;
 
-/// The work of adding or removing a member, in nanoseconds.
+/// The work of changing one member, in nanoseconds.
 const CHANGE_NS: u64 = 1_500;
 
 /// The work of putting a member and the text of its score into a reply, in nanoseconds.
@@ -122,7 +123,7 @@ fn remove(
     mut set: SortedSet,
     ranks: Range<usize>,
 ) -> Result<(), Reply> {
-    keys.spend(ranks.len() as u64 * CHANGE_NS)?;
+    charge_removal(keys, ranks.len());
     set.remove_range(ranks);
     keys.save(key, set)
 }
@@ -141,6 +142,7 @@ fn reply_of(members: Vec<Member>, with_scores: bool) -> Reply {
 /// Replaces the key with a sorted set of these distinct members, or deletes it if there are none. Returns their number.
 pub(crate) fn store(keys: &mut Keys, key: &[u8], members: Vec<Member>) -> Result<Reply, Reply> {
     let count = members.len();
+    keys.check_written_elements(count as u64)?;
     keys.spend(members.iter().map(|(name, _)| CHANGE_NS + lookup_ns(name)).sum())?;
     let mut set = SortedSet::default();
     for (name, score) in members {

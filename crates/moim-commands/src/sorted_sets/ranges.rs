@@ -10,6 +10,8 @@ struct Options {
     by: Option<By>,
     order: Option<Order>,
     with_scores: bool,
+    /// Whether the command stores the members.
+    is_stored: bool,
     /// The offset and the count of `LIMIT`.
     limit: Option<(i64, i64)>,
 }
@@ -63,7 +65,11 @@ impl Options {
         // A negative offset skips all members, and a negative count takes all.
         let limit: [i64; 2] = self.limit.unwrap_or((0, -1)).into();
         let [skipped, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
-        read(keys, &set, order.window(bounds.ranks(&set), skipped, count), order)
+        let ranks = order.window(bounds.ranks(&set), skipped, count);
+        if self.is_stored {
+            keys.check_written_elements(ranks.len() as u64)?;
+        }
+        read(keys, &set, ranks, order)
     }
 }
 
@@ -99,7 +105,8 @@ pub(super) fn zrevrangebylex(keys: &mut Keys, arguments: Arguments<'_>) -> Resul
 pub(super) fn zrangestore(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     // After the destination, the arguments are those of `ZRANGE`.
     let source = arguments.tail(1);
-    let members = Options::default().parse(source, false)?.select(keys, source)?;
+    let options = Options { is_stored: true, ..Options::default() };
+    let members = options.parse(source, false)?.select(keys, source)?;
     store(keys, arguments.get(1), members)
 }
 

@@ -4,8 +4,8 @@ use moim_core::object::stream::{Counters, Stream, StreamId};
 
 use super::trim::Trim;
 use super::{Answer, charge_records, entries_reply, id_reply, ids, limit_of, no_such_key};
-use crate::work::{Work, charge_bytes};
-use crate::{Arguments, Keys, Reply, syntax_error, wrong_arity};
+use crate::work::{Work, charge_bytes, charge_removal};
+use crate::{Arguments, Keys, Kind, Reply, syntax_error, wrong_arity};
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`
 pub(super) fn xadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -35,7 +35,7 @@ pub(super) fn xadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     charge_bytes(keys, words.clone().map(|word| word.len() as u64).sum())?;
     charge_state(keys, &stream)?;
     stream.append(id, words);
-    if trim.apply(keys, &mut stream)? > 0 {
+    if trim.apply(keys, &mut stream) > 0 {
         keys.note_event(crate::events::Class::Stream, "xtrim", key);
     }
     keys.save(key, stream)?;
@@ -70,7 +70,7 @@ fn charge_state(keys: &mut Keys, stream: &Stream) -> Result<(), Reply> {
 }
 
 pub(super) fn xlen(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
-    Ok(Reply::count(keys.stream(arguments.get(1))?.map_or(0, |stream| stream.len())))
+    keys.length(arguments.get(1), Kind::Stream).map(Reply::count)
 }
 
 pub(super) fn xrange(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
@@ -104,7 +104,7 @@ pub(super) fn xdel(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let key = arguments.get(1);
     let Some(mut stream) = keys.stream(key)? else { return Ok(Reply::Integer(0)) };
     let mut ids = arguments.skip(2).map(ids::exact).collect::<Result<Vec<_>, _>>()?;
-    Work::Change.charge(keys, ids.len())?;
+    charge_removal(keys, ids.len());
     ids.retain(|&id| stream.remove(id));
     let counters = stream.counters();
     if let Some(&highest) = ids.iter().max().filter(|&&id| id > counters.max_deleted_id) {
@@ -124,7 +124,7 @@ pub(super) fn xtrim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     trim.check(true)?;
     let key = arguments.get(1);
     let Some(mut stream) = keys.stream(key)? else { return Ok(Reply::Integer(0)) };
-    let removed = trim.apply(keys, &mut stream)?;
+    let removed = trim.apply(keys, &mut stream);
     keys.save(key, stream)?;
     Ok(Reply::count(removed))
 }

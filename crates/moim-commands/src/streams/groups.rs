@@ -3,6 +3,7 @@
 use moim_core::object::stream::{Consumer, Counters, Cursor, Entry, Stream, StreamId};
 
 use super::{Answer, bad_subcommand, charge_records, ids, no_such_group};
+use crate::work::charge_removal;
 use crate::{Arguments, Keys, Reply};
 
 /// A consumer that only finds nothing has its time of last contact written once in this many
@@ -70,7 +71,7 @@ pub(super) fn destroy(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let mut stream = keys.stream(key)?.ok_or_else(needs_key)?;
     let existed = stream.cursor(group).is_some();
     let pending = stream.pending(group, StreamId::MIN..=StreamId::MAX).len();
-    charge_records(keys, 2 + pending + stream.consumers(group).len(), 0)?;
+    charge_removal(keys, 2 + pending + stream.consumers(group).len());
     stream.remove_group(group);
     keys.save(key, stream)?;
     Ok(Reply::count(existed))
@@ -91,7 +92,7 @@ pub(super) fn delconsumer(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (group, name) = (arguments.get(3), arguments.get(4));
     let mut stream = stream_with_group(keys, arguments)?;
     let pending = stream.pending_of(group, name, StreamId::MIN..=StreamId::MAX).len();
-    charge_records(keys, 1 + pending, 0)?;
+    charge_removal(keys, 1 + pending);
     stream.remove_consumer(group, name);
     keys.save(arguments.get(2), stream)?;
     Ok(Reply::count(pending))

@@ -3,7 +3,7 @@
 use moim_core::object::stream::{Stream, StreamId};
 
 use super::ids;
-use crate::work::Work;
+use crate::work::charge_removal;
 use crate::{Arguments, Keys, Reply};
 
 /// Redis stores entries in blocks of at most this many entries and bytes, and trimming with `~` removes
@@ -82,7 +82,7 @@ impl Trim {
     }
 
     /// Removes the oldest entries, and returns their number.
-    pub(super) fn apply(self, keys: &mut Keys, stream: &mut Stream) -> Result<usize, Reply> {
+    pub(super) fn apply(self, keys: &mut Keys, stream: &mut Stream) -> usize {
         let mut count = match self.threshold {
             None => 0,
             Some(Threshold::Length(length)) => stream.len().saturating_sub(length),
@@ -92,9 +92,9 @@ impl Trim {
             let limit = super::limit_of(self.limit.unwrap_or(DEFAULT_LIMIT));
             count = in_whole_blocks(stream, count.min(limit));
         }
-        Work::Change.charge(keys, count)?;
+        charge_removal(keys, count);
         stream.remove_oldest(count);
-        Ok(count)
+        count
     }
 }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::{Assembly, Collection, Header, Object, WeakCollection};
 
+use super::lengths::Lengths;
 use crate::options::{Mutation, Options};
 use crate::stored::StoredObject;
 
@@ -25,6 +26,7 @@ pub(crate) struct LargeCollections {
     entries: BTreeMap<Bytes, Entry>,
     by_use: BTreeMap<u64, Bytes>,
     by_digest: BTreeMap<u128, WeakCollection>,
+    lengths: Lengths,
     clean_at: usize,
     uses: u64,
     bytes: u64,
@@ -58,6 +60,7 @@ impl LargeCollections {
             entries: BTreeMap::new(),
             by_use: BTreeMap::new(),
             by_digest: BTreeMap::new(),
+            lengths: Lengths::default(),
             clean_at: CLEANED_ENTRIES_MIN,
             uses: 0,
             bytes: 0,
@@ -78,6 +81,12 @@ impl LargeCollections {
     /// Returns the state with this digest, with its elements.
     pub(crate) fn find(&self, digest: u128) -> Option<Collection> {
         self.by_digest.get(&digest)?.upgrade()
+    }
+
+    /// Returns the length of a stub's collection, if this node has counted it.
+    pub(crate) fn length_of(&self, stub: &Collection) -> Option<usize> {
+        let in_memory = self.find(stub.digest()).and_then(|whole| whole.known_length());
+        in_memory.or_else(|| self.lengths.get(stub.digest()))
     }
 
     /// Returns the header with its elements, if it is a stub and they are in memory.
@@ -117,17 +126,16 @@ impl LargeCollections {
 
     /// Encodes the result of a merge, as a stub if it is large. Returns `None` if it could not be decoded again.
     pub(crate) fn encode_merged(&mut self, key: &Bytes, merged: &Object) -> Option<StoredObject> {
-        match merged {
-            Object::Collection(it)
-                if it.can_be_large() && it.size().bytes > self.threshold_bytes =>
-            {
-                let whole = it.to_large(self.node);
-                self.keep_unstored(key, &whole);
-                let encoded = Object::Collection(whole.clone()).encode();
-                Some(StoredObject { header: Header::Collection(whole), encoded })
-            }
-            _ => StoredObject::readable(merged),
-        }
+        let large = match merged {
+            Object::Collection(it) if it.can_be_large() => Some(it.to_large(self.node)),
+            _ => None,
+        };
+        let Some(whole) = large.filter(|it| it.size().bytes > self.threshold_bytes) else {
+            return StoredObject::readable(merged);
+        };
+        self.keep_unstored(key, &whole);
+        let encoded = Object::Collection(whole.clone()).encode();
+        Some(StoredObject { header: Header::Collection(whole), encoded })
     }
 
     /// Whether a collection of `bytes` that replaces `read` is large. It stays large until it has half the threshold, so
@@ -152,6 +160,9 @@ impl LargeCollections {
     /// Returns an equal collection that is indexed, and keeps that form from now on.
     pub(crate) fn indexed(&mut self, key: &Bytes, whole: &Collection) -> Collection {
         let indexed = if whole.is_indexed() { whole.clone() } else { whole.indexed() };
+        if !whole.is_indexed() {
+            self.lengths.note(&indexed);
+        }
         self.note(&indexed);
         self.change(key, |entry| {
             let is_stored = entry.stored.as_ref().is_some_and(|it| it.digest() == whole.digest());
@@ -225,6 +236,9 @@ impl LargeCollections {
         while self.bytes() > self.bytes_max
             && let Some(oldest) = self.by_use.values().find(|key| *key != spared).cloned()
         {
+            if let Some(Entry { stored, unstored, .. }) = self.entries.get(&oldest) {
+                stored.iter().chain(unstored).for_each(|state| self.lengths.note(state));
+            }
             self.forget(&oldest);
         }
     }

@@ -15,6 +15,7 @@
 mod index;
 mod indexed;
 mod large;
+mod lengths;
 mod object;
 
 use bytes::Bytes;

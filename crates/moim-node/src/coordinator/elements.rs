@@ -1,7 +1,7 @@
 //! Lets a read wait for the elements of large collections.
 //!
-//! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if its result goes to
-//! a step or to an [`Action::Fetch`](crate::api::Action::Fetch). The replica's `catch_up` gets them.
+//! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if a step
+//! or an [`Action::Fetch`](crate::api::Action::Fetch) asks for them. The replica's `catch_up` gets them.
 //!
 //! A write-back also sends only the stub. If a write replaces that state before the stale owners have fetched its
 //! elements, the read starts again.
@@ -60,8 +60,9 @@ impl ReadOp {
             }
         }
         let stub = newest.1.stub()?;
-        let is_needed = matches!(self.job.origin, Origin::Step(_))
-            || (self.admitted().wants_elements && stub.size().bytes <= COPIED_BYTES_MAX);
+        let is_allowed =
+            matches!(self.job.origin, Origin::Step(_)) || stub.size().bytes <= COPIED_BYTES_MAX;
+        let is_needed = self.admitted().wants_elements && is_allowed;
         is_needed.then_some((newest.0, stub))
     }
 }

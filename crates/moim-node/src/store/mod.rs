@@ -17,9 +17,10 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use moim_commands::Held;
 use moim_core::NodeId;
 use moim_core::merkle::{Place, Slice, Trees};
-use moim_core::object::{Header, Location, Object};
+use moim_core::object::{Collection, Header, Location, Object};
 use moim_storage::{Batch, Family, Write};
 
 use crate::api::{BatchId, Effect, Found, ReadId};
@@ -237,6 +238,27 @@ impl Store {
         });
         let (context, versions) = (Some(object.header.context()), object.live(wall_ms));
         Found { context, versions, collection, from_disk: false }
+    }
+
+    /// The state that commands see of an object. A string or a small collection counts towards `kept_bytes`, and is omitted
+    /// beyond `bytes_max`. The caller counts large collections itself.
+    pub(crate) fn held(
+        &mut self,
+        object: Option<&StoredObject>,
+        wall_ms: u64,
+        kept_bytes: &mut u64,
+        bytes_max: u64,
+    ) -> Held {
+        let found = self.found(object, wall_ms);
+        if !found.collection.as_ref().is_some_and(Collection::is_large) {
+            return found.held_within(kept_bytes, bytes_max);
+        }
+        match found.held() {
+            Held::Stub { collection, length: None } => {
+                Held::Stub { length: self.large.length_of(&collection), collection }
+            }
+            held => held,
+        }
     }
 
     /// Records that a client has read `key`, which was just looked up.

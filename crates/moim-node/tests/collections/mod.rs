@@ -39,6 +39,13 @@ impl World {
         }
     }
 
+    /// `loads` counts the large collections that all running nodes have loaded or fetched since they started.
+    pub(crate) fn loads(&self) -> String {
+        let stats = self.machines.values().filter_map(|it| Some(it.node.as_ref()?.stats()));
+        let loads: u64 = stats.map(|it| it.collections_loaded + it.collections_fetched).sum();
+        format!("{loads} loads")
+    }
+
     /// `compact NODE` reclaims the expired values on a node's disk, as a compaction does.
     pub(crate) fn compact(&mut self, node: u64) {
         let mut batch = Batch::new();

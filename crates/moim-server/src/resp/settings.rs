@@ -61,6 +61,8 @@ pub struct RespSettings {
     pub pipeline_order: PipelineOrder,
     /// Bytes of commands queued by one `MULTI`. Default 16 MiB.
     pub transaction_bytes_max: usize,
+    /// The memory of the values that a command on keys of several slots may load. Default 128 MiB.
+    pub loaded_bytes_max: u64,
     /// After how many milliseconds without a command a connection is closed; 0 (the default) for never, as in Redis.
     pub idle_timeout_ms: u64,
     /// After how many milliseconds of silence the system asks whether a client's machine is still there, so that a
@@ -102,6 +104,7 @@ impl Default for RespSettings {
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 16 << 20,
+            loaded_bytes_max: moim_node::program::KEPT_BYTES_MAX,
             idle_timeout_ms: 0,
             keepalive_ms: 300_000,
             login_timeout_ms: 10_000,
@@ -131,6 +134,7 @@ impl From<&Config> for RespSettings {
             protected: !node.allow_insecure,
             clients_max: node.redis_connections_max as usize,
             buffers_bytes_max: size(memory.clients_bytes),
+            loaded_bytes_max: defaults.loaded_bytes_max.min(memory.total_bytes / 2),
             query_bytes_max: defaults.query_bytes_max.min(size(memory.clients_bytes)),
             in_progress_bytes_max: size(memory.unsynced_bytes / IN_PROGRESS_DIVISOR),
             long_timeout_ms: node.request_timeout_ms.saturating_mul(LONG_TIMEOUT_FACTOR),

@@ -210,13 +210,15 @@ fn options(config: &Config) -> Options {
     } else {
         (memory.owed_bytes, Options::default().exchange_interval_ms)
     };
+    let collection_bytes_max = Options::large_cache_bytes(memory.objects_bytes);
     Options {
         request_timeout_ms: node.request_timeout_ms,
         read_retry_ms: node.read_retry_ms,
         ping_interval_ms: node.ping_interval_ms,
         silence_ms: node.silence_ms,
         cache_bytes: memory.objects_bytes,
-        collection_bytes_max: Options::large_cache_bytes(memory.objects_bytes),
+        collection_bytes_max,
+        step_bytes_max: (2 * collection_bytes_max).max(memory.total_bytes / 2),
         catch_up_waiting_bytes_max: memory.unsynced_bytes / 2,
         disk_used_percent_max: node.disk_used_percent_max,
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,

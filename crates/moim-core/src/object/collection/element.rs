@@ -134,6 +134,11 @@ impl Element {
         Self { id: WriteId::pending(), body, sum: None }
     }
 
+    /// Whether a command has added the element, and it is not written yet.
+    pub(super) fn is_pending(&self) -> bool {
+        self.id == WriteId::pending()
+    }
+
     /// Returns the name of a field or member. An item has an empty name.
     pub fn name(&self) -> &Bytes {
         match &self.body {

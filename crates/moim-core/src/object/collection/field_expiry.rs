@@ -76,10 +76,7 @@ impl Contents {
     pub fn remove_expired_fields(&mut self, wall_ms: u64, count_max: usize) -> usize {
         let count = self.expired_fields(wall_ms).min(count_max);
         if count > 0 {
-            let names: Vec<_> = self.range_by_score(0..count).map(|it| it.name().clone()).collect();
-            for name in names {
-                self.remove(&name);
-            }
+            self.remove_by_score(0..count);
         }
         count
     }

@@ -98,12 +98,27 @@ impl Head {
                 .all(|writer| seen(WriteId { time: writer.newest, actor: writer.actor }))
     }
 
+    /// Whether this head's mark has removed every write of `other`, and `other` cannot have seen any of this head's.
+    pub(super) fn replaces(&self, other: &Self) -> bool {
+        let complete = other.complete();
+        self.mark >= other.mark
+            && other.writers.iter().all(|writer| Some(writer.rank()) <= self.mark)
+            && self.writers.iter().all(|it| it.first > complete && other.writer(it.actor).is_none())
+    }
+
     /// Returns the higher mark, and the later state of each writer.
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut writers = [&self.writers[..], &other.writers].concat();
         writers.sort_by_key(|writer| (writer.actor, Reverse(writer.rank())));
         writers.dedup_by_key(|writer| writer.actor);
         Self { mark: self.mark.max(other.mark), writers }
+    }
+
+    /// Records that an element of this writer was removed. A stub's head may not list the writer any more.
+    pub(super) fn uncount(&mut self, actor: Actor) {
+        if let Ok(at) = self.position(actor) {
+            self.writers[at].elements -= 1;
+        }
     }
 
     pub(super) fn clear_counts(&mut self) {

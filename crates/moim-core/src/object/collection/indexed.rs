@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Collection, Contents, State, Storage};
+use super::stream::Stream;
+use super::{Collection, Contents, Kind, State, Storage};
 
 impl Collection {
     /// Returns an equal collection that keeps its contents. This takes O(n), and several times the memory of the encoded
@@ -22,6 +23,23 @@ impl Collection {
     /// Whether it keeps its contents.
     pub fn is_indexed(&self) -> bool {
         self.has_elements() && matches!(self.whole().0.storage, Storage::Indexed(_))
+    }
+
+    /// Returns the number of fields, members, items or entries that readers see, if that takes no look at the elements.
+    /// Fields that have expired are included.
+    ///
+    /// A stub counts hidden elements too. It gives the length only if it has one writer, so that no element hides another,
+    /// and a deadline. Without a deadline it may or may not count the element that `PERSIST` leaves.
+    pub fn known_length(&self) -> Option<usize> {
+        if self.is_indexed() {
+            let contents = self.contents();
+            return Some(Stream::of(contents.clone()).map_or(contents.len(), |it| it.len()));
+        }
+        let is_exact = self.is_large()
+            && self.0.head.writers.len() == 1
+            && self.expires_ms() != 0
+            && self.kind() != Some(Kind::Stream);
+        usize::try_from(is_exact.then(|| self.size().elements)?.checked_sub(1)?).ok()
     }
 
     fn keeping(&self, contents: Contents) -> Self {

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::contents::Elements;
-use super::head::{Head, Rank};
+use super::head::{Head, Rank, Writer};
+use super::tree::{Changes, is_many};
 use super::{Collection, Element, Outline, Storage};
 use crate::object::{JoinError, JoinResult, Object, Version};
 
@@ -23,6 +24,8 @@ impl Collection {
             (true, false) => return Ok(JoinResult::Unchanged),
             (false, true) => return Ok(JoinResult::Incoming),
             _ if self.has_elements() && incoming.has_elements() => {}
+            (false, false) if theirs.replaces(ours) => return Ok(JoinResult::Incoming),
+            (false, false) if ours.replaces(theirs) => return Ok(JoinResult::Unchanged),
             _ => return Err(JoinError::NeedsElements),
         }
         let merged = self.merge(incoming);
@@ -68,6 +71,42 @@ impl Collection {
 
     /// Merges two whole collections. An element stays if the other side holds it or has not seen it.
     pub(super) fn merge(&self, other: &Self) -> Self {
+        self.merge_differences(other).unwrap_or_else(|| self.merge_all(other))
+    }
+
+    /// Merges by changing only the elements in which the two differ. Memory that they share is not visited, and the
+    /// result shares it too. Returns `None` if their marks or many of their elements differ.
+    pub(super) fn merge_differences(&self, other: &Self) -> Option<Self> {
+        let (ours, theirs) = (&self.whole().0.head, &other.0.head);
+        let has_same_base =
+            |it: &Writer| theirs.writer(it.actor).is_none_or(|their| their.base == it.base);
+        (ours.mark == theirs.mark && ours.writers.iter().all(has_same_base)).then_some(())?;
+        let (old, new) = (self.elements(), other.elements());
+        let Changes { removed, mut added } = old.changes_to(&new, Element::storage_order);
+        let (we_saw, they_saw) = (ours.seen(), theirs.seen());
+        added.retain(|element| !we_saw(element.id));
+        if is_many(added.len(), old.len()) {
+            return None;
+        }
+        let (mut head, mut elements) = (ours.union(theirs), old.clone());
+        for writer in &mut head.writers {
+            writer.elements = ours.writer(writer.actor).map_or(0, |own| own.elements);
+        }
+        let removed = removed.iter().filter(|(_, element)| they_saw(element.id));
+        let ranks: Vec<usize> = removed.map(|&(rank, _)| rank).collect();
+        elements.remove_ranks(&ranks, |element| head.uncount(element.id.actor));
+        for element in added {
+            let at = head.position(element.id.actor).ok()?;
+            head.writers[at].elements += 1;
+            let rank = elements.partition_point(|other| other.storage_order(element).is_lt());
+            elements.insert(rank, Arc::clone(element));
+        }
+        head.prune();
+        Some(Self::new(head, Outline::of(&elements), Storage::Decoded(elements)))
+    }
+
+    /// Merges by visiting every element of both.
+    pub(super) fn merge_all(&self, other: &Self) -> Self {
         let (ours, theirs) = (self.elements(), other.elements());
         let (we_saw, they_saw) = (self.0.head.seen(), other.0.head.seen());
         let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());

@@ -108,6 +108,19 @@ struct Outline {
 }
 
 impl Outline {
+    /// Returns the outline of these elements. Only a hash, or a mixture of kinds, needs a look at each of them.
+    fn of(elements: &Elements) -> Self {
+        let mut outline = Self::default();
+        let deadlines = elements.partition_point(|element| element.kind().is_some());
+        let kind_at = |rank| elements.get(rank).and_then(|element| element.kind());
+        let last = deadlines.saturating_sub(1);
+        let is_uniform = kind_at(0) == kind_at(last)
+            && !matches!(kind_at(0), None | Some(Kind::Hash | Kind::Counter));
+        let skipped = if is_uniform { last } else { 0 };
+        elements.range(skipped..elements.len()).for_each(|element| outline.note(element));
+        outline
+    }
+
     /// Takes an element into account. Elements must be noted in storage order, in which the latest deadline is last.
     fn note(&mut self, element: &Element) {
         let kind = element.kind().map(|kind| (element.id, kind));
@@ -216,18 +229,23 @@ impl Collection {
         }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
         let stored = self.elements();
-        let of_kind: Vec<_> =
-            stored.iter().filter(|element| element.kind() == Some(kind)).cloned().collect();
+        let start = stored.partition_point(|it| it.kind().is_some_and(|other| other < kind));
+        let end = stored.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
+        let of_kind = || Vec::from_iter(stored.range(start..end).cloned());
         if kind == Kind::Stream {
-            return stream::read(&of_kind, self.expires_ms(), stored);
+            return stream::read(&of_kind(), self.expires_ms(), stored);
         }
         let is_same_key = |a: &Arc<Element>, b: &Arc<Element>| a.key() == b.key();
-        let visible = if of_kind.windows(2).any(|pair| is_same_key(&pair[0], &pair[1])) {
-            of_kind.chunk_by(is_same_key).map(sum::resolve).collect()
+        let mut neighbours = stored.range(start..end).zip(stored.range(start + 1..end));
+        // Unless concurrent writes have left several elements with one key, readers share the stored tree.
+        let visible = if neighbours.any(|(a, b)| a.id != b.id && is_same_key(a, b)) {
+            Vec::from_iter(of_kind().chunk_by(is_same_key).map(sum::resolve)).into()
         } else {
-            of_kind
+            let mut visible = stored.clone();
+            visible.remove_ranks(&Vec::from_iter((0..start).chain(end..stored.len())), |_| {});
+            visible
         };
-        Contents::read(kind, visible.into(), self.expires_ms(), stored)
+        Contents::read(kind, visible, self.expires_ms(), stored)
     }
 
     fn elements(&self) -> Elements {

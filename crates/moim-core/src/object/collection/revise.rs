@@ -1,11 +1,13 @@
 //! Writes: turns the contents that commands have changed into the next state of the collection.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::contents::{Delta, Elements, find};
 use super::element::{Body, Key, WriteId};
 use super::head::{Head, Rank, Writer};
+use super::tree::is_many;
 use super::{Collection, Contents, Element, Kind, Outline, Storage};
 use crate::clock::{Actor, Dot, Hlc};
 use crate::object::{Object, Stamp};
@@ -60,7 +62,7 @@ impl Collection {
         }
         let expires_ms = contents.expires_ms();
         if delta.map_or(expires_ms != 0, |delta| delta.sets_deadline) {
-            revision.remove_key(Key::Deadline);
+            revision.remove(revision.ranks_with(Key::Deadline));
             revision.add(&Element::pending(Body::Deadline { expires_ms }));
         }
         let Revision { mut head, elements, id, .. } = revision;
@@ -151,25 +153,47 @@ impl Revision {
         let (start, end) = (rank_of(&|other| other < kind), rank_of(&|other| other <= kind));
         self.remove(end..rank_of(&|_| true));
         self.remove(0..start);
-        for touched in delta.touched.iter() {
-            self.remove_key(touched.key());
+        self.remove_ranks(&self.ranks_of(&delta.touched));
+        for touched in delta.touched.iter().filter(|touched| touched.is_pending()) {
             if let (_, Some(element)) = find(&contents.elements, touched.key()) {
                 self.add(element);
             }
         }
     }
 
-    fn remove_key(&mut self, key: Key<'_>) {
-        let (start, _) = find(&self.elements, key);
-        self.remove(start..self.elements.partition_point(|element| element.key() <= key));
+    /// Returns the ranks of all elements that have the key of one of these.
+    fn ranks_of(&self, touched: &Elements) -> Vec<usize> {
+        if !is_many(touched.len(), self.elements.len()) {
+            return touched.iter().flat_map(|it| self.ranks_with(it.key())).collect();
+        }
+        let (mut touched, mut ranks) = (touched.iter().peekable(), Vec::new());
+        for (rank, element) in self.elements.iter().enumerate() {
+            while let Some(next) = touched.peek() {
+                let order = if Arc::ptr_eq(next, element) {
+                    Ordering::Equal
+                } else {
+                    next.key().cmp(&element.key())
+                };
+                if order.is_ge() {
+                    ranks.extend(order.is_eq().then_some(rank));
+                    break;
+                }
+                touched.next();
+            }
+        }
+        ranks
+    }
+
+    fn ranks_with(&self, key: Key<'_>) -> Range<usize> {
+        find(&self.elements, key).0..self.elements.partition_point(|element| element.key() <= key)
     }
 
     fn remove(&mut self, ranks: Range<usize>) {
-        for rank in ranks.rev() {
-            let actor = self.elements.remove(rank).id.actor;
-            let at = self.head.position(actor).expect("the head lists the writer of each element");
-            self.head.writers[at].elements -= 1;
-        }
+        self.remove_ranks(&Vec::from_iter(ranks));
+    }
+
+    fn remove_ranks(&mut self, ranks: &[usize]) {
+        self.elements.remove_ranks(ranks, |element| self.head.uncount(element.id.actor));
     }
 
     fn add(&mut self, element: &Element) {

@@ -15,6 +15,9 @@ const WIDTH_MAX: usize = 32;
 /// A node that gets narrower than this is merged with its neighbour.
 const WIDTH_MIN: usize = WIDTH_MAX / 4;
 
+/// Removing more than this part of the items rebuilds the branches once, instead of descending for each item.
+const REMOVED_SINGLY_PART: usize = 256;
+
 #[derive(Clone)]
 pub(super) struct Tree<T> {
     len: usize,
@@ -35,6 +38,14 @@ impl<T> Tree<T> {
             Node::Branch(children) => children.iter().map(Self::len).sum(),
         };
         Self { len, node: Arc::new(node) }
+    }
+
+    /// Returns the tree that has these leaves.
+    fn above(mut level: Vec<Self>) -> Self {
+        while level.len() > 1 {
+            level = pack(level, Node::Branch);
+        }
+        level.pop().unwrap_or_default()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -99,6 +110,11 @@ impl<T> Tree<T> {
     }
 }
 
+/// Whether one pass over `len` items is faster than `count` searches among them.
+pub(super) fn is_many(count: usize, len: usize) -> bool {
+    count > WIDTH_MAX && count > len / 16
+}
+
 /// Returns the child that holds a rank, and the rank within that child. The rank after the end belongs to the last child.
 fn child_of<T>(children: &[Tree<T>], mut rank: usize) -> (usize, usize) {
     let mut at = 0;
@@ -125,6 +141,47 @@ impl<T: Clone> Tree<T> {
             *self = only.clone();
         }
         item
+    }
+
+    /// Removes the items with these ascending ranks, and passes them to `visit` in order. The other leaves stay shared
+    /// with the tree's clones.
+    pub(super) fn remove_ranks(&mut self, ranks: &[usize], mut visit: impl FnMut(&T)) {
+        debug_assert!(ranks.is_sorted_by(|a, b| a < b), "the ranks must ascend");
+        if ranks.len() <= WIDTH_MIN.max(self.len / REMOVED_SINGLY_PART) {
+            for (earlier, rank) in ranks.iter().enumerate() {
+                visit(&self.remove(rank - earlier));
+            }
+            return;
+        }
+        let (mut leaves, mut loose) = (Vec::new(), Vec::new());
+        let (mut ranks, mut start) = (ranks.iter().copied().peekable(), 0);
+        self.for_each_leaf(&mut |leaf, items| {
+            let is_intact = ranks.peek().is_none_or(|&rank| rank >= start + items.len());
+            if is_intact && !(1..WIDTH_MIN).contains(&loose.len()) {
+                leaves.extend(pack(std::mem::take(&mut loose), Node::Leaf));
+                leaves.push(leaf.clone());
+            } else {
+                for (rank, item) in (start..).zip(items) {
+                    match ranks.next_if_eq(&rank) {
+                        Some(_) => visit(item),
+                        None => loose.push(item.clone()),
+                    }
+                }
+            }
+            start += items.len();
+        });
+        if let Some(last) = leaves.pop_if(|_| (1..WIDTH_MIN).contains(&loose.len())) {
+            loose.splice(0..0, last.iter().cloned());
+        }
+        leaves.extend(pack(loose, Node::Leaf));
+        *self = Self::above(leaves);
+    }
+
+    fn for_each_leaf(&self, visit: &mut impl FnMut(&Self, &[T])) {
+        match &*self.node {
+            Node::Leaf(items) => visit(self, items),
+            Node::Branch(children) => children.iter().for_each(|it| it.for_each_leaf(visit)),
+        }
     }
 
     pub(super) fn replace(&mut self, rank: usize, item: T) -> T {
@@ -281,11 +338,7 @@ impl<T> From<Vec<T>> for Tree<T> {
         if items.len() <= WIDTH_MAX {
             return Self::of(Node::Leaf(items));
         }
-        let mut level = pack(items, Node::Leaf);
-        while level.len() > WIDTH_MAX {
-            level = pack(level, Node::Branch);
-        }
-        Self::of(Node::Branch(level))
+        Self::above(pack(items, Node::Leaf))
     }
 }
 
@@ -366,13 +419,20 @@ mod tests {
         #[test]
         fn a_tree_behaves_like_a_vector_and_leaves_its_clones_alone(
             start in 0_usize..2_500,
-            bursts in prop::collection::vec((0_u8..3, any::<usize>(), 1_usize..900), 0..12),
+            bursts in prop::collection::vec((0_u8..4, any::<usize>(), 1_usize..900), 0..12),
         ) {
             let mut model: Vec<usize> = (0..start).collect();
             let mut tree = Tree::from(model.clone());
             for (action, at, count) in bursts {
                 let (old_tree, old_model) = (tree.clone(), model.clone());
-                for item in 0..count {
+                if action == 3 {
+                    let ranks: Vec<_> = (at % (model.len() + 1)..model.len()).step_by(1 + count % 3 * (count % 50)).take(count).collect();
+                    let mut visited = Vec::new();
+                    tree.remove_ranks(&ranks, |&item| visited.push(item));
+                    let expected: Vec<_> = ranks.iter().rev().map(|&rank| model.remove(rank)).collect();
+                    prop_assert!(visited.iter().eq(expected.iter().rev()));
+                }
+                for item in (0..count).filter(|_| action < 3) {
                     let rank = at % (model.len() + 1);
                     if action == 0 || model.is_empty() {
                         tree.insert(rank, item);
@@ -409,5 +469,15 @@ mod tests {
         let mut clone = tree.clone();
         clone.remove(20_000);
         assert!(Arc::strong_count(&marker) <= 1 + tree.len() + WIDTH_MAX);
+    }
+
+    #[test]
+    fn removing_a_long_range_copies_only_the_leaves_at_its_ends() {
+        let marker = Arc::new(());
+        let tree = Tree::from(vec![Arc::clone(&marker); 50_000]);
+        let mut clone = tree.clone();
+        clone.remove_ranks(&Vec::from_iter(1_000..31_000), |_| {});
+        assert_eq!(clone.len(), 20_000);
+        assert!(Arc::strong_count(&marker) <= 1 + tree.len() + 3 * WIDTH_MAX);
     }
 }

@@ -12,7 +12,7 @@ use crate::api::Effect;
 use crate::consensus::shared::{Context, Read};
 use crate::group::{LoggedChange, LoggedKind};
 use crate::keyspace::LOGGED_SERIAL;
-use crate::program::KEPT_BYTES_MAX;
+
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -78,7 +78,7 @@ impl Batch {
             return;
         }
         if let CacheLookup::Ready(stored, _) = turn.store.look(&data_key, &mut turn.stats) {
-            return self.set_loaded(&key, stored);
+            return self.set_loaded(&key, stored, turn);
         }
         turn.stats.cache_misses += 1;
         self.awaited += 1;
@@ -103,14 +103,14 @@ impl Batch {
         };
         // A batch ends when an entry is applied, so the key has not changed since the read began.
         turn.store.keep_loaded(&target.data_key, stored.clone());
-        self.set_loaded(key, stored);
+        self.set_loaded(key, stored, turn);
     }
 
-    fn set_loaded(&mut self, key: &[u8], mut stored: Option<StoredObject>) {
+    fn set_loaded(&mut self, key: &[u8], mut stored: Option<StoredObject>, turn: &Turn) {
         let Some(slot) = self.keys.get_mut(key) else { return };
         if let Some(StoredObject { header: Header::Lww(_), encoded }) = &mut stored {
             self.loaded_bytes += encoded.len() as u64;
-            if self.loaded_bytes > KEPT_BYTES_MAX {
+            if self.loaded_bytes > turn.options.kept_bytes_max() {
                 encoded.clear();
             }
         }
@@ -149,7 +149,7 @@ impl Batch {
             let whole = if large.has_elements() {
                 Some(large.clone())
             } else {
-                turn.store.large.find(large.digest())
+                turn.store.large.find(large.digest()).filter(Collection::is_indexed)
             };
             if let Some(whole) = whole {
                 slot.fill(turn.store.large.indexed(&slot.target.data_key, &whole));
@@ -160,7 +160,9 @@ impl Batch {
                 Held::Omitted { expires_ms: version.expires_ms }
             }
             // Commands judge expiry themselves, so nothing is hidden here.
-            _ => turn.store.found(slot.current.as_ref(), 0).held_within(kept_bytes),
+            _ => {
+                turn.store.held(slot.current.as_ref(), 0, kept_bytes, turn.options.kept_bytes_max())
+            }
         }
     }
 

@@ -6,12 +6,14 @@
 //! | file | contents |
 //! |---|---|
 //! | `keys` | loading keys, and recording their changes |
+//! | `memory` | loading the large collections that a command needs, within a limit |
 //! | `run` | running each kind of request, once |
 //! | `expiry` | deleting expired keys and fields |
 //! | `proposal` | making the entry, and answering when it is chosen |
 
 mod expiry;
 mod keys;
+mod memory;
 mod proposal;
 mod run;
 
@@ -36,6 +38,7 @@ use crate::group::{Answer, LoggedChange, RequestKey, State};
 use crate::pubsub::Publication;
 use crate::rule::Rule;
 use crate::turn::Turn;
+use crate::wanted::Wanted;
 
 /// A batch takes no further request once it has this many requests or keys.
 const KEYS_MAX: usize = 1_024;
@@ -75,6 +78,10 @@ pub(super) struct Batch {
     results: Vec<Outcome>,
     /// How often the current program has been undone for keys that were not loaded.
     rounds: u32,
+    /// The large collections that the current program has asked for.
+    wanted: Wanted,
+    /// Whether those collections do not fit beside the ones that the batch has changed.
+    is_out_of_memory: bool,
     answers: Vec<(Waiter, Answer)>,
     watchers: Vec<Waiter>,
     /// The leader's clock, and the last stamp.
@@ -103,6 +110,8 @@ impl Batch {
             pending: VecDeque::new(),
             results: Vec::new(),
             rounds: 0,
+            wanted: Wanted::default(),
+            is_out_of_memory: false,
             answers: Vec::new(),
             watchers: Vec::new(),
             clock: Hlc::ZERO,
@@ -184,8 +193,11 @@ impl Batch {
 
     /// Whether further commands must wait for the next batch. Every batch runs at least one.
     fn is_full(&self, cx: &Context<'_>) -> bool {
-        let has_run = !self.answers.is_empty() || !self.results.is_empty();
-        has_run && (self.bytes >= BYTES_MAX || cx.shared.is_spent())
+        self.has_run() && (self.bytes >= BYTES_MAX || self.is_out_of_memory || cx.shared.is_spent())
+    }
+
+    fn has_run(&self) -> bool {
+        !self.answers.is_empty() || !self.results.is_empty()
     }
 
     /// The time by which commands judge expiry, in Unix milliseconds.

@@ -123,7 +123,7 @@ fn replace_rows(slot: &Key, writes: &mut Vec<RowWrite>, turn: &Turn) -> Option<u
     let elements = slot.elements.clone().or_else(|| turn.store.large.find(old?.digest()));
     let new = slot.header().and_then(Header::large);
     if let (Some(id), Some(old), Some(new)) = (old_id, &elements, new)
-        && let Some(changes) = new.rows_after(old)
+        && let Some(changes) = new.rows_after(old, usize::MAX)
     {
         writes.extend(changes.removed.iter().map(|row| RowWrite::Delete(name(id, row))));
         writes.extend(

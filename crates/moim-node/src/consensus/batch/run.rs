@@ -26,6 +26,7 @@ use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::program::{Program, outcome_of};
 use crate::rule::Rule;
 use crate::turn::Turn;
+use crate::wanted::Wanted;
 use crate::wire::submission::{decode_outcome, encode_outcome};
 
 /// How often one program may run again because it used keys that it did not declare.
@@ -60,7 +61,11 @@ impl Batch {
             return self.run_watch(waiter, (&request.key, watch), log, cx.turn);
         }
         if self.results.is_empty() {
-            match self.earlier_answer(&waiter, log, cx.turn) {
+            let earlier = self.earlier_answer(&waiter, log, cx.turn);
+            if earlier.is_some() {
+                self.wanted = Wanted::default();
+            }
+            match earlier {
                 None => {}
                 Some(answer @ Answer::Done(..)) => {
                     return self.answers.push((Waiter { was_proposed: true, ..waiter }, answer));
@@ -73,7 +78,7 @@ impl Batch {
         let Some(reply) = self.reply_to(&scope, scripts, cx) else {
             return self.pending.push_front(waiter);
         };
-        self.rounds = 0;
+        (self.rounds, self.wanted) = (0, Wanted::default());
         if let (Reply::Outcome(outcome), false) = (&reply, waiter.is_read())
             && (self.changes.len() > changes || cx.turn.keeps(Rule::AllOutcomesLogged))
         {
@@ -152,12 +157,15 @@ impl Batch {
             Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
             Action::Pipeline(programs) => {
                 while let Some(program) = programs.get(self.results.len()) {
-                    let outcome = self.run_program(program, scope, scripts, cx)?;
+                    let outcome = match self.run_program(program, scope, scripts, cx) {
+                        None if self.is_out_of_memory && !self.results.is_empty() => break,
+                        outcome => outcome?,
+                    };
                     // A program that returned a `Need` is sent again, and later programs must not overtake it.
                     let needs =
                         matches!(&outcome, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
                     self.results.push(outcome);
-                    self.rounds = 0;
+                    (self.rounds, self.wanted) = (0, Wanted::default());
                     if needs || self.is_full(cx) {
                         break;
                     }
@@ -187,7 +195,7 @@ impl Batch {
     fn read(&mut self, key: &[u8], turn: &mut Turn) -> Reply {
         let Some(slot) = self.keys.get(key) else { return Reply::Object(None, self.now_ms()) };
         if slot.is_omitted() {
-            let limit = crate::program::KEPT_BYTES_MAX;
+            let limit = turn.options.kept_bytes_max();
             let failure = Failure::Overloaded { queue: crate::api::Queue::UpdatesPerSlot, limit };
             return Reply::Outcome(Outcome::Failed(failure));
         }
@@ -361,12 +369,10 @@ impl Batch {
             let unread = match keys.end() {
                 Ok(()) => keys.unloaded(),
                 Err(Unfinished::Unread(unread)) => unread,
-                Err(Unfinished::Refused(refusal)) => {
-                    let is_omitted = refusal == Refusal::Omitted;
-                    let loads =
-                        used.iter().filter(|key| is_omitted && self.want_elements(key, cx)).count();
-                    return (loads == 0).then(|| outcome_of(refusal));
+                Err(Unfinished::Refused(Refusal::Omitted)) if self.wanted.add_run(&keys) => {
+                    return self.load_wanted(&keys, kept_bytes, cx).map(outcome_of);
                 }
+                Err(Unfinished::Refused(refusal)) => return Some(outcome_of(refusal)),
             };
             cx.shared.spend(keys.spent_ns());
             if unread.is_empty() {

@@ -39,6 +39,12 @@ impl Expiries {
         self.of_fields.extend(field_deadline_ms(header).map(|deadline_ms| (deadline_ms, at)));
     }
 
+    /// Drops the deadlines of a key that is read again.
+    pub(super) fn forget(&mut self, at: usize) {
+        self.of_keys.retain(|&(_, other)| other != at);
+        self.of_fields.retain(|&(_, other)| other != at);
+    }
+
     /// Publishes the events of the removals, which have been acknowledged.
     pub(super) fn publish(&mut self, turn: &mut Turn) {
         turn.tasks.extend(self.messages.drain(..).map(Task::Publish));

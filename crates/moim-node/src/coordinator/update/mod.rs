@@ -19,6 +19,7 @@
 //! | `handover` | returning slots to a node that has restarted |
 //! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `step` | reading the keys of one step and running its requests |
+//! | `memory` | loading the large collections that a step needs, within a limit for all steps |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
@@ -31,6 +32,7 @@ mod expiry;
 mod forward;
 mod group;
 mod handover;
+mod memory;
 mod moved;
 mod selection;
 mod step;
@@ -120,6 +122,8 @@ struct Budget {
     mono_ms: u64,
     command_ns: u64,
     script_ns: u64,
+    /// Whether a step has found no memory for its collections. Paused steps run first, so later ones must not take any.
+    is_memory_awaited: bool,
 }
 
 impl Budget {
@@ -140,6 +144,8 @@ pub(crate) struct Updates {
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     budget: Budget,
+    /// The memory of the large collections that steps hold. Each step has a share of it.
+    memory: memory::Share,
     wake_ups: crate::turn::wake_ups::WakeUps,
     /// Requests that are not answered yet, in all queues and steps.
     requests: usize,
@@ -244,7 +250,7 @@ impl Coordinator {
             let Some(queue) = self.updates.queues.get_mut(&id) else { continue };
             let mut step = queue.step.take();
             if let Some(step) = &mut step {
-                step.take_event(at, event, turn);
+                step.take_event(at, event, &self.updates.budget, turn);
             }
             self.advance_queue(id, step, scripts, turn);
         }
@@ -298,7 +304,8 @@ impl Coordinator {
                 None => first.timeout(turn),
             };
             let Some(refusal) = refusal else {
-                return Some(Box::new(Step::take(id, &mut queue.waiting, turn)));
+                let share = self.updates.memory.another();
+                return Some(Box::new(Step::take(id, &mut queue.waiting, share, turn)));
             };
             let waiter = queue.waiting.pop_front()?;
             self.answer_waiter(waiter, Outcome::Failed(refusal), turn);

@@ -11,17 +11,19 @@ use moim_core::object::stream::IdLane;
 
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
+use super::memory::{Loading, Memory, Share};
 use super::{Budget, Event, QueueId, StepPart, watch};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
-use crate::program::{KEPT_BYTES_MAX, Program, outcome_of};
+use crate::program::{Program, outcome_of};
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Turn, field_deadline_ms};
 use crate::update::Update;
+use crate::wanted::{self, Wanted};
 
 /// A step takes no further request once it has this many keys or requests. It also reads at most so many keys at once.
 const STEP_KEYS: usize = 1_024;
@@ -61,6 +63,8 @@ pub(super) struct Waiter {
     task: Task,
     /// The results of the request's programs that have run.
     results: Vec<Outcome>,
+    /// The large collections that the next program has asked for.
+    pub(super) wanted: Wanted,
 }
 
 impl Waiter {
@@ -70,7 +74,7 @@ impl Waiter {
         task: Task,
         is_late: bool,
     ) -> Self {
-        Self { origin, admitted, is_late, task, results: Vec::new() }
+        Self { origin, admitted, is_late, task, results: Vec::new(), wanted: Wanted::default() }
     }
 
     /// The failure for a request whose time ran out while it waited.
@@ -124,6 +128,8 @@ pub(super) struct Part {
     pub(super) held: Option<Header>,
     /// The time up to which `held` includes every write of the key.
     pub(super) complete: Hlc,
+    /// Whether the step has reserved memory for the elements of the key's large collection.
+    pub(super) is_reserved: bool,
 }
 
 /// Why [`Coordinator::advance_step`] returned.
@@ -151,16 +157,16 @@ pub(super) struct Step {
     postponed: VecDeque<Waiter>,
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
-    parts: Vec<Part>,
-    positions: BTreeMap<Bytes, usize>,
+    pub(super) parts: Vec<Part>,
+    pub(super) positions: BTreeMap<Bytes, usize>,
     /// The number of parts whose reads have started.
     asked: usize,
     /// Reads or writes that have not ended.
     pub(super) awaited: usize,
-    kept_bytes: u64,
+    pub(super) memory: Memory,
     reply_bytes: u64,
     /// Whether any program has finished.
-    has_results: bool,
+    pub(super) has_results: bool,
     /// How often the current program has been undone for unread keys.
     rounds: u32,
     pub(super) is_writing: bool,
@@ -174,11 +180,19 @@ pub(super) struct Step {
 
 impl Step {
     /// Takes requests from the front of a queue, which must not be empty.
-    pub(super) fn take(queue: QueueId, waiting: &mut VecDeque<Waiter>, turn: &Turn) -> Self {
+    pub(super) fn take(
+        queue: QueueId,
+        waiting: &mut VecDeque<Waiter>,
+        share: Share,
+        turn: &Turn,
+    ) -> Self {
         let first = waiting.front().expect("a step starts with a request");
-        let mut step = Self::new(queue, first.admitted.clone(), turn);
+        let mut step = Self::new(queue, first.admitted.clone(), share, turn);
+        step.memory.is_exclusive = !first.wanted.is_empty();
+        let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
         let levels = (step.admitted.r, step.admitted.w);
-        while step.pending.len().max(step.parts.len()) < STEP_KEYS
+        while step.pending.len() < requests_max
+            && step.parts.len() < STEP_KEYS
             && let Some(waiter) =
                 waiting.pop_front_if(|it| !it.is_late && (it.admitted.r, it.admitted.w) == levels)
         {
@@ -189,7 +203,7 @@ impl Step {
         step
     }
 
-    fn new(queue: QueueId, admitted: AdmittedRequest, turn: &Turn) -> Self {
+    fn new(queue: QueueId, admitted: AdmittedRequest, share: Share, turn: &Turn) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
@@ -215,7 +229,7 @@ impl Step {
             positions: BTreeMap::new(),
             asked: 0,
             awaited: 0,
-            kept_bytes: 0,
+            memory: Memory::new(share),
             reply_bytes: 0,
             has_results: false,
             rounds: 0,
@@ -228,7 +242,7 @@ impl Step {
 
     /// Starts the step again with the same requests. They keep their results until they run again.
     fn restart(&mut self, turn: &Turn) {
-        let fresh = Self::new(self.queue, self.admitted.clone(), turn);
+        let fresh = Self::new(self.queue, self.admitted.clone(), self.memory.share.another(), turn);
         let old = std::mem::replace(self, fresh);
         (self.written, self.attempts) = (old.written, old.attempts + 1);
         old.ran.into_iter().for_each(|waiter| self.add(waiter));
@@ -251,6 +265,7 @@ impl Step {
                 }
             }
         }
+        waiter.wanted.keys().for_each(|key| self.want(key));
         self.pending.push_back(waiter);
     }
 
@@ -259,7 +274,12 @@ impl Step {
     fn want(&mut self, key: &Bytes) {
         if !self.positions.contains_key(key) && self.keys.allows(key) {
             self.positions.insert(key.clone(), self.parts.len());
-            self.parts.push(Part { target: self.target_of(key), held: None, complete: Hlc::ZERO });
+            self.parts.push(Part {
+                target: self.target_of(key),
+                held: None,
+                complete: Hlc::ZERO,
+                is_reserved: false,
+            });
         }
     }
 
@@ -301,12 +321,12 @@ impl Step {
     }
 
     /// Records the end of one read or write.
-    pub(super) fn take_event(&mut self, at: usize, event: Event, turn: &mut Turn) {
+    pub(super) fn take_event(&mut self, at: usize, event: Event, budget: &Budget, turn: &mut Turn) {
         match event {
             Event::Wake => return,
             Event::Read(stored, complete) => {
                 self.parts[at].complete = complete;
-                self.load(at, stored, turn);
+                self.load(at, stored, budget, turn);
             }
             Event::Ended(Outcome::Written { .. }) => {}
             Event::Ended(failed) => drop(self.failed.get_or_insert(failed)),
@@ -318,23 +338,30 @@ impl Step {
         self.awaited -= 1;
     }
 
-    fn load(&mut self, at: usize, mut stored: Option<StoredObject>, turn: &mut Turn) {
-        let part = &mut self.parts[at];
-        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored
-            && it.is_large()
-        {
-            *it = turn.store.large.indexed(&part.target.data_key, it);
+    pub(super) fn load(
+        &mut self,
+        at: usize,
+        mut stored: Option<StoredObject>,
+        budget: &Budget,
+        turn: &mut Turn,
+    ) {
+        if self.parts[at].is_reserved {
+            self.expiries.forget(at);
         }
+        if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
+            self.keep_or_drop_elements(at, it, budget, turn);
+        }
+        let (part, kept_bytes_max) = (&mut self.parts[at], turn.options.kept_bytes_max());
         let key = part.target.shared_key();
         let mut wall_ms = turn.now.wall_ms;
         if let Some(StoredObject { header, .. }) = &stored {
             self.expiries.note(at, header, self.keys.events_need_reads());
             // A hash whose fields have all expired is loaded too, so that they can be removed. Commands do not see it.
-            let has_room = self.kept_bytes <= KEPT_BYTES_MAX;
+            let has_room = self.memory.kept_bytes <= kept_bytes_max;
             wall_ms = if has_room && field_deadline_ms(header).is_some() { 0 } else { wall_ms };
         }
-        let found = turn.store.found(stored.as_ref(), wall_ms);
-        let held = found.held_within(&mut self.kept_bytes);
+        let held =
+            turn.store.held(stored.as_ref(), wall_ms, &mut self.memory.kept_bytes, kept_bytes_max);
         if let Some(written) = self.written.as_mut().filter(|written| written.key == key) {
             written.note_read(stored.as_ref());
         }
@@ -371,7 +398,8 @@ impl Step {
             // Unless the program was first in its step, retry it in the next step, where it has all
             // of the memory.
             Err(Unfinished::Refused(refusal))
-                if refusal != Refusal::Omitted || !self.has_results =>
+                if refusal != Refusal::Omitted
+                    || (!self.has_results && self.keys.wanted().is_empty()) =>
             {
                 Ok(outcome_of(refusal))
             }
@@ -398,21 +426,29 @@ impl Step {
         &mut self,
         waiter: &mut Waiter,
         (scripts, budget): (&mut dyn ScriptEngine, &mut Budget),
-        turn: &Turn,
+        turn: &mut Turn,
     ) -> Option<Stop> {
         while waiter.results.is_empty() || waiter.has_more() {
             let is_script = waiter.next_program().is_some_and(Program::has_script);
             if budget.is_spent(is_script) || self.is_full() {
                 return Some(if self.has_results { Stop::Full } else { Stop::Pause });
             }
-            let ran = self.run_one(waiter, scripts, turn);
-            *budget.spent_ns(is_script) += self.keys.spent_ns();
+            let ran = match self.load_wanted(waiter, budget, turn) {
+                Loading::Done => {
+                    let ran = self.run_one(waiter, scripts, turn);
+                    *budget.spent_ns(is_script) += self.keys.spent_ns();
+                    ran
+                }
+                Loading::Stopped(stop) => return Some(stop),
+                Loading::TooLarge => Ok(outcome_of(wanted::too_large(turn.options.step_bytes_max))),
+            };
             match ran {
                 Ok(outcome) => {
                     if let Outcome::Ran(Some(reply)) = &outcome {
                         self.reply_bytes += reply.len() as u64;
                     }
                     waiter.results.push(outcome);
+                    waiter.wanted = Wanted::default();
                     (self.has_results, self.rounds) = (true, 0);
                 }
                 Err(Unfinished::Unread(keys)) => {
@@ -422,6 +458,7 @@ impl Step {
                     self.rounds += 1;
                     return Some(Stop::Read);
                 }
+                Err(Unfinished::Refused(_)) if waiter.wanted.add_run(&self.keys) => {}
                 Err(Unfinished::Refused(_)) => return Some(Stop::Full),
             }
         }
@@ -430,10 +467,10 @@ impl Step {
 }
 
 /// Why a step stops running requests.
-enum Stop {
+pub(super) enum Stop {
     /// It must read more keys first.
     Read,
-    /// The turn's budget is spent, and the step has run nothing yet.
+    /// The turn's budget is spent or other steps hold the memory, and the step has run nothing yet.
     Pause,
     /// It writes what it has, and leaves the other requests to the next step.
     Full,
@@ -464,7 +501,7 @@ impl Coordinator {
                 }
                 return Progress::Ended;
             }
-            if step.asked < step.parts.len() {
+            if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
                 self.read_parts(step, turn);
             } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
@@ -488,13 +525,18 @@ impl Coordinator {
 
     fn read_parts(&mut self, step: &mut Step, turn: &mut Turn) {
         let end = step.parts.len().min(step.asked + STEP_KEYS);
-        let first = std::mem::replace(&mut step.asked, end);
-        for at in first..end {
+        let unread = std::mem::replace(&mut step.asked, end)..end;
+        let rereads = step.memory.rereads.len().min(STEP_KEYS - unread.len());
+        let parts: Vec<usize> = unread.chain(step.memory.rereads.drain(..rereads)).collect();
+        for (earlier, at) in parts.into_iter().enumerate() {
             let origin = Origin::Step(StepPart::new(step.queue, at, false));
-            let target = step.parts[at].target.clone();
             step.awaited += 1;
-            let admitted =
-                AdmittedRequest { target, counts_misses: at == first, ..step.admitted.clone() };
+            let admitted = AdmittedRequest {
+                target: step.target_at(at),
+                counts_misses: earlier == 0,
+                wants_elements: step.parts[at].is_reserved,
+                ..step.admitted.clone()
+            };
             self.begin_read(Job { origin, admitted }, turn);
         }
     }

@@ -138,8 +138,11 @@ async fn run_once(
             let held = if found.is_too_large_to_copy() {
                 has_too_large = true;
                 found.held_if_cheap().omitted()
+            } else if found.collection.as_ref().is_some_and(|it| it.is_large() && it.is_indexed()) {
+                // The cache counts its memory already.
+                found.held()
             } else {
-                found.held_within(&mut kept_bytes)
+                found.held_within(&mut kept_bytes, connection.server.settings.loaded_bytes_max)
             };
             seen.insert(key.clone(), Watched::new(0, found, since_ms));
             keys.load(key, held);

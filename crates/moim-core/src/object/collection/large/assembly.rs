@@ -89,12 +89,12 @@ impl Assembly {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, rank: usize) {
-        let element = self.elements.remove(rank);
-        self.bytes -= element.bytes();
-        if let Ok(writer) = self.head.position(element.id.actor) {
-            self.head.writers[writer].elements -= 1;
-        }
+    /// Removes the elements with these ascending ranks.
+    pub(super) fn remove(&mut self, ranks: &[usize]) {
+        self.elements.remove_ranks(ranks, |element| {
+            self.bytes -= element.bytes();
+            self.head.uncount(element.id.actor);
+        });
     }
 }
 

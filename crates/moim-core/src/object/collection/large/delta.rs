@@ -60,13 +60,13 @@ impl Collection {
 
 impl Assembly {
     fn add_changes(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
-        let mut rank = 0;
+        let (mut end, mut ranks) = (0, Vec::new());
         for _ in 0..reader.varint("number of removed ranges")? {
-            rank += reader.count("kept elements", self.elements.len() - rank)?;
-            for _ in 0..reader.count("removed elements", self.elements.len() - rank)? {
-                self.remove(rank);
-            }
+            let start = end + reader.count("kept elements", self.elements.len() - end)?;
+            end = start + reader.count("removed elements", self.elements.len() - start)?;
+            ranks.extend(start..end);
         }
+        self.remove(&ranks);
         decode_list(reader, &self.head)?.into_iter().try_for_each(|element| self.insert(element))
     }
 }

@@ -83,7 +83,7 @@ impl Assembly {
         if hashes.peek().is_some() {
             return Ok(PageResult::Unaccounted);
         }
-        dropped.into_iter().rev().for_each(|rank| self.remove(rank));
+        self.remove(&dropped);
         whole.into_iter().try_for_each(|element| self.insert(element))?;
         self.confirmed = end;
         Ok(if is_complete { PageResult::Complete } else { PageResult::More })

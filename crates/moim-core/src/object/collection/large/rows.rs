@@ -1,10 +1,14 @@
 //! The rows in which a disk stores the elements of a large collection. A row does not depend on the head, so it never
 //! changes.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 
+use super::super::contents::Elements;
 use super::super::element::WriteId;
 use super::super::head::{Head, Writer};
+use super::super::tree::is_many;
 use super::super::{Collection, Element, encoding};
 use super::Assembly;
 use super::assembly::decode_element;
@@ -18,6 +22,12 @@ const ROW_FORMAT: u8 = 0;
 
 const _: () = assert!(ROW_FORMAT != FORMAT, "compaction must not take a row for an object");
 
+/// The approximate bytes that putting or deleting a row writes, apart from the row's element.
+const ROW_WRITE_BYTES: u64 = 48;
+
+/// One write deletes at most this many ranges of rows, because the storage engine checks each range in later reads.
+const RANGES_MAX: usize = 16;
+
 /// Identifies a row within its collection: the time of the element's write, then a hash of the row. The rows of a queue
 /// are therefore written and deleted in the order of their names.
 pub type RowName = [u8; 24];
@@ -30,6 +40,8 @@ pub type Row = (RowName, Bytes);
 pub struct RowChanges {
     /// The rows that only the earlier state has.
     pub removed: Vec<RowName>,
+    /// More such rows. The later state has no row in these ranges.
+    pub removed_ranges: Vec<Range<RowName>>,
     /// The rows that only the later state has.
     pub added: Vec<Row>,
 }
@@ -106,16 +118,57 @@ impl Collection {
         page.map(|element| codec.row(element)).collect()
     }
 
-    /// Returns the rows that turn `before` into this state, or `None` if they outnumber this state's own rows. If the
-    /// two states share their memory, this takes O(log n) for each changed element.
-    pub fn rows_after(&self, before: &Self) -> Option<RowChanges> {
+    /// Returns the rows that turn `before` into this state. Returns `None` if writing this state's own rows takes fewer
+    /// bytes. If the two states share their memory, this takes O(log n) for each changed element.
+    ///
+    /// At least `range_rows_min` removed rows with adjacent names become a range.
+    pub fn rows_after(&self, before: &Self, range_rows_min: usize) -> Option<RowChanges> {
         let (old, new, mut codec) = (before.elements(), self.elements(), RowCodec::new());
         let changes = old.changes_to(&new, Element::storage_order);
-        (changes.removed.len() + changes.added.len() <= new.len()).then(|| RowChanges {
-            removed: changes.removed.iter().map(|(_, element)| codec.name(element)).collect(),
+        let mut removed: Vec<&Element> = changes.removed.iter().map(|(_, it)| &***it).collect();
+        let removed_ranges = take_ranges(&mut removed, &new, range_rows_min);
+        let added_bytes: u64 = changes.added.iter().map(|element| element.bytes()).sum();
+        let kept = (new.len() - changes.added.len()) as u64;
+        let kept_bytes = self.size().bytes.saturating_sub(added_bytes) + kept * ROW_WRITE_BYTES;
+        (removed.len() as u64 * ROW_WRITE_BYTES <= kept_bytes).then(|| RowChanges {
+            removed: removed.into_iter().map(|element| codec.name(element)).collect(),
+            removed_ranges,
             added: changes.added.iter().map(|element| codec.row(element)).collect(),
         })
     }
+}
+
+/// Finds the periods in which many `removed` elements were written and no `kept` one. Takes their elements out of
+/// `removed`, and returns the names of their rows.
+fn take_ranges(
+    removed: &mut Vec<&Element>,
+    kept: &Elements,
+    rows_min: usize,
+) -> Vec<Range<RowName>> {
+    // The search visits every kept element, so it must save enough.
+    if removed.len() < rows_min || !is_many(removed.len(), kept.len()) {
+        return Vec::new();
+    }
+    let mut bounds: Vec<u64> = kept.iter().map(|element| element.id.time.as_u64()).collect();
+    bounds.dedup();
+    bounds.sort_unstable();
+    bounds.dedup();
+    // Period `at` lies between the bounds `at - 1` and `at`.
+    let period_of = |element: &Element| bounds.binary_search(&element.id.time.as_u64()).err();
+    let mut counts = vec![0; bounds.len() + 1];
+    removed.iter().filter_map(|element| period_of(element)).for_each(|at| counts[at] += 1);
+    let rows_min = rows_min.max(removed.len().div_ceil(RANGES_MAX));
+    removed.retain(|element| period_of(element).is_none_or(|at| counts[at] < rows_min));
+    let first_name = |time: u64| {
+        let mut name = RowName::default();
+        (&mut name[..]).put_u64(time);
+        name
+    };
+    let names_of = |at: usize| {
+        let start = at.checked_sub(1).map_or(0, |before| bounds[before] + 1);
+        first_name(start)..first_name(bounds.get(at).copied().unwrap_or(u64::MAX))
+    };
+    (0..counts.len()).filter(|&at| counts[at] >= rows_min).map(names_of).collect()
 }
 
 impl Assembly {

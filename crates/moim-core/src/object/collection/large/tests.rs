@@ -9,7 +9,7 @@ use super::super::laws::{any_write, history, play};
 use super::super::testing::{Cluster, Write};
 use super::{Assembly, PageResult};
 use crate::NodeId;
-use crate::object::{Collection, Contents, JoinError, Kind, Object};
+use crate::object::{Collection, Contents, JoinError, JoinResult, Kind, Object};
 
 const NODE: NodeId = NodeId(7);
 
@@ -60,7 +60,7 @@ proptest! {
                 assert_same(fetch(new, start, page_bytes).0, new);
             }
             let mut rows: BTreeMap<_, _> = old.rows(0, u64::MAX).into_iter().collect();
-            let Some(changes) = new.rows_after(old) else { continue };
+            let Some(changes) = new.rows_after(old, usize::MAX) else { continue };
             prop_assert!(changes.removed.iter().all(|name| rows.remove(name).is_some()));
             rows.extend(changes.added);
             let mut assembly = Assembly::new(&decoded(new.encode()), None);
@@ -79,6 +79,27 @@ proptest! {
                     prop_assert!(by_stub == by_whole || by_stub == Err(JoinError::NeedsElements));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_length_that_a_stub_knows_is_right(events in history(any_write())) {
+        for whole in large_states(play(&events).1) {
+            let length = whole.contents().len();
+            prop_assert!(decoded(whole.encode()).known_length().is_none_or(|known| known == length));
+            prop_assert_eq!(whole.indexed().known_length(), Some(length));
+        }
+    }
+
+    #[test]
+    fn merging_the_differences_equals_merging_all_elements(events in history(any_write())) {
+        let states = large_states(play(&events).1);
+        for (a, b) in states.iter().flat_map(|a| states.iter().map(move |b| (a, b))) {
+            let Some(merged) = a.merge_differences(b) else { continue };
+            let expected = a.merge_all(b);
+            prop_assert_eq!((&merged, &merged.0.head), (&expected, &expected.0.head));
+            let outline = |it: &Collection| (it.kind(), it.next_field_deadline_ms(), it.is_live(3_000));
+            prop_assert_eq!(outline(&merged), outline(&expected));
         }
     }
 
@@ -126,7 +147,7 @@ fn a_write_costs_the_same_bytes_at_any_length() {
         [Write::Pop, Write::Insert(0, "job")].map(|write| {
             let (_, new) = cluster.write_unchecked(0, write).unwrap();
             let (new, delta) = new.large_after(Some(&old), NODE, u64::MAX);
-            let rows = new.rows_after(&old).unwrap();
+            let rows = new.rows_after(&old, usize::MAX).unwrap();
             let (_, page_bytes) = fetch(&new, Some(&old), 4_096);
             assert!(page_bytes < 9 * length + 100, "pages repeat only hashes");
             old = new;
@@ -135,4 +156,58 @@ fn a_write_costs_the_same_bytes_at_any_length() {
     };
     assert_eq!(cost_at(100), cost_at(20_000));
     assert!(matches!(cost_at(100), [(..40, 1, 0), (..40, 0, 1)]));
+}
+
+/// Returns a list that was filled in `writes` writes of 100 items, and the same after `change`.
+fn changed_list(
+    writes: usize,
+    item_bytes: usize,
+    change: impl FnOnce(&mut Contents),
+) -> (Collection, Collection) {
+    let (mut cluster, mut contents) = (Cluster::new(), Contents::new(Kind::List));
+    let mut write = |contents: &Contents| {
+        cluster.now_ms += 1;
+        cluster.store(0, contents, false).to_large(NODE)
+    };
+    let mut old = None;
+    for _ in 0..writes {
+        (0..100).for_each(|_| contents.insert_item(contents.len(), vec![0; item_bytes].into()));
+        contents = old.insert(write(&contents)).contents();
+    }
+    change(&mut contents);
+    (old.unwrap(), write(&contents))
+}
+
+#[test]
+fn a_trim_deletes_rows_and_does_not_write_those_that_it_keeps() {
+    let (old, new) = changed_list(30, 600, |list| list.remove_range(1_450..3_000));
+    let changes = new.rows_after(&old, usize::MAX).unwrap();
+    assert_eq!((changes.removed.len(), changes.added.len()), (1_550, 0));
+}
+
+#[test]
+fn the_rows_of_adjacent_writes_are_deleted_as_ranges() {
+    let (old, new) = changed_list(30, 10, |list| {
+        list.remove_range(2_050..3_000);
+        list.remove_range(1_000..1_800);
+        list.remove_range(0..720);
+    });
+    let changes = new.rows_after(&old, 500).unwrap();
+    assert_eq!((changes.removed_ranges.len(), changes.removed.len()), (3, 70));
+    let mut rows: BTreeMap<_, _> = old.rows(0, u64::MAX).into_iter().collect();
+    rows.retain(|name, _| {
+        !changes.removed.contains(name)
+            && !changes.removed_ranges.iter().any(|names| names.contains(name))
+    });
+    assert_eq!(rows, new.rows(0, u64::MAX).into_iter().collect());
+}
+
+#[test]
+fn a_stub_is_replaced_by_a_new_life_of_its_key_without_its_elements() {
+    let mut cluster = Cluster::new();
+    cluster.write(0, Write::Push("old"));
+    let (_, old) = cluster.write_unchecked(0, Write::Expire(20)).unwrap();
+    cluster.now_ms = 30;
+    let (_, new) = cluster.write_unchecked(0, Write::Push("new")).unwrap();
+    assert_eq!(decoded(old.to_large(NODE).encode()).join(&new), Ok(JoinResult::Incoming));
 }

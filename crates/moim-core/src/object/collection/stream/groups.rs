@@ -1,6 +1,6 @@
 //! The consumer groups of a stream, with their consumers and pending entries.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
@@ -93,7 +93,7 @@ impl Stream {
     /// Removes a group with its consumers and pending entries.
     pub fn remove_group(&mut self, group: &[u8]) {
         for kind in [PENDING, CONSUMER] {
-            self.remove_ranks(self.ranks_with_prefix(&record::name_in_group(kind, group, &[])));
+            self.0.remove_range(self.ranks_with_prefix(&record::name_in_group(kind, group, &[])));
         }
         for kind in [CURSOR, GROUP] {
             self.0.remove(&record::name(kind, group));
@@ -123,10 +123,7 @@ impl Stream {
 
     /// Removes a consumer with its pending entries.
     pub fn remove_consumer(&mut self, group: &[u8], name: &[u8]) {
-        let owned = self.pending_of(group, name, StreamId::MIN..=StreamId::MAX);
-        for id in owned.map(|pending| pending.id).collect::<Vec<_>>() {
-            self.remove_pending(group, id);
-        }
+        self.0.remove_by_score(self.owned_ranks(group, name, StreamId::MIN..=StreamId::MAX));
         self.0.remove(&record::name_in_group(CONSUMER, group, name));
     }
 
@@ -148,10 +145,20 @@ impl Stream {
         consumer: &[u8],
         ids: RangeInclusive<StreamId>,
     ) -> impl DoubleEndedIterator<Item = Pending> + ExactSizeIterator + use<'_> {
+        self.0.range_by_score(self.owned_ranks(group, consumer, ids)).map(Pending::of)
+    }
+
+    /// Returns the ranks of one consumer's pending entries in the index by consumer.
+    fn owned_ranks(
+        &self,
+        group: &[u8],
+        consumer: &[u8],
+        ids: RangeInclusive<StreamId>,
+    ) -> Range<usize> {
         let (first, last) = ((group, consumer, *ids.start()), (group, consumer, *ids.end()));
         let start = self.0.partition_by_score(|pending| record::owner_key(pending) < first);
         let end = self.0.partition_by_score(|pending| record::owner_key(pending) <= last);
-        self.0.range_by_score(start.min(end)..end).map(Pending::of)
+        start.min(end)..end
     }
 
     /// Adds a pending entry or replaces the one with its id. The caller must also put its consumer.

@@ -22,7 +22,7 @@ mod tests;
 pub use groups::{Consumer, Cursor, Pending};
 pub use id::{IdLane, StreamId};
 pub(super) use reconcile::read;
-pub(super) use record::{is_pending, is_valid, owner_order};
+pub(super) use record::{is_pending, is_valid, owner_key, owner_order};
 
 use std::ops::{Range, RangeInclusive};
 
@@ -192,7 +192,7 @@ impl Stream {
 
     /// Removes the oldest `count` entries.
     pub fn remove_oldest(&mut self, count: usize) {
-        self.remove_ranks(FIRST_ENTRY_RANK..FIRST_ENTRY_RANK + count.min(self.len()));
+        self.0.remove_range(FIRST_ENTRY_RANK..FIRST_ENTRY_RANK + count.min(self.len()));
     }
 
     fn state(&self) -> State {
@@ -224,12 +224,6 @@ impl Stream {
         let (name, value) = (Bytes::from(name), Bytes::from(value.into_boxed_slice()));
         assert!(is_valid(&name, &value), "replicas would reject this record");
         self.0.put_record(name, value);
-    }
-
-    fn remove_ranks(&mut self, ranks: Range<usize>) {
-        for rank in ranks.rev() {
-            self.0.remove_at(rank);
-        }
     }
 
     /// Returns the ranks, among all records, of those whose name begins with `prefix`.

@@ -100,7 +100,7 @@ pub(in crate::object::collection) fn owner_order(a: &Element, b: &Element) -> Or
     owner_key(a).cmp(&owner_key(b))
 }
 
-pub(super) fn owner_key(pending: &Element) -> (&[u8], &[u8], StreamId) {
+pub(in crate::object::collection) fn owner_key(pending: &Element) -> (&[u8], &[u8], StreamId) {
     let name = pending.name();
     (&name[GROUP_OFFSET..name.len() - ID_BYTES], &pending.value()[OWNER_OFFSET..], id_of(pending))
 }

@@ -1,10 +1,16 @@
 //! [`Contents`]: a collection as commands see it, with a record of their changes.
 
+mod indexes;
+mod removal;
+#[cfg(test)]
+mod tests;
+
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use self::indexes::{Scanned, score_rank};
 use super::Size;
 use super::element::{Body, Element, Float, Key, Kind};
 use super::place::Place;
@@ -24,6 +30,8 @@ pub struct Contents {
     /// The members of a sorted set by score, or the pending entries of a stream by consumer, or the expiring fields of a
     /// hash by deadline. The index is built at its first use, and clones share it.
     by_score: Arc<OnceLock<Elements>>,
+    /// The elements in the order of a scan. This index is also built at its first use.
+    by_hash: Arc<OnceLock<Tree<Scanned>>>,
     bytes: u64,
     /// The highest ordinal of a field.
     ordinal: u64,
@@ -48,7 +56,8 @@ struct Written {
 pub(super) struct Delta {
     /// The elements of that collection, including the hidden ones.
     pub(super) stored: Elements,
-    /// One element for each key that was added, replaced or removed. Only its key matters.
+    /// One element for each key that was added, replaced or removed. It is [pending](Element::is_pending) if the key was
+    /// ever added or replaced.
     pub(super) touched: Elements,
     adds_elements: bool,
     pub(super) sets_deadline: bool,
@@ -67,14 +76,18 @@ impl Contents {
     }
 
     fn of(kind: Kind, elements: Elements, expires_ms: u64) -> Self {
-        let bytes = elements.iter().map(|element| element.bytes()).sum();
-        let ordinal = elements.iter().map(|element| element.ordinal()).max().unwrap_or(0);
-        let expiring = elements.iter().filter(|element| element.expires_ms() != 0).count();
+        let (mut bytes, mut ordinal, mut expiring) = (0, 0, 0);
+        for element in elements.iter() {
+            bytes += element.bytes();
+            ordinal = element.ordinal().max(ordinal);
+            expiring += usize::from(element.expires_ms() != 0);
+        }
         Self {
             expiring,
             kind,
             elements,
             by_score: Arc::default(),
+            by_hash: Arc::default(),
             bytes,
             ordinal,
             expires_ms,
@@ -103,9 +116,14 @@ impl Contents {
             let (rank, found) = find(&self.elements, element.key());
             found.map(|_| rank)
         };
-        let ranks: Vec<usize> = delta.touched.iter().filter_map(rank_of).collect();
+        let put = delta.touched.iter().filter(|element| element.is_pending());
+        let ranks: Vec<usize> = put.filter_map(rank_of).collect();
         // The write has added one element for each of these ranks, and perhaps a deadline after them.
-        let added = delta.stored.changes_to(&stored, Element::storage_order).added;
+        let added = if ranks.is_empty() {
+            Vec::new()
+        } else {
+            delta.stored.changes_to(&stored, Element::storage_order).added
+        };
         for (rank, written) in ranks.into_iter().zip(added) {
             let pending = self.elements.replace(rank, Arc::clone(written));
             self.record(Some(&pending), Some(written));
@@ -205,33 +223,6 @@ impl Contents {
     /// Returns the rank of the first field or member whose name is not less than `name`.
     pub fn rank_from(&self, name: &[u8]) -> usize {
         self.elements.partition_point(|element| &element.name()[..] < name)
-    }
-
-    /// Iterates over the members of a sorted set that have these ranks in the order of scores.
-    pub fn range_by_score(
-        &self,
-        ranks: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = &Element> + ExactSizeIterator + Clone {
-        self.score_index().range(ranks).map(Arc::as_ref)
-    }
-
-    /// Returns the number of leading members, in the order of scores, for which `is_before` holds.
-    pub fn partition_by_score(&self, mut is_before: impl FnMut(&Element) -> bool) -> usize {
-        self.score_index().partition_point(|element| is_before(element))
-    }
-
-    /// Returns the rank of a member in the order of scores.
-    pub fn rank_by_score(&self, name: &[u8]) -> Option<usize> {
-        self.get(name).map(|member| score_rank(self.score_index(), member))
-    }
-
-    fn score_index(&self) -> &Elements {
-        self.by_score.get_or_init(|| {
-            let mut members: Vec<_> =
-                self.elements.iter().filter(|it| it.is_indexed()).cloned().collect();
-            members.sort_unstable_by(|a, b| a.score_order(b));
-            members.into()
-        })
     }
 }
 
@@ -349,12 +340,17 @@ impl Contents {
         if bytes(new) > bytes(old) {
             self.written.largest_bytes = self.written.largest_bytes.max(bytes(new));
         }
-        if let (Some(delta), Some(element)) = (&mut self.delta, old.or(new)) {
+        if let (Some(delta), Some(element)) = (&mut self.delta, new.or(old)) {
             delta.adds_elements |= new.is_some();
-            if let (rank, None) = find(&delta.touched, element.key()) {
-                delta.touched.insert(rank, Arc::clone(element));
+            match find(&delta.touched, element.key()) {
+                (rank, None) => delta.touched.insert(rank, Arc::clone(element)),
+                (rank, Some(_)) if new.is_some() => {
+                    delta.touched.replace(rank, Arc::clone(element));
+                }
+                (_, Some(_)) => {}
             }
         }
+        self.update_scan_index(old, new);
         let (old, new) = (old.filter(|it| it.is_indexed()), new.filter(|it| it.is_indexed()));
         if self.kind == Kind::Hash {
             if self.expiring == 0 && new.is_some() {
@@ -383,10 +379,6 @@ pub(super) fn find<'tree>(
 ) -> (usize, Option<&'tree Arc<Element>>) {
     let rank = elements.partition_point(|element| element.key() < key);
     (rank, elements.get(rank).filter(|element| element.key() == key))
-}
-
-fn score_rank(index: &Elements, member: &Element) -> usize {
-    index.partition_point(|other| other.score_order(member).is_lt())
 }
 
 /// Contents are equal if readers cannot tell them apart.

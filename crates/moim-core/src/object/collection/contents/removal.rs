@@ -1,0 +1,116 @@
+//! Removes many elements at once.
+//!
+//! Removing one element searches several trees. A removal of many elements makes one pass over each tree instead.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::super::tree::is_many;
+use super::indexes::score_rank;
+use super::{Contents, Element, Elements, Kind, find};
+
+/// Up to this many elements are removed one by one.
+const REMOVED_SINGLY_MAX: usize = 16;
+
+impl Contents {
+    /// Removes the elements with these ranks. Ranks beyond the end are ignored.
+    pub fn remove_range(&mut self, ranks: Range<usize>) {
+        self.remove_ranks(&Vec::from_iter(ranks.start..ranks.end.min(self.len())));
+    }
+
+    /// Removes the elements with these ranks, which must ascend and exist.
+    pub fn remove_ranks(&mut self, ranks: &[usize]) {
+        if ranks.len() <= REMOVED_SINGLY_MAX {
+            for &rank in ranks.iter().rev() {
+                self.remove_at(rank);
+            }
+            return;
+        }
+        let removed = self.take(ranks);
+        if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
+            let indexed: Vec<_> = removed.iter().filter(|it| it.is_indexed()).collect();
+            if is_many(indexed.len(), index.len()) {
+                self.by_score = Arc::default();
+            } else {
+                let mut ranks: Vec<_> = indexed.iter().map(|it| score_rank(index, it)).collect();
+                ranks.sort_unstable();
+                index.remove_ranks(&ranks, |_| {});
+            }
+        }
+        self.note_removed(removed);
+    }
+
+    /// Removes the elements that have these ranks in the order of scores.
+    pub fn remove_by_score(&mut self, score_ranks: Range<usize>) {
+        let index = self.score_index();
+        let score_ranks = score_ranks.start..score_ranks.end.min(index.len());
+        let chosen = index.range(score_ranks.clone());
+        let ranks = if is_many(score_ranks.len(), self.len())
+            && let (Some(first), Some(last)) = (chosen.clone().next(), chosen.clone().next_back())
+        {
+            let is_chosen = |it: &Element| {
+                it.is_indexed() && it.score_order(first).is_ge() && it.score_order(last).is_le()
+            };
+            let ranked = self.elements.iter().enumerate();
+            ranked.filter(|(_, it)| is_chosen(it)).map(|(rank, _)| rank).collect()
+        } else {
+            let mut ranks: Vec<_> = chosen.map(|it| find(&self.elements, it.key()).0).collect();
+            ranks.sort_unstable();
+            ranks
+        };
+        if ranks.len() <= REMOVED_SINGLY_MAX {
+            return self.remove_ranks(&ranks);
+        }
+        let removed = self.take(&ranks);
+        if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
+            index.remove_ranks(&Vec::from_iter(score_ranks), |_| {});
+        }
+        self.note_removed(removed);
+    }
+
+    /// Removes elements from the tree and from the counts. Returns them in the order of their keys.
+    fn take(&mut self, ranks: &[usize]) -> Vec<Arc<Element>> {
+        let mut removed = Vec::with_capacity(ranks.len());
+        self.elements.remove_ranks(ranks, |element| {
+            self.bytes -= element.bytes();
+            self.expiring -= usize::from(self.kind == Kind::Hash && element.is_indexed());
+            removed.push(Arc::clone(element));
+        });
+        self.changes += ranks.len() as u64;
+        removed
+    }
+
+    /// Updates the index of scans and the delta.
+    fn note_removed(&mut self, removed: Vec<Arc<Element>>) {
+        if is_many(removed.len(), self.len()) || !self.has_scan_index() {
+            self.by_hash = Arc::default();
+        } else {
+            for element in &removed {
+                self.update_scan_index(Some(element), None);
+            }
+        }
+        let Some(delta) = &mut self.delta else { return };
+        if is_many(removed.len(), delta.touched.len()) {
+            delta.touched = union(&delta.touched, removed);
+            return;
+        }
+        for element in removed {
+            if let (rank, None) = find(&delta.touched, element.key()) {
+                delta.touched.insert(rank, element);
+            }
+        }
+    }
+}
+
+/// Merges two sequences that are sorted by key. Of two elements with the same key, the touched one stays.
+fn union(touched: &Elements, removed: Vec<Arc<Element>>) -> Elements {
+    let mut all = Vec::with_capacity(touched.len() + removed.len());
+    let mut removed = removed.into_iter().peekable();
+    for element in touched.iter() {
+        all.extend(std::iter::from_fn(|| removed.next_if(|it| it.key() < element.key())));
+        removed.next_if(|it| it.key() == element.key());
+        all.push(Arc::clone(element));
+    }
+    all.extend(removed);
+    all.into()
+}

@@ -1,0 +1,80 @@
+//! The large collections that a program needs, and the limit on their memory.
+//!
+//! A step or a batch first shows its programs only stubs (see [`Held::Stub`](moim_commands::Held::Stub)). A program that
+//! needs more is undone, and the step loads the collections that it has asked for. Their stubs give their sizes, so a
+//! program whose collections do not fit into memory together is refused before they are loaded.
+//!
+//! A collection of which a program needs only the length does not count towards that limit. The step loads it first, the
+//! cache remembers its length, and the step may then drop it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_commands::{Keys, Refusal, Reply, Want};
+
+/// When a step loads a collection, it also loads its other stubs that take up to this much memory, in bytes. That saves a
+/// round of reads for each of them.
+pub(crate) const PREFETCHED_BYTES_MAX: u64 = 1 << 20;
+
+/// The stubs of which one program has needed more, in all its runs.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted(BTreeMap<Bytes, Want>);
+
+impl Wanted {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.0.keys()
+    }
+
+    pub(crate) fn add(&mut self, key: &Bytes, want: Want) {
+        let noted = self.0.entry(key.clone()).or_insert(want);
+        *noted = want.max(*noted);
+    }
+
+    /// Adds the stubs that the last run has asked for. Returns whether there are any.
+    pub(crate) fn add_run(&mut self, keys: &Keys) -> bool {
+        keys.wanted().iter().for_each(|(key, &want)| self.add(key, want));
+        !keys.wanted().is_empty()
+    }
+
+    /// Returns the keys whose collections must be in memory together next. `bytes_of` returns the memory of a key's
+    /// collection, and `room_bytes` is the limit for all of them. A single collection always fits.
+    ///
+    /// Returns `None` if the collections whose elements the program needs do not fit.
+    pub(crate) fn next(
+        &self,
+        keys: &Keys,
+        room_bytes: u64,
+        bytes_of: impl Fn(&[u8]) -> u64,
+    ) -> Option<Vec<Bytes>> {
+        let with = |want| self.0.iter().filter(move |(_, it)| **it == want).map(|(key, _)| key);
+        let fitting = |candidates: Vec<&Bytes>| {
+            let mut bytes = 0_u64;
+            let fits = |(at, key): &(usize, &Bytes)| {
+                bytes = bytes.saturating_add(bytes_of(key));
+                *at == 0 || bytes <= room_bytes
+            };
+            let keys = candidates.into_iter().enumerate().take_while(fits);
+            Vec::from_iter(keys.map(|(_, key)| key.clone()))
+        };
+        let whole = fitting(with(Want::Elements).collect());
+        if whole.len() < with(Want::Elements).count() {
+            return None;
+        }
+        let counted =
+            fitting(with(Want::Length).filter(|it| keys.lacks(it, Want::Length)).collect());
+        Some(if counted.is_empty() { whole } else { counted })
+    }
+}
+
+/// The refusal of a program whose collections do not fit into `limit_bytes` together.
+pub(crate) fn too_large(limit_bytes: u64) -> Refusal {
+    Refusal::Other(Reply::error(format!(
+        "TOOLARGE the collections that one command, script or transaction uses may take {limit_bytes} bytes of memory \
+         together, and these take more; nothing was changed. Use fewer of them at once, or raise node.memory_bytes on \
+         all servers"
+    )))
+}
