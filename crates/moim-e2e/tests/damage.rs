@@ -58,10 +58,14 @@ fn value(namespace: &str, number: usize) -> String {
 fn count_rejected(cluster: &Cluster, server: u16) -> Result<usize> {
     let mut rejected = 0;
     for namespace in NAMESPACES {
-        let mut connection = connect(cluster, server, namespace)?;
-        let gets = (0..KEYS).map(|number| moim_e2e::redis::command(&["GET", &key(number)]));
-        connection.send(&gets.collect::<Vec<_>>().concat())?;
-        for number in 0..KEYS {
+        // A rejection may take a whole timeout, so the reads run in parallel.
+        let get = |number| -> Result<Connection> {
+            let mut connection = connect(cluster, server, namespace)?;
+            connection.send(&moim_e2e::redis::command(&["GET", &key(number)]))?;
+            Ok(connection)
+        };
+        let connections = (0..KEYS).map(get).collect::<Result<Vec<_>>>()?;
+        for (number, mut connection) in connections.into_iter().enumerate() {
             let reply = connection.receive()?;
             let is_right = reply == Reply::from(value(namespace, number).as_str());
             ensure!(
@@ -92,6 +96,10 @@ fn await_blocked(cluster: &Cluster, server: u16) -> Result<()> {
 
 /// Waits until a server has written its keys to tables, and has emptied its log.
 fn await_flush(cluster: &Cluster, server: u16) -> Result<()> {
+    // An idle server keeps a small memory table in memory.
+    eventually("the filler is written", || {
+        cluster.redis_at(server, "ALL")?.expect(&["SET", "filler", &"x".repeat(100_000)])
+    })?;
     wait_until("the keys are in tables", || {
         let is_flushed = cluster.metric(server, "moim_storage_memtable_bytes")? < 10_000.0;
         Ok(is_flushed && find(cluster, server, "tables", &value("locks", KEYS - 1)).is_ok())
@@ -200,7 +208,10 @@ fn three_damaged_servers_of_five_report_no_key_as_missing() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn one_server_recovers_from_each_kind_of_damage_by_itself() -> Result<()> {
-    let cluster = start(3, |server| server.set("node.log_rest_ms", 2_000))?;
+    let cluster = start(3, |server| {
+        server.set("node.log_rest_ms", 2_000);
+        server.set("node.memtable_bytes", 1 << 20);
+    })?;
     let (directory, data) = (cluster.directory(3), cluster.directory(3).join("data"));
     let table = || Ok::<_, anyhow::Error>(find(&cluster, 3, "tables", &value("0", 20))?.remove(0));
     let kinds: [&dyn Fn() -> Result<()>; 6] = [

@@ -137,7 +137,10 @@ fn a_majority_that_lost_its_disks_gets_its_votes_back() -> Result<()> {
     for server in [2, 3] {
         std::fs::remove_dir_all(cluster.directory(server).join("data"))?;
     }
-    cluster.restart(&[2, 3])?;
+    for server in [2, 3] {
+        cluster.launch(server)?;
+    }
+    cluster.await_connected(&[1, 2, 3], 3)?;
     cluster.launch(4)?;
     eventually("the successor names the remedy", || {
         ensure!(cluster.log(4).contains("moim cluster recover"), "its log has no reason");

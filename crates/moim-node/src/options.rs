@@ -89,6 +89,8 @@ pub struct Options {
     /// Whether the disk syncs every batch before it reports the batch as durable. Otherwise it does that only for
     /// batches that change the meta family.
     pub syncs_every_batch: bool,
+    /// Whether every restart loses all data. A refill then accepts that other owners have lost theirs too.
+    pub is_volatile: bool,
     /// The maximum size of the writes waiting for a sync, in bytes. Further writes are rejected as
     /// overload.
     pub unsynced_bytes_max: u64,
@@ -230,6 +232,7 @@ impl Options {
         disk_used_percent_max: 90,
         checks_join_room: false,
         syncs_every_batch: true,
+        is_volatile: false,
         unsynced_bytes_max: 64 << 20,
         operations_max: 100_000,
         turn_delay_target_ms: 100,

@@ -36,6 +36,9 @@ use crate::wire::StoredVotes;
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
+/// The meta key of the cursors of unfinished transfers. The data behind a cursor may be lost, so a repair deletes them.
+const META_BOOKMARKS: &[u8] = b"bookmarks";
+
 /// The result of [`Salvage::repair`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
@@ -172,7 +175,10 @@ fn refill_writes(
     let stored = engine.get(Family::Meta, keyspace::META_REFILL)?;
     lacking.extend(stored.iter().flat_map(|bits| keyspace::decode_partitions(bits)));
     let terms = terms(stored.as_deref().map(keyspace::decode_refill_terms));
-    Ok(vec![keyspace::refill_write(lacking.into_iter().collect(), terms)])
+    Ok(vec![
+        keyspace::refill_write(lacking.into_iter().collect(), terms),
+        delete_meta(META_BOOKMARKS),
+    ])
 }
 
 fn all_partitions() -> impl Iterator<Item = Partition> {

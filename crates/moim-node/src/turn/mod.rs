@@ -494,6 +494,9 @@ impl Turn {
 
     /// Persists the set of partitions that still have to be refilled, if it has changed.
     pub(crate) fn keep_refill(&mut self) {
+        if let Some(refill) = &mut self.copies.refill {
+            refill.terms.accepts_loss |= self.options.is_volatile;
+        }
         let Some(pending) = self.copies.refill.as_mut().and_then(Refill::take_change) else {
             return;
         };

@@ -224,6 +224,7 @@ fn options(config: &Config) -> Options {
         checks_join_room: node.engine == EngineKind::Lsm && !node.force_join,
         syncs_every_batch: node.engine == EngineKind::Memory
             || node.durability == DurabilityKind::Sync,
+        is_volatile: node.engine == EngineKind::Memory,
         unsynced_bytes_max: memory.unsynced_bytes,
         operations_max: usize::try_from(node.operations_max).unwrap_or(usize::MAX),
         tasks_bytes_max,
