@@ -399,3 +399,16 @@ tests:
             exp_annotations:
               summary: "a reaches no majority for some keys of consistent namespaces."
               runbook_url: docs/runbooks/alerts.md#moimgroupswithoutmajority
+  - interval: 1m
+    input_series:
+      - {series: 'moim_groups_diverged{job="moim", instance="a"}', values: 0x4 1x5}
+      - {series: 'moim_groups_diverged{job="moim", instance="b"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: MoimGroupsDiverged, eval_time: 4m, exp_alerts: []}
+      - alertname: MoimGroupsDiverged
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has found that a consistent namespace lost acknowledged writes."
+              runbook_url: docs/runbooks/alerts.md#moimgroupsdiverged

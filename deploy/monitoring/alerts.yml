@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches no majority for some keys of consistent namespaces."
           runbook_url: docs/runbooks/alerts.md#moimgroupswithoutmajority
+      - alert: MoimGroupsDiverged
+        expr: sum by (job, instance) (moim_groups_diverged) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found that a consistent namespace lost acknowledged writes."
+          runbook_url: docs/runbooks/alerts.md#moimgroupsdiverged
       # A server that waits to join has version 0.
       - alert: MoimServersDisagree
         expr: |

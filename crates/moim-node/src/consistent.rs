@@ -7,7 +7,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
 use moim_core::object::Draft;
 
 use crate::api::Expiry;
@@ -162,6 +164,34 @@ pub struct GroupsView {
     pub without_majority: u64,
     /// The memory that the latest entries take, in bytes.
     pub log_bytes: u64,
+    /// How often this node has found since its start that another owner has a different history.
+    pub diverged: u64,
+}
+
+/// Another owner of a group has applied different entries than this node. One of the two histories is discarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Divergence {
+    /// Counts the reports since this node started, from 1.
+    pub number: u64,
+    /// The group.
+    pub place: Place,
+    /// The other owner.
+    pub peer: NodeId,
+    /// The time of the last entry that this node had applied.
+    pub time: Hlc,
+    /// The latest entries that this node had applied, as far as they were in its log.
+    pub entries: Vec<DivergedEntry>,
+}
+
+/// An entry of a [`Divergence`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DivergedEntry {
+    /// The entry's index.
+    pub index: u64,
+    /// The keys that it has changed.
+    pub changes: Vec<Change>,
+    /// The whole entry in its disk format, which also has the changed elements of collections.
+    pub encoded: Bytes,
 }
 
 #[cfg(test)]

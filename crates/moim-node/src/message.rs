@@ -82,13 +82,31 @@ pub struct WriteBack {
     pub budget_ms: u32,
 }
 
-/// A step in fetching the elements of a large collection.
+/// A message about the elements of a large collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUpMessage {
     /// Asks for a page of elements.
     Request(OpId, PageRequest),
     /// The page, or `None` if the sender has no state that includes the wanted one.
     Page(OpId, Option<ElementPage>),
+    /// Asks a replica to get a collection into memory, and to hold it there for a step's write. The reply is a
+    /// [`Message::WriteReply`].
+    Load(OpId, LoadRequest),
+    /// Says that no write of this key follows the [`Self::Load`] with this id.
+    Release(OpId, NamespaceId, Bytes),
+}
+
+/// A request to get a large collection into memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadRequest {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The key.
+    pub key: Bytes,
+    /// The stub of the state that the write will change.
+    pub wanted: Bytes,
+    /// The time left until the sender's deadline, in milliseconds.
+    pub budget_ms: u32,
 }
 
 /// A request for one page of a large collection.
@@ -180,7 +198,7 @@ pub enum Message {
     DiskFull(bool),
     /// The result of each write of a [`Message::WriteGroup`].
     WriteGroupReply(Vec<(OpId, WriteResult)>),
-    /// A step in fetching the elements of a large collection.
+    /// A message about the elements of a large collection.
     CatchUp(Box<CatchUpMessage>),
     /// A message about consistent groups.
     Consensus(Box<crate::group::ConsensusMessage>),

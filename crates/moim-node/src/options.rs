@@ -445,6 +445,8 @@ pub enum Mutation {
     IdsShareLane,
     /// An owner does not tell waiting nodes that their key has received an element.
     WakeUpsDropped,
+    /// The owners load a large collection only when its write arrives.
+    OwnersLoadLate,
     /// Consistent namespaces break this rule.
     Without(crate::rule::Rule),
 }
@@ -457,7 +459,7 @@ impl Mutation {
 }
 
 /// The mutations that affect available namespaces.
-pub const MUTATIONS: [Mutation; 60] = [
+pub const MUTATIONS: [Mutation; 61] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -518,4 +520,5 @@ pub const MUTATIONS: [Mutation; 60] = [
     Mutation::ForgottenByElement,
     Mutation::IdsShareLane,
     Mutation::WakeUpsDropped,
+    Mutation::OwnersLoadLate,
 ];

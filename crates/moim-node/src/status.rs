@@ -403,6 +403,10 @@ pub enum TransferReason {
     Repair(u64),
     /// Hints are being delivered to an owner that was away.
     Hints,
+    /// This node is copying the keys of consistent groups from other owners.
+    Groups,
+    /// This node is loading large collections from its disk, or fetching them from other nodes.
+    Collections,
 }
 
 impl TransferReason {
@@ -412,6 +416,8 @@ impl TransferReason {
             Self::Refill => "refill",
             Self::Repair(_) => "repair",
             Self::Hints => "hint",
+            Self::Groups => "group",
+            Self::Collections => "collection",
         }
     }
 }
@@ -446,6 +452,17 @@ const _: () = assert!(
 );
 
 impl TransferView {
+    /// Describes `left` transfers as one. `times` says when each of those that have begun did so, and when it last made
+    /// progress. The result is as idle as the most idle of them.
+    pub(crate) fn of_many(
+        reason: TransferReason,
+        left: u64,
+        times: impl Iterator<Item = (u64, u64)>,
+    ) -> Option<Self> {
+        let (began_mono_ms, moved_mono_ms) = times.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)))?;
+        Some(Self { reason, peer: None, began_mono_ms, moved_mono_ms, left, total: left, bytes: 0 })
+    }
+
     /// Whether the transfer has made no progress for so long that an operator should be told.
     pub fn is_stalled(&self, mono_ms: u64) -> bool {
         mono_ms.saturating_sub(self.moved_mono_ms) >= STALLED_MS

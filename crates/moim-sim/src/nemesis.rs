@@ -44,6 +44,10 @@ pub enum Fault {
     SlowLink,
     /// A disk is slow.
     SlowDisk,
+    /// One disk or all read the rows of large collections so slowly that a load outlasts its request.
+    SlowLoads,
+    /// One turn of a node takes longer than `silence_ms`. The node's clock stands still for it, and its effects come late.
+    LongTurn,
     /// A disk is full: nothing becomes durable on it for a while.
     FullDisk,
     /// A disk becomes low on space and stays so, or has room again if it was.

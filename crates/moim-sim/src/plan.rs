@@ -303,10 +303,11 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
     rests.then(|| Lull { made: operations / 2, lasts_us: rivals.between(LULL_US.0, LULL_US.1) })
 }
 
-/// In half of the runs with collections, a few elements make a collection large.
-fn draw_threshold(workload: Workload, random: &mut Random) -> Option<u64> {
+/// In half of the runs with collections, a few elements make a collection large. Slow loads always need that.
+fn draw_threshold(profile: Profile, workload: Workload, random: &mut Random) -> Option<u64> {
     let has_collections = matches!(workload, Workload::Collections | Workload::Consistent);
-    (has_collections && random.chance(500)).then(|| *random.pick(&[0, 30, 60]))
+    (has_collections && (random.chance(500) || profile == Profile::SlowLoads))
+        .then(|| *random.pick(&[0, 30, 60]))
 }
 
 /// Whether a profile is about ring changes, so that every run of it has some.
@@ -392,7 +393,11 @@ impl Plan {
             ]),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
-            large_collection_bytes: draw_threshold(workload, &mut random.fork("large collections")),
+            large_collection_bytes: draw_threshold(
+                profile,
+                workload,
+                &mut random.fork("large collections"),
+            ),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             upgrades,

@@ -72,10 +72,13 @@ pub enum Profile {
     FullDisks,
     /// Several disks at once lose some of their records.
     DamagedDisks,
+    /// Large collections take seconds to load, and turns outlast `silence_ms`. A seed never draws this profile, so that the
+    /// kept seeds repeat their runs. Sweeps ask for it.
+    SlowLoads,
 }
 
 /// Every profile.
-pub const PROFILES: [Profile; 28] = [
+pub const PROFILES: [Profile; 29] = [
     Profile::Calm,
     Profile::Lossy,
     Profile::Partitions,
@@ -104,6 +107,7 @@ pub const PROFILES: [Profile; 28] = [
     Profile::HourOff,
     Profile::FullDisks,
     Profile::DamagedDisks,
+    Profile::SlowLoads,
 ];
 
 /// What a profile asks for.
@@ -276,6 +280,12 @@ const FULL_DISKS: Shape = Shape {
     ..USUAL
 };
 
+const SLOW_LOADS: Shape = Shape {
+    faults: &[(4, Fault::SlowLoads), (4, Fault::LongTurn), (3, Fault::Crash), (1, Fault::Split)],
+    pace: STEADY,
+    ..USUAL
+};
+
 /// Runs of a thousand that have the profile [`Profile::FullDisks`].
 const FULL_DISK_RUNS: u32 = 40;
 
@@ -444,6 +454,7 @@ impl Profile {
             Self::HourOff => HOUR_OFF,
             Self::FullDisks => FULL_DISKS,
             Self::DamagedDisks => DAMAGED_DISKS,
+            Self::SlowLoads => SLOW_LOADS,
         }
     }
 
@@ -478,6 +489,7 @@ impl Profile {
             Self::HourOff => "hour-off",
             Self::FullDisks => "full-disks",
             Self::DamagedDisks => "damaged-disks",
+            Self::SlowLoads => "slow-loads",
         }
     }
 }
@@ -512,7 +524,7 @@ mod tests {
             .collect();
         for profile in PROFILES {
             assert_eq!(profile.name().parse(), Ok(profile));
-            assert!(drawn.contains(&profile), "{profile} is never drawn");
+            assert_eq!(drawn.contains(&profile), profile != Profile::SlowLoads, "{profile}");
         }
     }
 }

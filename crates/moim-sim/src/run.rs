@@ -153,6 +153,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::ForgottenByElement => "forgotten-by-element",
         Mutation::IdsShareLane => "ids-share-lane",
         Mutation::WakeUpsDropped => "wake-ups-dropped",
+        Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
     }
 }

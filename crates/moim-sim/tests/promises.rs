@@ -193,7 +193,7 @@ const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
 ];
 
 /// Rules whose absence the scenarios in `src/world/scenarios` notice.
-const IN_SCENARIOS: [Mutation; 18] = [
+const IN_SCENARIOS: [Mutation; 19] = [
     Mutation::PagesSkipHints,
     Mutation::PagesReadHintsLast,
     Mutation::PagesHoldNoWatermark,
@@ -212,6 +212,7 @@ const IN_SCENARIOS: [Mutation; 18] = [
     Mutation::CompleteNotInherited,
     Mutation::ForgottenByElement,
     Mutation::IdsShareLane,
+    Mutation::OwnersLoadLate,
 ];
 
 #[test]
@@ -283,5 +284,19 @@ fn commands_that_depend_on_reads_need_revisions() {
         let settings = Settings { profile, ring_changes, ..Settings::of_seed(seed) };
         let report = run(Settings { mutation: Some(mutation), ..settings });
         assert!(!report.violations.is_empty(), "{mutation:?} went unnoticed");
+    }
+}
+
+#[test]
+fn the_promises_hold_with_slow_loads_and_long_turns() {
+    for workload in [Workload::Collections, Workload::Consistent, Workload::Steps] {
+        let mut wanted = vec!["slow loads", "long turns"];
+        for seed in 1..=6 {
+            let report =
+                run(Settings { workload: Some(workload), ..short(seed, Profile::SlowLoads) });
+            assert_eq!(report.violations, [], "{}", report.reproduce());
+            wanted.retain(|fault| !report.faults.contains_key(fault));
+        }
+        assert!(wanted.is_empty(), "no run of {workload} had {wanted:?}");
     }
 }

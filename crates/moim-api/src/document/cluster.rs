@@ -253,12 +253,12 @@ pub struct Local {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Transfer {
-    /// `refill` (of this node), `repair` or `hint`.
+    /// `refill` (of this node), `repair`, `hint`, `group` (copies of consistent groups) or `collection` (loads and fetches).
     pub reason: String,
     /// The receiver, if it is another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// The partitions that are left, or the hints for a handoff.
+    /// The partitions, hints or collections that are left.
     pub left: u64,
     /// The highest value that `left` has had.
     pub total: u64,

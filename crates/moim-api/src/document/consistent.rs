@@ -60,6 +60,9 @@ pub struct Groups {
     pub without_vote: u64,
     /// The groups in which it reaches no majority of the owners.
     pub without_majority: u64,
+    /// How often it has found since its start that another owner has a different history.
+    #[serde(default)]
+    pub diverged: u64,
     /// Whether it has just started, and is not ready only because it cannot vote in all its groups yet.
     pub catching_up: bool,
 }

@@ -33,10 +33,10 @@ mod laws;
 #[cfg(test)]
 mod pruning;
 
-pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
 pub use collection::{
-    Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
+    AddedRow, Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
 };
+pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};

@@ -1,10 +1,11 @@
 //! Consistent namespaces on real servers.
 //!
 //! `commands` and `coordination` are short. `histories`, `locks_and_watches` and `failover` inject faults, and
-//! `operations` and `data_loss` cover the work of an operator.
+//! `operations`, `copies` and `data_loss` cover the work of an operator.
 
 mod commands;
 mod coordination;
+mod copies;
 mod data_loss;
 mod examples;
 mod failover;

@@ -44,6 +44,8 @@ struct Entry {
     stored: Option<Collection>,
     unstored: Option<Collection>,
     used: u64,
+    /// Whether the other owners have loaded the collection for a step of this node, since this node loaded it.
+    is_shared: bool,
 }
 
 impl Entry {
@@ -185,6 +187,18 @@ impl LargeCollections {
     pub(crate) fn keep_unstored(&mut self, key: &Bytes, whole: &Collection) {
         self.note(whole);
         self.change(key, |entry| entry.unstored = Some(whole.clone()));
+    }
+
+    /// Whether the other owners probably have the collection of a key in memory.
+    pub(crate) fn is_shared(&self, key: &Bytes) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.is_shared)
+    }
+
+    /// Records that the other owners have loaded the collection of a key.
+    pub(crate) fn note_shared(&mut self, key: &Bytes) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.is_shared = true;
+        }
     }
 
     /// Drops the states of a key that is no longer a large collection.

@@ -173,7 +173,7 @@ impl Group {
             put_object(data_key(key), object, cx.turn);
         }
         for row in &entry.rows {
-            cx.turn.store.write(row_write(self.place, row));
+            cx.turn.store.write_group_row(row_write(self.place, row));
         }
         self.append(entry, cx);
     }

@@ -1,6 +1,6 @@
 //! An owner that is behind fetches the entries that it lacks. If no other owner's log reaches back, it takes a copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use moim_core::NodeId;
@@ -23,19 +23,31 @@ const ENTRIES_BYTES: usize = 1 << 20;
 /// A fetch that has no answer after this many milliseconds goes to the next owner.
 const ANSWER_MS: u64 = 500;
 
-/// Limits the number of groups that transfer data at once.
+/// One in this many slots goes to a group that no leader waits for, even if others are urgent.
+const UNHURRIED_ONE_IN: u64 = 4;
+
+/// Limits the number of groups that transfer data at once. The groups get their slots in the order in which they asked.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     active: BTreeSet<Place>,
-    /// The groups that wait. Those whose leader needs them come first.
-    waiting: BTreeSet<(bool, Place)>,
+    /// The groups that wait, each with its key in `line`.
+    waiting: BTreeMap<Place, (bool, u64)>,
+    /// Whether a leader waits for the group, and the number of its request.
+    line: BTreeMap<(bool, u64), Place>,
+    requests: u64,
+    grants: u64,
 }
 
 impl Slots {
     pub(super) fn request(&mut self, place: Place, is_urgent: bool) {
-        if !self.active.contains(&place) {
-            self.waiting.insert((!is_urgent, place));
+        if self.active.contains(&place) {
+            return;
         }
+        self.requests += 1;
+        let key = self.waiting.entry(place).or_insert((is_urgent, self.requests));
+        self.line.remove(key);
+        key.0 |= is_urgent;
+        self.line.insert(*key, place);
     }
 
     pub(super) fn release(&mut self, place: Place) {
@@ -43,8 +55,13 @@ impl Slots {
     }
 
     fn grant(&mut self, active_max: usize) -> Option<Place> {
-        let (_, place) = (self.active.len() < active_max).then(|| self.waiting.pop_first())??;
-        self.waiting.remove(&(true, place));
+        let first = self.line.first_key_value().filter(|_| self.active.len() < active_max)?;
+        self.grants += 1;
+        let urgent = self.line.range((true, 0)..).next();
+        let (&key, &place) =
+            urgent.filter(|_| !self.grants.is_multiple_of(UNHURRIED_ONE_IN)).unwrap_or(first);
+        self.line.remove(&key);
+        self.waiting.remove(&place);
         self.active.insert(place);
         Some(place)
     }
@@ -201,5 +218,30 @@ impl Group {
         } else {
             cx.tick(self.place);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::NamespaceId;
+    use moim_core::ring::PartitionCount;
+
+    use super::*;
+
+    #[test]
+    fn groups_that_keep_asking_do_not_starve_the_others() {
+        let partitions = PartitionCount::DEFAULT.all().take(40);
+        let places: Vec<_> =
+            partitions.map(|partition| Place { partition, namespace: NamespaceId(9) }).collect();
+        let (mut slots, mut served) = (Slots::default(), BTreeSet::new());
+        for _ in 0..places.len() * 2 {
+            // The first half is urgent, and every group asks again at once.
+            places.iter().enumerate().for_each(|(at, &place)| slots.request(place, at < 20));
+            let place = slots.grant(1).unwrap();
+            assert_eq!(slots.grant(1), None);
+            slots.release(place);
+            served.insert(place);
+        }
+        assert_eq!(served.len(), places.len());
     }
 }

@@ -4,6 +4,9 @@
 //! ahead. The pages are read at different moments, so after each page it applies the entries up to that page's moment.
 //! Entries only set and delete, so the result is the state after the last of them. The source's log therefore only has to
 //! last for one page, however long the copy takes. Meanwhile the owner neither accepts entries nor leads.
+//!
+//! A copy that is interrupted continues at its next page, with any source. From feature level 3 on, it also does so after a
+//! restart. It starts again only if no owner has the entries since its last page.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,12 +17,14 @@ use moim_storage::{Family, Write};
 
 use super::acceptor::put_object;
 use super::group::Group;
-use super::hard_state::HardState;
+use super::hard_state::{Copied, HardState};
 use super::shared::{Context, Read};
 use crate::api::{ListedPage, ReadId};
 use crate::group::{Entry, GroupMessage, Page, State};
 use crate::keyspace;
+use crate::membership::{FeatureLevel, recoveries};
 use crate::message::OpId;
+use crate::owners::Owners;
 use crate::rule::Rule;
 
 /// A page is assumed to have this many bytes for each key.
@@ -28,7 +33,10 @@ const KEY_BYTES: u64 = 128;
 /// A question that has no answer after this many milliseconds goes to the next owner.
 const ANSWER_MS: u64 = 1_000;
 
-/// A copy gives up its slot after this many questions in a row have failed. It starts again when an owner is heard from.
+/// The time doubles, up to this many milliseconds, whenever no reachable owner has answered within it.
+const ANSWER_MS_MAX: u64 = 32_000;
+
+/// A copy gives up its slot after this many questions in a row have failed. It continues when an owner is heard from.
 const FAILURES_MAX: usize = 8;
 
 /// A copy pauses while this part of `unsynced_bytes_max` waits for the disk.
@@ -39,14 +47,47 @@ const UNSYNCED_PART: u64 = 4;
 pub(super) struct Copy {
     source: NodeId,
     step: Step,
-    /// Where the next page starts, or `None` after the last page.
-    next: Option<Bytes>,
-    /// The last entry that was applied on top of the pages, once there is a page.
-    replayed: Option<u64>,
-    /// The highest index that a page may reflect.
-    until: u64,
+    /// The last entry that this attempt has applied on top of the pages.
     last: Option<Arc<Entry>>,
     failures: usize,
+    /// The owners that have not answered the current question in time.
+    late: Owners,
+    /// The owners whose logs do not reach back to the last page.
+    without_entries: Owners,
+}
+
+/// The state that outlives the attempts of a copy.
+#[derive(Debug)]
+pub(super) struct CopyProgress {
+    pub(super) began_mono_ms: u64,
+    /// When an attempt last got further than all earlier ones.
+    pub(super) moved_mono_ms: u64,
+    /// The end of the furthest page so far.
+    furthest: Bytes,
+    answer_ms: u64,
+    /// The log of the dropped keys. It is kept until the first page shows whether the source has another history.
+    pub(super) dropped: Vec<Arc<Entry>>,
+}
+
+impl CopyProgress {
+    pub(super) fn new(now_ms: u64) -> Box<Self> {
+        let (furthest, answer_ms) = (Bytes::new(), ANSWER_MS);
+        Box::new(Self {
+            began_mono_ms: now_ms,
+            moved_mono_ms: now_ms,
+            furthest,
+            answer_ms,
+            dropped: Vec::new(),
+        })
+    }
+
+    /// Records a page that ends before `next`.
+    fn note_page(&mut self, next: Option<&Bytes>, now_ms: u64) {
+        self.dropped = Vec::new();
+        if let Some(next) = next.filter(|next| **next > self.furthest) {
+            (self.furthest, self.moved_mono_ms) = (Bytes::copy_from_slice(next), now_ms);
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -84,9 +125,9 @@ impl Group {
             self.refuse_all(cx);
             self.end_fetch(cx);
             self.early = None;
-            let (step, next) = (Step::Queued, Some(Bytes::new()));
+            let (late, without_entries) = (Owners::new(), Owners::new());
             let copy =
-                Copy { source, step, next, replayed: None, until: 0, last: None, failures: 0 };
+                Copy { source, step: Step::Queued, last: None, failures: 0, late, without_entries };
             self.copy = Some(Box::new(copy));
         }
         cx.shared.copies.request(self.place, is_urgent);
@@ -94,17 +135,30 @@ impl Group {
 
     pub(super) fn start_copy(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &mut self.copy else { return cx.shared.copies.release(self.place) };
-        copy.step = Step::Draining(cx.turn.store.next_read());
+        self.copy_progress.get_or_insert_with(|| CopyProgress::new(cx.turn.now.mono_ms));
+        if let Some(copied) = &mut self.hard.copied {
+            // The last entry is applied again, because the log must end with it.
+            copied.until = copied.until.max(copied.replayed);
+            copied.replayed = copied.replayed.min(copied.until.saturating_sub(1));
+            self.log.clear(&mut cx.turn.store.log_bytes);
+            copy.step = Step::Paused;
+        } else {
+            copy.step = Step::Draining(cx.turn.store.next_read());
+        }
         self.watch_copy(cx);
     }
 
     /// Marks the copy on disk, and drops the keys and the log.
     pub(super) fn drop_keys(&mut self, cx: &mut Context<'_>) {
         let has_any = self.hard.is_copying || self.applied() > 0;
+        if let Some(progress) = self.copy_progress.as_mut().filter(|_| !self.hard.is_copying) {
+            progress.dropped = self.log.entries().cloned().collect();
+        }
         if !cx.turn.keeps(Rule::CopyKeepsVotes) {
             self.hard = HardState::default();
         }
-        (self.hard.is_copying, self.hard.damaged) = (cx.turn.keeps(Rule::MarkedCopy), None);
+        self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
+        (self.hard.damaged, self.hard.copied) = (None, None);
         self.hard.store(self.place, &mut cx.turn.store);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.generation = cx.shared.next_number();
@@ -126,8 +180,10 @@ impl Group {
             }
             Step::Paused => self.continue_copy(cx),
             Step::Page(_, until_ms) | Step::Entries(until_ms) => {
-                if until_ms <= cx.turn.now.mono_ms || !cx.turn.can_ask(copy.source) {
+                if !cx.turn.can_ask(copy.source) {
                     self.change_source(cx);
+                } else if until_ms <= cx.turn.now.mono_ms {
+                    self.note_late_source(cx);
                 }
             }
         }
@@ -138,28 +194,69 @@ impl Group {
     fn continue_copy(&mut self, cx: &mut Context<'_>) {
         let abstains = self.abstains(cx.turn);
         let Some(copy) = &mut self.copy else { return };
-        let (turn, until_ms) = (&cx.turn, cx.turn.now.mono_ms + ANSWER_MS);
+        let answer_ms = self.copy_progress.as_ref().map_or(ANSWER_MS, |it| it.answer_ms);
+        let (turn, until_ms, copied) =
+            (&cx.turn, cx.turn.now.mono_ms + answer_ms, self.hard.copied.as_ref());
         if abstains || turn.store.unsynced_bytes() > turn.options.unsynced_bytes_max / UNSYNCED_PART
         {
             copy.step = Step::Paused;
-        } else if let Some(replayed) = copy.replayed.filter(|&replayed| replayed < copy.until) {
+        } else if copied
+            .is_some_and(|it| recoveries(it.record) < recoveries(turn.placement.version()))
+        {
+            // A forced recovery may have continued from an earlier entry.
+            self.restart_copy(cx);
+        } else if let Some(copied) = copied.filter(|it| it.replayed < it.until) {
             copy.step = Step::Entries(until_ms);
-            cx.send(copy.source, self.place, GroupMessage::Fetch(replayed));
-        } else if let Some(next) = copy.next.clone() {
+            cx.send(copy.source, self.place, GroupMessage::Fetch(copied.replayed));
+        } else if let Some(next) = copied.map_or(Some(Bytes::new()), |it| it.next.clone()) {
             let op = cx.turn.next_op();
             copy.step = Step::Page(op, until_ms);
             cx.send(copy.source, self.place, GroupMessage::WantPage(op, next));
         } else if let Some(last) = copy.last.take() {
             self.end_copy(cx);
-            self.hard.is_copying = false;
+            (self.hard.is_copying, self.hard.copied, self.copy_progress) = (false, None, None);
             self.arrive_at(&last, cx);
             cx.turn.stats.groups_copied += 1;
         }
     }
 
+    /// Gives up the copy's slot. Its position stays.
     pub(super) fn end_copy(&mut self, cx: &mut Context<'_>) {
         self.copy = None;
         cx.shared.copies.release(self.place);
+    }
+
+    /// Discards the pages so far, and queues a new copy.
+    fn restart_copy(&mut self, cx: &mut Context<'_>) {
+        let Some(source) = self.copy.as_ref().map(|copy| copy.source) else { return };
+        self.hard.copied = None;
+        self.end_copy(cx);
+        self.want_copy(source, true, cx);
+    }
+
+    /// Asks the next owner. If all have been too slow, they get more time.
+    fn note_late_source(&mut self, cx: &mut Context<'_>) {
+        let others = self.voters(cx.turn).reachable_others(cx.turn);
+        if let (Some(copy), Some(progress)) = (&mut self.copy, &mut self.copy_progress) {
+            copy.late.push(copy.source);
+            if copy.late.len() >= others.len() {
+                copy.late.clear();
+                progress.answer_ms = (2 * progress.answer_ms).min(ANSWER_MS_MAX);
+            }
+        }
+        self.change_source(cx);
+    }
+
+    /// Stores the position of the copy with the pages or entries that have just been written, and asks for more.
+    fn advance_copy(&mut self, mut copied: Copied, cx: &mut Context<'_>) {
+        if let Some(copy) = &mut self.copy {
+            (copy.failures, copy.late, copy.without_entries) = (0, Owners::new(), Owners::new());
+        }
+        copied.is_durable = cx.turn.feature_level() >= FeatureLevel::LEVEL_3;
+        if self.hard.copied.insert(copied).is_durable {
+            self.hard.store(self.place, &mut cx.turn.store);
+        }
+        self.continue_copy(cx);
     }
 
     fn change_source(&mut self, cx: &mut Context<'_>) {
@@ -177,10 +274,12 @@ impl Group {
     }
 
     pub(super) fn on_page(&mut self, op: OpId, page: Option<Page>, cx: &mut Context<'_>) {
-        let is_awaited = |copy: &&mut Box<Copy>| matches!(copy.step, Step::Page(it, _) if it == op);
-        let Some(copy) = self.copy.as_mut().filter(is_awaited) else { return };
-        let (place, applied, replayed) =
-            (self.place, self.hard.applied, copy.replayed.unwrap_or(0));
+        let is_awaited = |copy: &Box<Copy>| matches!(copy.step, Step::Page(it, _) if it == op);
+        if !self.copy.as_ref().is_some_and(is_awaited) {
+            return;
+        }
+        let (place, applied) = (self.place, self.hard.applied);
+        let replayed = self.hard.copied.as_ref().map_or(0, |copied| copied.replayed);
         let has_accepted = self.hard.accepted.is_some();
         let is_own = |key: &Bytes| keyspace::group_ranges(place).iter().any(|it| it.contains(key));
         let is_usable = |page: &Page| {
@@ -195,16 +294,21 @@ impl Group {
             let key = Bytes::copy_from_slice(&key);
             if keyspace::place_of_row(&key).is_some() {
                 let value = Bytes::copy_from_slice(&value);
-                cx.turn.store.write(Write::Put { family: Family::Data, key, value });
+                cx.turn.store.write_group_row(Write::Put { family: Family::Data, key, value });
             } else {
                 put_object(key, &value, cx.turn);
             }
         }
+        if let Some(progress) = &mut self.copy_progress {
+            progress.note_page(page.next.as_ref(), cx.turn.now.mono_ms);
+        }
         // The entry of the first page is applied too, so that the log has a last entry.
-        copy.replayed.get_or_insert(page.before.index - 1);
-        copy.until = copy.until.max(page.after).max(page.before.index);
-        (copy.next, copy.failures) = (page.next, 0);
-        self.continue_copy(cx);
+        let (replayed, record) = (page.before.index - 1, cx.turn.placement.version());
+        let first = Copied { next: None, replayed, until: 0, record, is_durable: false };
+        let copied = self.hard.copied.take().unwrap_or(first);
+        let until = copied.until.max(page.after).max(page.before.index);
+        let next = page.next.as_deref().map(Bytes::copy_from_slice);
+        self.advance_copy(Copied { next, until, ..copied }, cx);
     }
 
     /// Applies entries on top of the pages. `index` is the one that their sender has applied.
@@ -217,11 +321,11 @@ impl Group {
     ) {
         let is_awaited =
             |copy: &&Copy| copy.source == from && matches!(copy.step, Step::Entries(_));
-        let Some(start) = self.copy.as_deref().filter(is_awaited).and_then(|copy| copy.replayed)
+        let Some(copied) = self.copy.as_deref().filter(is_awaited).and(self.hard.copied.clone())
         else {
             return;
         };
-        let mut last = None;
+        let (start, mut last) = (copied.replayed, None);
         for (entry, next) in entries.iter().filter(|it| it.state.index > start).zip(start + 1..) {
             if entry.state.index != next {
                 break;
@@ -233,16 +337,21 @@ impl Group {
             }
             last = Some(Arc::clone(entry));
         }
+        let others = self.voters(cx.turn).reachable_others(cx.turn);
         let Some(copy) = &mut self.copy else { return };
         if let Some(last) = last {
-            (copy.replayed, copy.last) = (Some(last.state.index), Some(last));
-            self.continue_copy(cx);
-        } else if entries.is_empty() && index > start {
-            // The source's log has moved on, so the pages so far are useless.
-            self.end_copy(cx);
-            self.want_copy(from, true, cx);
+            let replayed = copy.last.insert(last).state.index;
+            self.advance_copy(Copied { replayed, ..copied }, cx);
         } else if entries.is_empty() {
-            self.change_source(cx);
+            // The pages are useless if an owner is ahead, and none has the entries since them.
+            let is_ahead = index > start;
+            let is_repeated = is_ahead && copy.without_entries.contains(&from);
+            copy.without_entries.extend(is_ahead.then_some(from));
+            if is_repeated || others.iter().all(|owner| copy.without_entries.contains(owner)) {
+                self.restart_copy(cx);
+            } else {
+                self.change_source(cx);
+            }
         }
     }
 }

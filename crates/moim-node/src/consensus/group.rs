@@ -8,9 +8,10 @@ use moim_core::merkle::Place;
 
 use super::batch::Batch;
 use super::catch_up::Lag;
-use super::copy::Copy;
+use super::copy::{Copy, CopyProgress};
 use super::hard_state::HardState;
 use super::leader::Lead;
+use super::loading::Loads;
 use super::log::Log;
 use super::requests::Waiter;
 use super::shared::Context;
@@ -35,6 +36,8 @@ pub(super) struct Group {
     pub(super) early: Option<(Round, Arc<Entry>)>,
     pub(super) lag: Option<Box<Lag>>,
     pub(super) copy: Option<Box<Copy>>,
+    /// How far the attempts to copy the keys have come, until one succeeds.
+    pub(super) copy_progress: Option<Box<CopyProgress>>,
     /// Changes whenever the keys are dropped. A page that was read meanwhile is not sent.
     pub(super) generation: u64,
     pub(super) lead: Option<Box<Lead>>,
@@ -43,6 +46,7 @@ pub(super) struct Group {
     /// The requests that wait for the next batch.
     pub(super) queue: VecDeque<Waiter>,
     pub(super) wants: Wants,
+    pub(super) loads: Loads,
     /// The reads with a token that wait for the disk.
     pub(super) local: Option<Box<Batch>>,
     /// The watchers that wait for a write, each with the time at which it stops waiting.
@@ -72,11 +76,13 @@ impl Group {
             early: None,
             lag: None,
             copy: None,
+            copy_progress: None,
             generation: 0,
             lead: None,
             round: 0,
             queue: VecDeque::new(),
             wants: Wants::default(),
+            loads: Loads::default(),
             local: None,
             watchers: Vec::new(),
             asked: (0, 0),

@@ -15,7 +15,7 @@ use crate::api::BatchId;
 use crate::group::{Ballot, Entry, State};
 use crate::keyspace;
 use crate::store::Store;
-use crate::wire::consensus::{ballot, option, put_ballot, put_option};
+use crate::wire::consensus::{ballot, index, option, put_ballot, put_option};
 
 const FORMAT: u8 = 1;
 
@@ -32,6 +32,42 @@ pub(super) struct HardState {
     pub(super) is_copying: bool,
     /// Set while the keys that a copy must replace come from a salvage, and have not been dropped yet.
     pub(super) damaged: Option<DamagedKeys>,
+    /// How far the copy has come, once it has a page.
+    pub(super) copied: Option<Copied>,
+}
+
+/// The position of a copy. It is stored in the batch of each page and of the entries on top of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Copied {
+    /// Where the next page starts, or `None` after the last page.
+    pub(super) next: Option<Bytes>,
+    /// The last entry that was applied on top of the pages.
+    pub(super) replayed: u64,
+    /// The highest index that a page may reflect.
+    pub(super) until: u64,
+    /// The version of the cluster record when the first page arrived.
+    pub(super) record: u64,
+    /// Whether the position is stored on disk, which needs feature level 3.
+    pub(super) is_durable: bool,
+}
+
+impl Copied {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_option(out, self.next.as_ref(), |out, next| out.put_length_prefixed(next));
+        for number in [self.replayed, self.until, self.record] {
+            out.put_varint(number);
+        }
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            next: option(reader, |it| it.slice("start of a page"))?,
+            replayed: index(reader)?,
+            until: index(reader)?,
+            record: reader.varint("record version")?,
+            is_durable: true,
+        })
+    }
 }
 
 /// The keys of a group that were salvaged from a damaged disk.
@@ -67,6 +103,9 @@ impl HardState {
             put_ballot(out, *ballot);
             out.put_varint(entry.state.index);
         });
+        if let Some(copied) = self.copied.as_ref().filter(|it| it.is_durable && self.is_copying) {
+            copied.put(&mut out);
+        }
         out.into()
     }
 
@@ -83,7 +122,9 @@ impl HardState {
     /// Like [`Self::decode`], but keeps as much as it can. The caller must discard the votes if a record was lost.
     pub(super) fn salvage(encoded: Bytes, slots: &[Bytes]) -> Self {
         let unusable = Self { is_copying: true, ..Self::default() };
-        Self::decode_with(encoded, slots, Ok).map_or(unusable, |(state, _)| state)
+        // A copy must start again, because some of its pages may be lost.
+        Self::decode_with(encoded, slots, Ok)
+            .map_or(unusable, |(state, _)| Self { copied: None, ..state })
     }
 
     /// `check` gets the accepted entry, or `None` if no slot has it.
@@ -117,9 +158,11 @@ impl HardState {
             Ok(check(entry)?.map(|entry| (ballot, entry)))
         })?;
         let accepted = accepted.flatten();
+        let copied = (is_copying && reader.remaining() > 0).then(|| Copied::take(&mut reader));
+        let copied = copied.transpose()?;
         reader.finish()?;
         let last = find(applied.index).filter(|entry| entry.state == applied && !is_copying);
-        Ok((Self { promised, accepted, applied, lost_until, is_copying, damaged }, last))
+        Ok((Self { promised, accepted, applied, lost_until, is_copying, damaged, copied }, last))
     }
 }
 
@@ -159,9 +202,27 @@ mod tests {
             applied: last.state,
             lost_until: 2,
             is_copying: false,
+            copied: None,
         };
         let slots = [last.encoded().clone(), next.encoded().clone()];
         assert_eq!(HardState::decode(state.encode(), &slots), Ok((state.clone(), Some(last))));
         assert!(HardState::decode(state.encode(), &slots[..1]).is_err(), "a vote is missing");
+    }
+
+    #[test]
+    fn the_position_of_a_copy_is_stored_only_at_feature_level_3() {
+        let without = HardState { is_copying: true, ..HardState::default() };
+        let with = |is_durable| {
+            let copied =
+                Copied { next: Some("key".into()), replayed: 7, until: 9, record: 3, is_durable };
+            HardState { copied: Some(copied), ..without.clone() }
+        };
+        assert_eq!(HardState::decode(with(true).encode(), &[]), Ok((with(true), None)));
+        assert_eq!(with(false).encode(), without.encode());
+        assert_eq!(
+            HardState::salvage(with(true).encode(), &[]),
+            without,
+            "a damaged copy continues"
+        );
     }
 }

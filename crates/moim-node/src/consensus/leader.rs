@@ -36,6 +36,7 @@ pub(super) struct Lead {
     round: u64,
     since_mono_ms: u64,
     resend_mono_ms: u64,
+    heartbeat_mono_ms: u64,
     /// The owners that have voted in this round.
     votes: Owners,
     /// The last index that was chosen under this ballot, and whether the other owners have been told.
@@ -104,9 +105,10 @@ impl Group {
         let Phase::Running(batch) = &mut lead.phase else { return };
         let now_ms = cx.shared.clocks.now_ms(&lead.voters, cx.turn);
         let progress = batch.run((&self.log, &lead.voters), now_ms, scripts, cx);
-        if progress == Progress::Waits {
+        batch.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
+        let Some(lead) = self.lead.as_mut().filter(|_| progress != Progress::Waits) else {
             return cx.tick(self.place);
-        }
+        };
         let Phase::Running(mut batch) = std::mem::replace(&mut lead.phase, Phase::Idle) else {
             return;
         };
@@ -137,6 +139,7 @@ impl Group {
             round: 0,
             since_mono_ms: 0,
             resend_mono_ms: 0,
+            heartbeat_mono_ms: 0,
             votes: Owners::new(),
             chosen: (0, true),
             retries,
@@ -176,6 +179,23 @@ impl Group {
         for owner in lead.voters.all().filter(|owner| !lead.votes.contains(owner)) {
             if cx.turn.can_ask(owner) {
                 cx.send(owner, self.place, message.clone());
+            }
+        }
+    }
+
+    /// Tells the owners that this leader is still at work, so that they go on relaying requests to it.
+    pub(super) fn keep_ballot_alive(&mut self, cx: &mut Context<'_>) {
+        let now_ms = cx.turn.now.mono_ms;
+        let is_due = |lead: &&mut Box<Lead>| {
+            lead.heartbeat_mono_ms <= now_ms && !matches!(lead.phase, Phase::Preparing(_))
+        };
+        let Some(lead) = self.lead.as_mut().filter(is_due) else { return };
+        lead.heartbeat_mono_ms = now_ms + u64::from(cx.turn.options.silence_ms / 4);
+        // Rounds are numbered from 1, so the answers count for none of them.
+        let round = Round { ballot: lead.ballot, number: 0, sent_mono_ms: now_ms };
+        for owner in lead.voters.all() {
+            if cx.turn.can_ask(owner) {
+                cx.send(owner, self.place, GroupMessage::Accept(round, lead.chosen.0, None));
             }
         }
     }

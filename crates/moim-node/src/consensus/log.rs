@@ -49,6 +49,10 @@ impl Log {
         *self = Self::default();
     }
 
+    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = &Arc<Entry>> {
+        self.entries.iter()
+    }
+
     /// The size of the only entry, if there is exactly one.
     pub(super) fn lone_entry_bytes(&self) -> Option<u64> {
         self.entries.front().filter(|_| self.entries.len() == 1).map(|entry| entry.memory_bytes())

@@ -2,8 +2,9 @@
 //!
 //! Any owner that has requests becomes the leader. It prepares once for all later indexes. It then runs all waiting
 //! requests on its own copy, and proposes their effects as one entry. A batch of reads only has the ballot confirmed.
-//! There are no elections, heartbeats or leases, and the cluster record says who the owners are. An idle group therefore
-//! costs almost nothing. [`crate::rule::Rule`] lists the rules that make this safe.
+//! There are no elections or leases, and the cluster record says who the owners are. A leader sends heartbeats only while
+//! it loads a large collection, so an idle group costs almost nothing.
+//! [`crate::rule::Rule`] lists the rules that make this safe.
 //!
 //! Hints, read repair, Merkle trees and `stability` leave these namespaces alone. A deletion leaves no tombstone.
 //!
@@ -15,8 +16,10 @@
 //! | `leader` | taking over a group, and the rounds of votes |
 //! | `requests` | queueing, relaying and refusing requests, and reads with a token |
 //! | `batch/` | running requests, and making an entry of their effects |
+//! | `loading` | requests that wait for the elements of large collections |
 //! | `log`, `watch` | the latest entries, and the watchers that read them |
 //! | `catch_up`, `copy` | fetching missed entries, and copying all keys if no log reaches back |
+//! | `histories` | noticing that owners have applied different entries |
 //! | `ownership` | loading the groups, and following the cluster record and this node's disk |
 //! | `salvage` | keys that were salvaged from a damaged disk |
 //! | `upkeep` | periodic work: comparing progress, expiry, and asking for entries |
@@ -30,7 +33,9 @@ mod clock;
 mod copy;
 mod group;
 mod hard_state;
+mod histories;
 mod leader;
+mod loading;
 mod log;
 mod ownership;
 mod requests;
@@ -98,10 +103,14 @@ impl Consensus {
             GroupMessage::Prepare(round) => group.on_prepare(round, cx),
             GroupMessage::Promise(round, wall_ms, promise) => {
                 cx.shared.clocks.note(from, &round, wall_ms, cx.turn);
+                group.compare_history(from, promise.applied, cx);
                 group.on_promise(from, &round, promise, cx);
             }
             GroupMessage::Accept(round, chosen, entry) => {
                 group.on_chosen(round.ballot, chosen, cx);
+                if let Some(entry) = &entry {
+                    group.compare_predecessor(from, entry, cx);
+                }
                 group.on_accept(round, entry, cx);
             }
             GroupMessage::Accepted(round, wall_ms) => {
@@ -115,12 +124,20 @@ impl Consensus {
             }
             GroupMessage::Fetch(after) => group.on_fetch(from, after, cx),
             GroupMessage::Entries(entries, applied) => {
+                if let Some(first) = entries.first() {
+                    group.compare_predecessor(from, first, cx);
+                }
                 group.on_entries(from, &entries, applied, cx);
             }
             GroupMessage::WantEntry(after) => group.on_want(from, after, false, cx),
             GroupMessage::WantSweep(applied) => group.on_want(from, applied, true, cx),
             GroupMessage::WantPage(op, start) => group.on_want_page(from, op, &start, cx),
-            GroupMessage::Page(op, page) => group.on_page(op, page, cx),
+            GroupMessage::Page(op, page) => {
+                if let Some(page) = &page {
+                    group.compare_history(from, page.before, cx);
+                }
+                group.on_page(op, page, cx);
+            }
         });
     }
 
@@ -164,24 +181,20 @@ impl Consensus {
         }
     }
 
-    /// Whether a batch waits for the elements that this operation loads.
+    /// Whether a group waits for the elements that this operation loads.
     pub(crate) fn awaits_elements(&self, op: OpId) -> bool {
         self.shared.loads.contains_key(&op)
     }
 
-    /// Handles the elements of a large collection that were loaded for a batch.
+    /// Handles the elements of a large collection that were loaded for a group.
     pub(crate) fn on_elements(
         &mut self,
         op: OpId,
         whole: Result<Collection, ReplicaError>,
         turn: &mut Turn,
     ) {
-        let Some((place, batch, key)) = self.shared.loads.remove(&op) else { return };
-        self.with_group(place, turn, |group, cx| {
-            if let Some(batch) = group.batch_mut(batch, cx) {
-                batch.on_elements(&key, whole.ok());
-            }
-        });
+        let Some((place, keys, target)) = self.shared.loads.remove(&op) else { return };
+        self.with_group(place, turn, |group, cx| group.on_elements(op, &keys, &target, whole, cx));
     }
 
     /// Continues all groups that have work. Called at the end of a turn, so that a batch has all requests of the turn.
@@ -209,6 +222,7 @@ impl Consensus {
         for place in self.shared.take_due() {
             self.with_group(place, turn, |group, cx| {
                 group.watch_lead(cx);
+                group.watch_loads(cx);
                 group.watch_fetch(cx);
                 group.watch_copy(cx);
                 group.end_waits(cx);

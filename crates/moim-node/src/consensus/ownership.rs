@@ -12,6 +12,7 @@ use moim_core::merkle::Place;
 use moim_storage::{Family, Write};
 
 use super::Consensus;
+use super::copy::CopyProgress;
 use super::group::Group;
 use super::hard_state::{self, HardState};
 use super::shared::{Context, Read};
@@ -143,6 +144,7 @@ impl Consensus {
             turn.stats.undecodable += 1;
             (group.hard.is_copying, group.hard.lost_until) = (true, turn.placement.version() + 1);
         }
+        group.copy_progress = group.hard.is_copying.then(|| CopyProgress::new(turn.now.mono_ms));
         self.groups.insert(place, group);
     }
 

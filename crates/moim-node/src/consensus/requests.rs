@@ -2,9 +2,11 @@
 //! its own copy if it carries a token.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use moim_commands::program::ScriptEngine;
 use moim_core::NodeId;
+use moim_core::object::Collection;
 
 use super::Consensus;
 use super::batch::{Batch, Progress};
@@ -16,6 +18,10 @@ use crate::message::{Message, OpId};
 use crate::rule::Rule;
 use crate::target::Asker;
 use crate::turn::{NOTHING, Turn};
+use crate::wanted::Wanted;
+
+/// An attempt is refused this many milliseconds before its deadline, which covers two ticks and the way back.
+pub(super) const RETURN_MS: u64 = 75;
 
 /// An attempt that waits for its answer.
 #[derive(Debug)]
@@ -26,6 +32,10 @@ pub(super) struct Waiter {
     pub(super) was_proposed: bool,
     /// Whether the request is a watch that has already waited.
     pub(super) has_waited: bool,
+    /// The large collections that were loaded for the request. They stay in memory until it ends.
+    pub(super) kept: Option<Arc<[Collection]>>,
+    /// The large collections that the request has asked for in an earlier batch.
+    pub(super) wanted: Wanted,
 }
 
 impl Waiter {
@@ -81,7 +91,14 @@ impl Consensus {
     ) {
         turn.stats.replica_requests += 1;
         let (asker, place) = (turn.asker(from, op, submission.budget_ms), submission.place);
-        let waiter = Waiter { asker, submission, was_proposed: false, has_waited: false };
+        let waiter = Waiter {
+            asker,
+            submission,
+            was_proposed: false,
+            has_waited: false,
+            kept: None,
+            wanted: Wanted::default(),
+        };
         match self.with_group(place, turn, |group, cx| group.on_submit(waiter, cx)) {
             None => answer_after(NOTHING, (from, op), Answer::Refused, turn),
             Some(None) => {}
@@ -127,7 +144,7 @@ impl Group {
         let local = self.local.as_ref().map_or(0, |local| local.len());
         if partition.is_some_and(|partition| partition != self.place.partition) {
             waiter.refuse(Answer::Rejected(Failure::NotReady(NotReady::Switching)), turn);
-        } else if self.queue.len() + local >= limit {
+        } else if self.queue.len() + local + self.loads.waiters() >= limit {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             waiter.refuse(Answer::Rejected(failure), turn);
         } else if let Route::Local(stamp) = waiter.submission.route {
@@ -151,7 +168,7 @@ impl Group {
         is_plain_read && self.lead.as_mut().and_then(|lead| lead.confirmation_mut()).is_some()
     }
 
-    fn read_locally(&mut self, waiter: Waiter, is_fresh: bool, cx: &mut Context<'_>) {
+    pub(super) fn read_locally(&mut self, waiter: Waiter, is_fresh: bool, cx: &mut Context<'_>) {
         if !is_fresh || !self.has_keys() || !waiter.is_read() || waiter.action().is_none() {
             return waiter.refuse(Answer::Refused, cx.turn);
         }
@@ -171,6 +188,7 @@ impl Group {
         let voters = self.voters(cx.turn);
         let now_ms = cx.shared.clocks.now_ms(&voters, cx.turn);
         let progress = local.run((&self.log, &voters), now_ms, scripts, cx);
+        local.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         for (waiter, answer) in local.take_answers() {
             // Only the deliberate bug sends a read here that has no token.
             let has_token = matches!(waiter.submission.route, Route::Local(_));
@@ -206,6 +224,7 @@ impl Group {
     /// Refuses everything that waits here, because this owner is about to drop its keys.
     pub(super) fn refuse_all(&mut self, cx: &mut Context<'_>) {
         self.resign(cx);
+        self.loads.refuse_all(cx.turn);
         self.refuse_local_reads(cx.turn);
         for (_, waiter) in std::mem::take(&mut self.watchers) {
             waiter.refuse(Answer::Refused, cx.turn);
@@ -214,8 +233,6 @@ impl Group {
 
     /// Refuses the queued attempts that are close to their deadline, so that their clients learn that nothing was done.
     pub(super) fn drop_expired_requests(&mut self, turn: &mut Turn) {
-        /// This covers two ticks and the way back, in milliseconds.
-        const RETURN_MS: u64 = 75;
         let until_ms = turn.now.mono_ms + RETURN_MS;
         while let Some(waiter) = self.queue.pop_front_if(|it| it.asker.until_mono_ms <= until_ms) {
             let (owners, reachable) = self.voters(turn).reach(turn);

@@ -10,9 +10,12 @@ use moim_storage::Family;
 use super::catch_up::Slots;
 use super::clock::Clocks;
 use super::copy::PageRead;
+use super::histories::Divergences;
+use super::loading::LoadedKeys;
 use crate::api::{BatchId, Effect, ReadId};
 use crate::group::{Answer, ConsensusMessage, GroupMessage};
 use crate::message::{Message, OpId};
+use crate::target::Target;
 use crate::turn::wake_ups::WakeUps;
 use crate::turn::{NOTHING, Timer, Turn};
 
@@ -39,13 +42,14 @@ pub(super) struct Shared {
     pub(super) reads: BTreeMap<ReadId, Read>,
     /// The listings that start when this batch is durable.
     listings: VecDeque<(BatchId, Effect)>,
-    /// The large collections that are being loaded, each for a group, a batch and a key.
-    pub(super) loads: BTreeMap<OpId, (Place, u64, Bytes)>,
+    /// The large collections that are being loaded, each with its group and the keys that are loaded with it.
+    pub(super) loads: BTreeMap<OpId, (Place, LoadedKeys, Target)>,
     pub(super) fetches: Slots,
     pub(super) copies: Slots,
     /// The entries in all logs, oldest first: when each was applied, its group and its index.
     pub(super) logged: VecDeque<(u64, Place, u64)>,
     pub(super) clocks: Clocks,
+    pub(super) divergences: Divergences,
     pub(super) wake_ups: WakeUps,
     /// The millisecond of the last turn, and the processor time that requests have taken in it.
     spent: (u64, u64),

@@ -67,6 +67,7 @@ impl Consensus {
         }
         self.relays.end_lost(turn);
         self.settle_damaged_keys(turn);
+        self.shared.divergences.drop_old(turn.now.mono_ms);
         self.count_moving(turn);
         if turn.now.mono_ms >= self.upkeep.next_report_mono_ms {
             let interval_ms = u64::from(turn.options.exchange_interval_ms);
@@ -226,6 +227,7 @@ impl Group {
             let promised = self.hard.promised;
             self.hard = super::hard_state::HardState { promised, ..Default::default() };
             self.hard.store(self.place, &mut cx.turn.store);
+            self.copy_progress = None;
         }
     }
 

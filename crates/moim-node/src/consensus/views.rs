@@ -13,6 +13,7 @@ use crate::api::ReplicaError;
 use crate::consistent::GroupsView;
 use crate::heat::Fitness;
 use crate::message::ValueSums;
+use crate::status::{TransferReason, TransferView};
 use crate::turn::Turn;
 
 impl Group {
@@ -117,8 +118,17 @@ impl Consensus {
         Fitness { lacks_group_votes: self.without_vote(turn).next().is_some(), ..fitness }
     }
 
+    /// Describes the copies of groups, if one has begun.
+    pub(crate) fn copy_transfers(&self) -> Option<TransferView> {
+        let copying = self.groups.values().filter(|group| !group.has_keys());
+        let begun = copying.clone().filter_map(|group| group.copy_progress.as_ref());
+        let times = begun.map(|it| (it.began_mono_ms, it.moved_mono_ms));
+        TransferView::of_many(TransferReason::Groups, copying.count() as u64, times)
+    }
+
     pub(crate) fn view(&self, turn: &Turn) -> GroupsView {
         let mut view = GroupsView { log_bytes: turn.store.log_bytes, ..GroupsView::default() };
+        view.diverged = self.shared.divergences.count;
         view.without_vote = self.without_vote(turn).count() as u64;
         for place in turn.placement.owned_groups() {
             view.owned += 1;

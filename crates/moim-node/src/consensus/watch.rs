@@ -66,7 +66,7 @@ fn changes<'log>(
     Changes { changes, position: time.max(after) }
 }
 
-fn change(logged: &LoggedChange) -> Change {
+pub(super) fn change(logged: &LoggedChange) -> Change {
     let kind = match &logged.kind {
         LoggedKind::String(object) => {
             let object = Object::decode(object.clone()).ok();

@@ -17,7 +17,7 @@ use crate::api::ReplicaError;
 use crate::message::{OpId, ReadPart};
 use crate::program::COPIED_BYTES_MAX;
 use crate::stored::StoredObject;
-use crate::turn::{Task, Turn};
+use crate::turn::{Task, Timer, Turn};
 
 /// How often a read starts again because the owners could not get the elements of its write-back.
 const REREADS_MAX: u8 = 4;
@@ -40,6 +40,9 @@ impl ReadOp {
         let admitted = self.admitted();
         let wanted = (admitted.target.apart(), stub.clone(), admitted.deadline_mono_ms);
         turn.tasks.push_back(Task::Fetch(id, holder, Box::new(wanted)));
+        if let Origin::Step(_) = self.job.origin {
+            turn.timers.set(turn.now.mono_ms + super::owner_loads::SLOW_MS, Timer::SlowLoad(id));
+        }
         self.is_fetching = true;
         true
     }

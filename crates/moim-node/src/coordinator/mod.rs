@@ -21,6 +21,7 @@
 //! | `read` | quorum reads, write-back and read repair |
 //! | `holders` | the replies to a read, and the choice of its next step |
 //! | `elements` | letting a read wait for the elements of a large collection |
+//! | `owner_loads` | letting the owners load a large collection before a step changes it |
 //! | `operations` | the table of operations in progress |
 //! | `sharing` | concurrent reads of one key share a quorum read |
 //! | `hedge` | when a slow read asks another replica |
@@ -48,6 +49,7 @@ mod listing;
 mod notifying;
 mod objects;
 mod operations;
+mod owner_loads;
 mod read;
 mod relay;
 mod restamp;
@@ -73,7 +75,7 @@ use crate::api::{
     Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
     RequestId,
 };
-use crate::message::{Message, OpId, ReadResult};
+use crate::message::{Message, OpId, ReadResult, WriteResult};
 use crate::overload::Shedding;
 use crate::status::StalenessView;
 use crate::stored::StoredObject;
@@ -433,6 +435,7 @@ impl Coordinator {
             Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
             Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
+            Some(Operation::Load(op)) => self.load_deadline(*op),
             None => return false,
         }
         true
@@ -460,6 +463,7 @@ impl Coordinator {
                 Some(Operation::Idle(idle)) => idle.waits_for(node),
                 Some(Operation::Staleness(check)) => check.waits_for(node),
                 Some(Operation::Submission(op)) => op.waits_for(node),
+                Some(Operation::Load(op)) => op.waits_for(node),
                 None => false,
             };
             if waits {
@@ -489,6 +493,9 @@ impl Coordinator {
             Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
             Some(Operation::Submission(_)) => self.submission_lost(id, turn),
+            Some(Operation::Load(_)) => {
+                self.on_load_reply(node, id, WriteResult::Refused(why), turn)
+            }
             None => return false,
         }
         true

@@ -5,7 +5,8 @@ use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
 use super::{
-    counting, heat, holders, idle, listing, objects, staleness, submission, update, write,
+    counting, heat, holders, idle, listing, objects, owner_loads, staleness, submission, update,
+    write,
 };
 use crate::message::OpId;
 use crate::stored::StoredObject;
@@ -26,6 +27,7 @@ pub(crate) enum Operation {
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
     Submission(Box<submission::SubmissionOp>),
+    Load(Box<owner_loads::LoadOp>),
 }
 
 impl Operation {
@@ -59,6 +61,7 @@ impl Operation {
         match self {
             Self::Write(write) => Some(write.begun()),
             Self::Read(read) => Some(read.begun()),
+            Self::Load(load) => Some(load.begun()),
             Self::Objects(objects) => objects.begun(),
             Self::Forward(_)
             | Self::Listing(_)

@@ -377,6 +377,7 @@ impl Coordinator {
             (Some(Operation::Write(_)), WriteResult::Refused(why)) => {
                 self.write_refused(id, from, why, turn);
             }
+            (Some(Operation::Load(_)), result) => self.on_load_reply(from, id, result, turn),
             (_, result) => return Some(result),
         }
         None

@@ -8,7 +8,7 @@ use super::Node;
 use crate::anti_entropy::check_terms;
 use crate::api::{Input, ListedPage, ReadId, ReplicaError};
 use crate::exchange::{ExchangeQuestion, Terms};
-use crate::message::{Message, OpId, ReadPart, RelayedWrite, WriteResult};
+use crate::message::{CatchUpMessage, Message, OpId, ReadPart, RelayedWrite, WriteResult};
 use crate::overload::prefers_waiting;
 use crate::pubsub::ChannelRequest;
 use crate::replica::{HintRequest, LoadResult, Replica, Work};
@@ -73,6 +73,7 @@ impl Node {
             Timer::Deadline(id) => self.on_deadline(id),
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
+            Timer::SlowLoad(id) => self.coordinator.on_slow_load(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
@@ -182,7 +183,7 @@ impl Node {
             Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
             Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
             Message::Consensus(message) => self.on_consensus(from, *message),
-            Message::CatchUp(message) => self.replica.on_catch_up(from, *message, turn),
+            Message::CatchUp(message) => self.on_catch_up(from, *message),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);
@@ -231,6 +232,17 @@ impl Node {
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),
             Message::Complete { until } => self.stability.on_complete(from, until, turn),
             Message::Pong | Message::Unknown { op: None } => {}
+        }
+    }
+
+    fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage) {
+        match message {
+            CatchUpMessage::Page(op, page) if self.coordinator.awaits_load(op) => {
+                let refusal = WriteResult::Refused(ReplicaError::CatchUp);
+                let result = page.map_or(refusal, |_| WriteResult::Stored);
+                self.coordinator.on_load_reply(from, op, result, &mut self.turn);
+            }
+            message => self.replica.on_catch_up(from, message, &mut self.turn),
         }
     }
 

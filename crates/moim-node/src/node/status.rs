@@ -192,6 +192,12 @@ impl Node {
         self.consensus.view(&self.turn)
     }
 
+    /// The groups in which this node has found a different history during the last minute. Only the reports with numbers
+    /// above `after` are returned.
+    pub fn divergences(&self, after: u64) -> Vec<crate::consistent::Divergence> {
+        self.consensus.divergences(after)
+    }
+
     /// The time that [`crate::keyspace::reclaim`] should use to expire data on this node's disk, in
     /// Unix milliseconds. It is the time that most clocks have reached, or 0 while that is unknown.
     pub fn passed_ms(&self) -> u64 {

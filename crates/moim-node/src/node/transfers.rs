@@ -70,7 +70,9 @@ impl Node {
 
     /// The transfers in progress.
     pub fn transfers(&self) -> Vec<TransferView> {
-        self.transfers.by_name.values().copied().collect()
+        // These parts track their own progress, because an attempt of theirs may repeat earlier work.
+        let tracked = [self.consensus.copy_transfers(), self.replica.collection_transfers()];
+        self.transfers.by_name.values().copied().chain(tracked.into_iter().flatten()).collect()
     }
 }
 

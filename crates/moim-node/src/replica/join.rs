@@ -78,6 +78,7 @@ impl Replica {
             turn.epochs.confirm((&target.data_key, turn.own()), collection);
         }
         self.write_retries.outrank(&target.data_key, &stored.header, &mut turn.stats);
+        self.note_stored(&target.data_key, &stored.header, turn);
         turn.note_deadlines(&target, &stored.header);
         turn.store.put(target.data_key, stored)
     }

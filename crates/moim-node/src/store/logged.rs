@@ -2,19 +2,32 @@
 //! wait a moment for a batch that has to be synced anyway.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
+use moim_core::object::RowName;
 use moim_storage::{Family, Write};
 
 use super::Store;
 use crate::cache::CachedObject;
 use crate::stored::StoredObject;
 
+/// The changes of a large collection's rows, by persisted key.
+#[derive(Debug, Default)]
+pub(crate) struct ChangedRows {
+    /// The ranges of rows that were deleted.
+    pub(crate) ranges: Vec<Range<Bytes>>,
+    /// The rows that were written or deleted after those ranges.
+    pub(crate) rows: BTreeMap<Bytes, Option<Bytes>>,
+}
+
 /// The state that the store keeps for such writes.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
     /// The keys that the replica is reading from disk, and whether a group has cached each of them since.
     reads: BTreeMap<Bytes, bool>,
+    /// The rows that have changed while a large collection is being loaded, by the prefix of its rows.
+    rows: BTreeMap<Vec<u8>, ChangedRows>,
     /// The number of writes in the current batch that may wait, and the time until which they may.
     delayed: (usize, u64),
 }
@@ -24,9 +37,19 @@ impl Logged {
         self.reads.iter_mut().for_each(|(key, is_outdated)| *is_outdated |= is_dropped(key));
     }
 
+    /// Ends the watches on rows whose persisted keys match `is_dropped`.
+    pub(super) fn drop_rows(&mut self, is_dropped: impl Fn(&[u8]) -> bool) {
+        self.rows.retain(|prefix, _| !is_dropped(prefix));
+    }
+
     pub(super) fn end_delay(&mut self) {
         self.delayed.0 = 0;
     }
+}
+
+/// The persisted key of a row without the row's name.
+fn prefix_of(row: &[u8]) -> &[u8] {
+    &row[..row.len().saturating_sub(size_of::<RowName>())]
 }
 
 impl Store {
@@ -71,6 +94,44 @@ impl Store {
     /// Ends the replica's read of a key. Returns whether its result may be outdated.
     pub(crate) fn was_overwritten(&mut self, key: &Bytes) -> bool {
         self.logged.reads.remove(key) == Some(true)
+    }
+
+    /// Writes or deletes rows of a group. A load that is reading those rows learns of the change.
+    pub(crate) fn write_group_row(&mut self, write: Write) {
+        match &write {
+            _ if self.logged.rows.is_empty() => {}
+            Write::Put { key, value, .. } => self.note_row(key, Some(value.clone())),
+            Write::Delete { key, .. } => self.note_row(key, None),
+            Write::DeleteRange { from, to, .. } => {
+                self.logged.drop_rows(|prefix| from == prefix);
+                if let Some(changed) = self.changed_rows(prefix_of(from)) {
+                    changed.rows.retain(|key, _| key < from || key >= to);
+                    changed.ranges.push(from.clone()..to.clone());
+                }
+            }
+            Write::PutMany(_) => unreachable!("groups write their rows one by one"),
+        }
+        self.write(write);
+    }
+
+    fn note_row(&mut self, key: &Bytes, row: Option<Bytes>) {
+        if let Some(changed) = self.changed_rows(prefix_of(key)) {
+            changed.rows.insert(key.clone(), row);
+        }
+    }
+
+    /// Starts to collect the changes of the rows with this prefix.
+    pub(crate) fn watch_rows(&mut self, prefix: Vec<u8>) {
+        self.logged.rows.insert(prefix, ChangedRows::default());
+    }
+
+    /// The changes since [`Self::watch_rows`], or `None` if all the rows have been deleted.
+    pub(crate) fn changed_rows(&mut self, prefix: &[u8]) -> Option<&mut ChangedRows> {
+        self.logged.rows.get_mut(prefix)
+    }
+
+    pub(crate) fn unwatch_rows(&mut self, prefix: &[u8]) {
+        self.logged.rows.remove(prefix);
     }
 
     /// The number of writes in the current batch.

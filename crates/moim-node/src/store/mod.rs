@@ -33,6 +33,7 @@ use crate::rows::{Rows, StoredRows};
 use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
+pub(crate) use logged::ChangedRows;
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
@@ -144,6 +145,8 @@ impl Store {
             |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
         self.large.forget_all(is_dropped);
         self.logged.outdate(is_dropped);
+        self.logged
+            .drop_rows(|row| keyspace::place_of_row(row).is_some_and(|it| places.contains(&it)));
         self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
         for (from, to) in keyspace::data_ranges(places.iter().copied()) {
             let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));

@@ -17,6 +17,8 @@ pub(crate) enum Timer {
     ReadRetry(OpId),
     /// A superseded write has waited long enough for the other owners.
     Restamp(OpId),
+    /// A step has waited long for a large collection.
+    SlowLoad(OpId),
     /// Resume the steps that had used up their turn's budget.
     Updates,
     /// Resume the delivery of messages to subscribers, which had used up its turn's budget.

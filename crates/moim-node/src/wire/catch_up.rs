@@ -1,18 +1,23 @@
-//! Encodes and decodes the requests for pages of a large collection, and the pages.
+//! Encodes and decodes the messages about the elements of large collections.
 
 use bytes::BufMut;
 use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use crate::message::{CatchUpMessage, ElementPage, OpId, PageRequest};
+use crate::message::{CatchUpMessage, ElementPage, LoadRequest, OpId, PageRequest};
 
 const REQUEST: u8 = 0;
 const PAGE: u8 = 1;
 const NO_PAGE: u8 = 2;
+const LOAD: u8 = 3;
+const RELEASE: u8 = 4;
 
 pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
     out.put_u8(super::kind::CATCH_UP);
-    let (CatchUpMessage::Request(op, _) | CatchUpMessage::Page(op, _)) = message;
+    let (CatchUpMessage::Request(op, _)
+    | CatchUpMessage::Page(op, _)
+    | CatchUpMessage::Load(op, _)
+    | CatchUpMessage::Release(op, ..)) = message;
     out.put_u64(op.0);
     match message {
         CatchUpMessage::Request(_, request) => {
@@ -29,6 +34,18 @@ pub(super) fn put(out: &mut Vec<u8>, message: &CatchUpMessage) {
             out.put_length_prefixed(&page.elements);
         }
         CatchUpMessage::Page(_, None) => out.put_u8(NO_PAGE),
+        CatchUpMessage::Load(_, request) => {
+            out.put_u8(LOAD);
+            out.put_u32(request.namespace.0);
+            out.put_length_prefixed(&request.key);
+            out.put_length_prefixed(&request.wanted);
+            out.put_u32(request.budget_ms);
+        }
+        CatchUpMessage::Release(_, namespace, key) => {
+            out.put_u8(RELEASE);
+            out.put_u32(namespace.0);
+            out.put_length_prefixed(key);
+        }
     }
 }
 
@@ -48,6 +65,18 @@ pub(super) fn take(reader: &mut Reader) -> Result<CatchUpMessage, DecodeError> {
         PAGE => {
             let (stub, elements) = (reader.slice("stub")?, reader.slice("elements")?);
             CatchUpMessage::Page(op, Some(ElementPage { stub, elements }))
+        }
+        LOAD => {
+            let request = LoadRequest {
+                namespace: NamespaceId(reader.u32("namespace")?),
+                key: reader.slice("key")?,
+                wanted: reader.slice("wanted state")?,
+                budget_ms: reader.u32("budget")?,
+            };
+            CatchUpMessage::Load(op, request)
+        }
+        RELEASE => {
+            CatchUpMessage::Release(op, NamespaceId(reader.u32("namespace")?), reader.slice("key")?)
         }
         _ => CatchUpMessage::Page(op, None),
     })

@@ -148,7 +148,7 @@ fn put_index(out: &mut Vec<u8>, kind: u8, index: u64) {
 }
 
 /// Reads an index or a time. The limit leaves room for arithmetic.
-fn index(reader: &mut Reader) -> Result<u64, DecodeError> {
+pub(crate) fn index(reader: &mut Reader) -> Result<u64, DecodeError> {
     Some(reader.varint("index")?).filter(|&it| it < 1 << 62).ok_or(DecodeError::Invalid("index"))
 }
 

@@ -21,8 +21,8 @@ use crate::gossip::entry::{GossipEntry, Heartbeat, PublishedState, Suspicion};
 use crate::heat::{HeatReport, HotKey, Usage};
 use crate::membership::{FeatureLevel, Founding, FoundingStep, Loss, MemberInfo, PROTOCOL, Record};
 use crate::message::{
-    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, PageRequest, ReadPart, RelayedWrite,
-    ValueSums, WriteGroup,
+    CatchUpMessage, ElementPage, GroupedWrite, KeyEntries, LoadRequest, PageRequest, ReadPart,
+    RelayedWrite, ValueSums, WriteGroup,
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
@@ -823,6 +823,16 @@ fn requests_and_pages_of_a_catch_up_round_trip() {
         CatchUpMessage::Request(OpId(2), request(Some("known".into()))),
         CatchUpMessage::Page(OpId(3), Some(page)),
         CatchUpMessage::Page(OpId(4), None),
+        CatchUpMessage::Load(
+            OpId(5),
+            LoadRequest {
+                namespace: NamespaceId(3),
+                key: "key".into(),
+                wanted: "stub".into(),
+                budget_ms: 900,
+            },
+        ),
+        CatchUpMessage::Release(OpId(5), NamespaceId(3), "key".into()),
     ] {
         let (message, mut frame) = (Message::CatchUp(Box::new(step)), Vec::new());
         encode(&message, &mut frame);

@@ -162,7 +162,15 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
 
 fn groups(node: &Node) -> document::Groups {
     let GroupsView {
-        owned, led, behind, lag_entries, copying, without_vote, without_majority, ..
+        owned,
+        led,
+        behind,
+        lag_entries,
+        copying,
+        without_vote,
+        without_majority,
+        diverged,
+        ..
     } = node.groups();
     let catching_up =
         matches!(node.readiness(), Err(Failure::NotReady(NotReady::CatchingUp { .. })));
@@ -174,6 +182,7 @@ fn groups(node: &Node) -> document::Groups {
         copying,
         without_vote,
         without_majority,
+        diverged,
         catching_up,
     }
 }

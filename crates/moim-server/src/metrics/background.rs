@@ -11,7 +11,13 @@ pub(crate) fn of_transfers(
     is_change_stalled: bool,
     mono_ms: u64,
 ) -> Vec<Metric> {
-    let reasons = [TransferReason::Refill, TransferReason::Repair(0), TransferReason::Hints];
+    let reasons = [
+        TransferReason::Refill,
+        TransferReason::Repair(0),
+        TransferReason::Hints,
+        TransferReason::Groups,
+        TransferReason::Collections,
+    ];
     let gauge = |name, help, value: &dyn Fn(&TransferView) -> u64| Metric {
         samples: reasons
             .iter()

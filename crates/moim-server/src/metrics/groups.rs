@@ -5,7 +5,7 @@ use moim_node::consistent::GroupsView;
 use super::{Metric, count};
 
 /// One gauge for each field of the view.
-pub(crate) fn of_groups(groups: &GroupsView) -> [Metric; 8] {
+pub(crate) fn of_groups(groups: &GroupsView) -> [Metric; 9] {
     let GroupsView {
         owned,
         led,
@@ -15,6 +15,7 @@ pub(crate) fn of_groups(groups: &GroupsView) -> [Metric; 8] {
         without_vote,
         without_majority,
         log_bytes,
+        diverged,
     } = *groups;
     [
         ("moim_groups", "Consistent groups that this node owns. A group is one partition of a consistent namespace.", owned),
@@ -25,6 +26,7 @@ pub(crate) fn of_groups(groups: &GroupsView) -> [Metric; 8] {
         ("moim_groups_without_vote", "Consistent groups in which this node cannot vote yet, because it has lost its disk.", without_vote),
         ("moim_groups_without_majority", "Consistent groups in which this node reaches no majority of the owners.", without_majority),
         ("moim_groups_log_bytes", "Bytes of the log entries of consistent groups in memory.", log_bytes),
+        ("moim_groups_diverged", "Times since its start that this node has found a different history on another owner of a consistent group. Acknowledged writes were lost.", diverged),
     ]
     .map(|(name, help, value)| Metric::gauge(name, help, count(value)))
 }

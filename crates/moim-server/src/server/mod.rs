@@ -14,6 +14,7 @@ mod copies;
 mod data_loss_log;
 mod descriptors;
 mod directory;
+mod divergence_log;
 mod engine;
 mod error;
 mod file_size;

@@ -332,6 +332,7 @@ impl NodeSession {
         spawn_local(super::data_loss_log::watch(self.handle.clone(), self.is_former_member));
         spawn_local(settings::warn_of_overridden(self.config.clone(), self.handle.clone()));
         let node = &self.config.node;
+        spawn_local(super::divergence_log::watch(self.handle.clone(), node.data_dir.clone()));
         let memory = Memory::of(node);
         let mib = |bytes: u64| bytes >> 20;
         info!(

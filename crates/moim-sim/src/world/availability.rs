@@ -12,6 +12,7 @@ use moim_node::api::DiskRoom;
 
 use super::World;
 use super::clients::namespace;
+use super::server::LongTurn;
 use crate::history::{AUDITOR, Answer, CENTRES, Operation};
 use crate::nemesis::Fault;
 
@@ -98,7 +99,8 @@ impl World {
         // What a clock that was an hour ahead has stamped counts only when that hour is over.
         self.hour_off != Some(at)
             && server.doom.is_none()
-            && (server.disk_slow_us, server.read_errors) == (0, 0)
+            && (server.disk_slow_us, server.page_slow_us, server.read_errors) == (0, 0, 0)
+            && server.long_turn != LongTurn::Running
             && server.room_now() == DiskRoom::Enough
             && !server.room.full
             && server.clock.offset_ms(self.now_us).abs() <= reach_ms

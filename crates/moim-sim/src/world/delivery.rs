@@ -4,12 +4,14 @@
 use bytes::Bytes;
 use moim_node::api::ReadId;
 use moim_node::membership::Hello;
-use moim_node::message::Message;
-use moim_node::{Effect, Input, Node, wire};
+use moim_node::message::{CatchUpMessage, Message};
+use moim_node::{Effect, Input, Node, keyspace, wire};
 use moim_storage::Family;
 
+use super::kinds::Kind;
 use super::network::{Connection, Link};
-use super::{Event, World};
+use super::server::LongTurn;
+use super::{Event, World, consistent};
 use crate::step::CommandLists;
 
 /// A node that wants to be woken at once is woken after this long: a real loop takes time as well.
@@ -47,7 +49,7 @@ impl World {
         let old_batch = self.batch_of_old_disk(node);
         let server = &mut self.servers[node];
         server.turn_planned = false;
-        if server.paused {
+        if server.paused || server.long_turn == LongTurn::Running {
             return;
         }
         let now = server.now(self.now_us);
@@ -55,11 +57,30 @@ impl World {
         for input in &inputs {
             self.trace.line(self.now_us, format_args!("n{node} < {input:?}"));
         }
-        let mut effects = Vec::new();
+        let (mut effects, has_inputs) = (Vec::new(), !inputs.is_empty());
         if let Some(running) = &mut server.node {
             running.turn(now, &mut inputs, &mut effects, &mut CommandLists);
         }
         self.watch_fallbacks(node);
+        if let (LongTurn::Next(lasts_us), true) = (self.servers[node].long_turn, has_inputs) {
+            self.count_fault("long turns");
+            (self.servers[node].long_turn, self.stirred_us) = (LongTurn::Running, self.now_us);
+            return self
+                .queue
+                .plan(self.now_us + lasts_us, Event::TurnEnded { node, start, effects });
+        }
+        self.end_turn(node, old_batch, effects);
+    }
+
+    pub(super) fn end_long_turn(&mut self, node: usize, start: u32, effects: Vec<Effect>) {
+        if self.is_run(node, start) {
+            (self.servers[node].long_turn, self.stirred_us) = (LongTurn::None, self.now_us);
+            self.end_turn(node, self.batch_of_old_disk(node), effects);
+            self.plan_turn(node);
+        }
+    }
+
+    fn end_turn(&mut self, node: usize, old_batch: Option<u64>, effects: Vec<Effect>) {
         let mut batches = 0;
         for effect in effects {
             self.trace.line(self.now_us, format_args!("n{node} > {effect:?}"));
@@ -104,7 +125,11 @@ impl World {
                 let failed = self.fails_to_read(node);
                 let page = self.servers[node].disk.list(family, (&from, &to), limit);
                 let page = if failed { Err("simulated".to_owned()) } else { Ok(page) };
-                self.plan_disk_read(node, Input::Listed(id, page));
+                let is_slow = self.is_slow_to_list(node, family, &from);
+                let at_us =
+                    self.disk_us(node) + if is_slow { self.servers[node].page_slow_us } else { 0 };
+                let (start, input) = (self.servers[node].starts, Box::new(Input::Listed(id, page)));
+                self.queue.plan(at_us, Event::DiskRead { node, start, input });
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
@@ -133,6 +158,17 @@ impl World {
                 self.restart_cancelled_joiner(node);
             }
         }
+    }
+
+    /// Whether a page that starts at this key has rows of a collection, or keys of a consistent group.
+    fn is_slow_to_list(&self, node: usize, family: Family, from: &Bytes) -> bool {
+        let is_of_group = || {
+            keyspace::split_data_key(from)
+                .is_some_and(|(namespace, ..)| namespace == consistent::namespace())
+        };
+        self.servers[node].page_slow_us > 0
+            && family == Family::Data
+            && (keyspace::place_of_row(from).is_some() || is_of_group())
     }
 
     /// A read may see the disk at any moment from when it was asked for until it is answered.
@@ -215,8 +251,15 @@ impl World {
             let is_hint = group.fallback_for.is_some();
             self.count(if is_hint { "groups sent to fallbacks" } else { "groups sent to owners" });
         }
-        if let Message::CatchUp(_) = &message {
+        if let Message::CatchUp(step) = &message {
             self.count("messages for catching up");
+            if let CatchUpMessage::Page(_, Some(page)) = &**step {
+                *self.tally.entry("bytes of fetched collections").or_default() +=
+                    page.elements.len() as u64;
+            }
+        }
+        if Kind::Page.has(&message) {
+            self.count("pages of groups");
         }
         let message =
             if matches!(message, Message::Consensus(_)) { through_wire(&message) } else { message };

@@ -105,6 +105,8 @@ const EVENTS_MAX: u64 = 50_000_000;
 enum Event {
     /// A node takes its inbox.
     Turn { node: usize, start: u32 },
+    /// A long turn ends with these effects.
+    TurnEnded { node: usize, start: u32, effects: Vec<moim_node::Effect> },
     /// A node's timer is due.
     Wake { node: usize, start: u32 },
     /// A sync is over.
@@ -374,6 +376,7 @@ impl World {
     fn happen(&mut self, event: Event) {
         match event {
             Event::Turn { node, start } => self.turn(node, start),
+            Event::TurnEnded { node, start, effects } => self.end_long_turn(node, start, effects),
             Event::Wake { node, start } => self.wake(node, start),
             Event::Synced { node, start } => self.synced(node, start),
             Event::DiskRead { node, start, input } => self.disk_read(node, start, *input),

@@ -41,6 +41,9 @@ pub(crate) struct Server {
     pub(crate) paused: bool,
     /// The disk takes this much longer for everything, in microseconds.
     pub(crate) disk_slow_us: u64,
+    /// A page of a large collection's rows, or of a group's keys, takes this much longer, in microseconds.
+    pub(crate) page_slow_us: u64,
+    pub(crate) long_turn: LongTurn,
     /// What room the disk has.
     pub(crate) room: Room,
     /// Reads of a thousand that the disk fails now.
@@ -64,6 +67,15 @@ pub(crate) struct Server {
     started_us: u64,
     run: u64,
     random: Random,
+}
+
+/// A turn that takes a long time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LongTurn {
+    None,
+    /// The next turn with inputs takes this many microseconds.
+    Next(u64),
+    Running,
 }
 
 /// What a machine has to do with the cluster.
@@ -159,6 +171,8 @@ impl Server {
             wake_us: None,
             paused: false,
             disk_slow_us: 0,
+            page_slow_us: 0,
+            long_turn: LongTurn::None,
             room: Room::default(),
             read_errors: 0,
             backup: Disk::default(),
@@ -302,6 +316,7 @@ impl Server {
         self.turn_planned = false;
         self.wake_us = None;
         self.paused = false;
+        self.long_turn = LongTurn::None;
         self.room.told = DiskRoom::Enough;
         self.doom = None;
         self.peers.clear();

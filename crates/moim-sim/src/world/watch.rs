@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use moim_node::status::MemberState;
 
 use super::World;
-use super::server::Server;
+use super::server::{LongTurn, Server};
 
 /// How often everybody is looked at, in microseconds.
 const LOOK_US: u64 = 250_000;
@@ -72,7 +72,10 @@ impl World {
 
     /// Members that several others hear: by hearer and member, and whether the one holds the other down.
     fn heard(&self) -> BTreeMap<(usize, usize), bool> {
-        let runs = |server: &Server| server.is_up() && !server.paused && server.doom.is_none();
+        let runs = |server: &Server| {
+            let is_still = server.paused || server.long_turn == LongTurn::Running;
+            server.is_up() && !is_still && server.doom.is_none()
+        };
         let running: Vec<_> = self.servers.iter().map(runs).collect();
         let mut heard = BTreeMap::new();
         for (hearer, server) in self.servers.iter().enumerate().filter(|&(at, _)| running[at]) {

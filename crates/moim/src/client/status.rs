@@ -244,6 +244,8 @@ fn transfer(it: &Transfer) -> String {
     let Transfer { left, total, bytes, .. } = it;
     let parts = format!("{left} of {total} partitions left, {} moved", print::bytes(*bytes));
     let what = match (it.reason.as_str(), &it.peer) {
+        ("group", _) => format!("copying {}", print::counted(*left, "consistent group")),
+        ("collection", _) => format!("loading {}", print::counted(*left, "large collection")),
         ("refill", _) => format!("refilling after data loss, {parts}"),
         ("hint", Some(peer)) => format!("handing off {left} hints to {peer}"),
         (reason, _) => format!("{reason}, {parts}"),

@@ -131,9 +131,11 @@ pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
     for (server, answer) in survey.answers() {
         let transfers = locals(answer).into_iter().flat_map(|local| &local.transfers);
         for transfer in transfers.filter(|transfer| transfer.stalled) {
-            let (name, unit) = match &transfer.peer {
-                Some(peer) => (format!("handoff to node {peer}"), "object"),
-                None => (transfer.reason.clone(), "partition"),
+            let (name, unit) = match (transfer.reason.as_str(), &transfer.peer) {
+                ("group", _) => ("copy of consistent groups".to_owned(), "group"),
+                ("collection", _) => ("transfer of large collections".to_owned(), "collection"),
+                (_, Some(peer)) => (format!("handoff to node {peer}"), "object"),
+                (reason, None) => (reason.to_owned(), "partition"),
             };
             let problem = format!(
                 "The {name} has made no progress for {}, with {} left.",

@@ -8,10 +8,10 @@ use crate::words::{counted, namespaces_of};
 /// A server that lacks more log entries than this is reported. Every follower lacks a few while clients write.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// Reports servers whose groups have no majority, and servers that cannot vote or are behind.
+/// Reports servers whose groups have diverged or have no majority, and servers that cannot vote or are behind.
 pub(super) fn owners(survey: &Survey) -> Vec<Finding> {
     let of_servers = survey.answers().flat_map(|(server, answer)| {
-        [without_majority(answer), behind(answer)]
+        [diverged(answer), without_majority(answer), behind(answer)]
             .into_iter()
             .flatten()
             .map(|it| it.at(&server.address))
@@ -21,6 +21,20 @@ pub(super) fn owners(survey: &Survey) -> Vec<Finding> {
 
 fn total(answer: &Answer, field: fn(&Groups) -> u64) -> u64 {
     locals(answer).into_iter().map(|local| field(&local.groups)).sum()
+}
+
+fn diverged(answer: &Answer) -> Option<Finding> {
+    let groups = Some(total(answer, |it| it.diverged)).filter(|groups| *groups > 0)?;
+    Some(Finding::critical(
+        Check::Consensus,
+        format!(
+            "The server has found that the owners of {} of consistent namespaces had different histories. Acknowledged \
+             writes were lost.",
+            counted(groups, "partition")
+        ),
+        "Check the writes that are saved in the directory `diverged` of its data directory, and then restart the server. \
+         See docs/runbooks/alerts.md#moimgroupsdiverged.",
+    ))
 }
 
 fn without_majority(answer: &Answer) -> Option<Finding> {

@@ -449,6 +449,20 @@ fn a_stalled_refill_is_reported() {
 }
 
 #[test]
+fn stalled_groups_and_collections_are_reported() {
+    for (reason, text) in [
+        ("group", "copy of consistent groups has made no progress for 1m, with 2 groups left"),
+        ("collection", "large collections has made no progress for 1m, with 2 collections left"),
+    ] {
+        let (mut survey, reason) = (healthy(3), reason.to_owned());
+        let transfer =
+            Transfer { reason, left: 2, idle_ms: 60_000, stalled: true, ..Default::default() };
+        local(&mut survey, 1).transfers.push(transfer);
+        assert_findings(&survey, &[(Warning, Check::Transfer, text)]);
+    }
+}
+
+#[test]
 fn old_deletions_are_blamed_only_on_a_node_that_is_away() {
     let mut survey = healthy(3);
     let other = local(&mut survey, 2);
@@ -526,6 +540,16 @@ fn groups_without_a_majority_or_a_vote_are_reported_by_server() {
         (Warning, Check::Consensus, "cannot vote in 1 partition of"),
     ];
     assert_findings(&survey, &expected);
+}
+
+#[test]
+fn different_histories_of_a_group_are_critical() {
+    let mut survey = healthy(3);
+    local(&mut survey, 1).groups.diverged = 1;
+    assert_findings(
+        &survey,
+        &[(Critical, Check::Consensus, "1 partition of consistent namespaces had different")],
+    );
 }
 
 #[test]

@@ -53,7 +53,9 @@ pub use contents::Contents;
 pub use counter::Increments;
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
-pub use large::{Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection};
+pub use large::{
+    AddedRow, Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
+};
 pub use revise::Author;
 pub use sum::Amount;
 

@@ -75,15 +75,15 @@ impl Batch {
         (self.sweep.rest_ms, self.sweep.has_run, self.needs_entry) = (rest_ms, true, true);
     }
 
-    /// Examines the keys that are due. Returns false if one of them has to be loaded first.
-    pub(super) fn sweep_keys(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Examines the keys that are due. A hash whose elements have to be loaded is left to a later sweep.
+    pub(super) fn sweep_keys(&mut self, cx: &mut Context<'_>) {
         while let Some(key) = self.sweep.due.get(self.sweep.examined).cloned() {
             if !self.expire(&key, cx) {
-                return false;
+                self.lack.is_for_sweep = true;
+                self.leave_to_load(None);
             }
             self.sweep.examined += 1;
         }
-        true
     }
 
     /// Prepares a loaded key for a command. Returns false if the command must wait for its elements.
@@ -102,10 +102,10 @@ impl Batch {
                 self.messages.extend(notifier.messages(Class::Expired, "expired", key));
             }
         } else if field_deadline_ms(header).is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-            let held = self.held(key, &mut 0, cx.turn);
-            if self.want_elements(key, cx) {
+            if self.want_elements(key, cx.turn) {
                 return false;
             }
+            let held = self.held(key, &mut 0, cx.turn);
             let mut keys: Keys = self.new_keys(key, u64::MAX, cx.turn);
             keys.load(key.clone(), held);
             keys.begin(now_ms);

@@ -9,6 +9,8 @@ use moim_storage::Family;
 
 use super::Batch;
 use crate::api::Effect;
+use crate::consensus::loading::Lack;
+use crate::consensus::requests::Waiter;
 use crate::consensus::shared::{Context, Read};
 use crate::group::{LoggedChange, LoggedKind};
 use crate::keyspace::LOGGED_SERIAL;
@@ -16,10 +18,7 @@ use crate::keyspace::LOGGED_SERIAL;
 use crate::store::CacheLookup;
 use crate::stored::StoredObject;
 use crate::target::Target;
-use crate::turn::{Task, Turn};
-
-/// How long the elements of a large collection may wait for memory before the batch fails, in milliseconds.
-const LOAD_MS_MAX: u64 = 60_000;
+use crate::turn::Turn;
 
 /// The approximate bytes that a change takes in an entry besides its key and value.
 const CHANGE_BYTES: u64 = 64;
@@ -117,28 +116,37 @@ impl Batch {
         (slot.stored, slot.current) = (stored.as_ref().map(|it| it.header.clone()), stored);
     }
 
-    /// Starts to load the elements of a key, if it is a large collection that lacks them. Returns whether it was one.
-    pub(super) fn want_elements(&mut self, key: &Bytes, cx: &mut Context<'_>) -> bool {
-        let Some(slot) = self.keys.get(key) else { return false };
+    /// Gives a stub its elements from memory, or notes that the current request lacks them. Returns whether it does.
+    pub(super) fn want_elements(&mut self, key: &Bytes, turn: &mut Turn) -> bool {
+        let Some(slot) = self.keys.get_mut(key) else { return false };
         let Some(stub) = slot.header().and_then(Header::stub) else { return false };
-        let (op, until_ms) = (cx.turn.next_op(), cx.turn.now.mono_ms + LOAD_MS_MAX);
-        cx.shared.loads.insert(op, (self.place, self.number, key.clone()));
-        let wanted = Box::new((slot.target.clone(), stub.clone(), until_ms));
-        cx.turn.tasks.push_back(Task::Fetch(op, cx.turn.own(), wanted));
-        self.awaited += 1;
+        if let Some(whole) = turn.store.large.find(stub.digest()) {
+            slot.fill(turn.store.large.indexed(&slot.target.data_key, &whole));
+            return false;
+        }
+        self.lack.stubs.insert(slot.target.shared_key(), (slot.target.clone(), stub.clone()));
         true
     }
 
-    pub(in crate::consensus) fn on_elements(&mut self, key: &Bytes, whole: Option<Collection>) {
-        self.awaited -= 1;
-        match (self.keys.get_mut(key), whole) {
-            (Some(slot), Some(whole))
-                if slot.header().is_some_and(|it| it.digest() == whole.digest()) =>
-            {
-                slot.fill(whole);
-            }
-            _ => self.has_failed = true,
+    /// Keeps the large collections among these keys in memory while the lacking ones are loaded.
+    pub(super) fn keep_elements(&mut self, keys: &[Bytes], turn: &Turn) {
+        for slot in keys.iter().filter_map(|key| self.keys.get(key)) {
+            let large = slot.header().and_then(Header::large);
+            let whole = large.and_then(|it| turn.store.large.find(it.digest()));
+            self.lack.kept.extend(whole.map(|whole| (slot.target.shared_key(), whole)));
         }
+    }
+
+    pub(super) fn lacks_elements(&self) -> bool {
+        !self.lack.stubs.is_empty()
+    }
+
+    /// Leaves the lacking elements to the group, with the request that waits for them.
+    pub(super) fn leave_to_load(&mut self, waiter: Option<Waiter>) {
+        let wanted = std::mem::take(&mut self.wanted);
+        let waiter = waiter.map(|waiter| Waiter { wanted, ..waiter });
+        self.lacks.push(Lack { waiter, ..std::mem::take(&mut self.lack) });
+        self.rounds = 0;
     }
 
     /// The state that a command sees. `kept_bytes` counts the memory of the keys that the command has got so far.

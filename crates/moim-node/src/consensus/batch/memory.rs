@@ -75,7 +75,7 @@ impl Batch {
         };
         let prefetched = self.keys.iter().filter(is_prefetched).map(|(key, _)| key.clone());
         for key in Vec::from_iter(prefetched).iter().chain(&needed) {
-            self.want_elements(key, cx);
+            self.want_elements(key, cx.turn);
         }
         None
     }

@@ -28,6 +28,7 @@ use self::expiry::Sweep;
 use self::keys::Key;
 pub(super) use self::proposal::Proposal;
 use super::group::Wants;
+use super::loading::Lack;
 use super::log::Log;
 use super::requests::Waiter;
 use super::shared::Context;
@@ -71,6 +72,10 @@ pub(super) struct Batch {
     /// The number of reads that have not ended.
     awaited: usize,
     has_failed: bool,
+    /// The elements that the current request lacks.
+    lack: Lack,
+    /// The elements that earlier requests have lacked. The group loads them.
+    lacks: Vec<Lack>,
     loaded_bytes: u64,
     sweep: Sweep,
     pending: VecDeque<Waiter>,
@@ -105,6 +110,8 @@ impl Batch {
             keys: BTreeMap::new(),
             awaited: 0,
             has_failed: false,
+            lack: Lack::default(),
+            lacks: Vec::new(),
             loaded_bytes: 0,
             sweep: Sweep::default(),
             pending: VecDeque::new(),
@@ -175,9 +182,10 @@ impl Batch {
             if self.has_failed {
                 return Progress::Failed;
             }
-            if self.awaited > 0 || !self.sweep_keys(cx) {
+            if self.awaited > 0 {
                 return Progress::Waits;
             }
+            self.sweep_keys(cx);
             if self.results.is_empty() && self.is_full(cx) {
                 return Progress::Ended;
             }
@@ -225,6 +233,11 @@ impl Batch {
     /// Removes the watchers that have found no change and want to wait for one.
     pub(super) fn take_watchers(&mut self) -> Vec<Waiter> {
         std::mem::take(&mut self.watchers)
+    }
+
+    /// Removes the requests that lack the elements of large collections.
+    pub(super) fn take_lacks(&mut self) -> Vec<Lack> {
+        std::mem::take(&mut self.lacks)
     }
 
     /// Removes the answers of a local batch.

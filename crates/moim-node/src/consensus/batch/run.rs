@@ -44,10 +44,10 @@ struct Scope<'a> {
 }
 
 impl Batch {
-    /// Runs a request, or puts it back if it has to wait for keys.
+    /// Runs a request, or puts it back if it has to wait for keys. If it lacks elements, it leaves the batch.
     pub(super) fn run_request(
         &mut self,
-        waiter: Waiter,
+        mut waiter: Waiter,
         (log, voters): (&Log, &Voters),
         scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
@@ -59,6 +59,9 @@ impl Batch {
         };
         if let Some(watch) = request.action.watch() {
             return self.run_watch(waiter, (&request.key, watch), log, cx.turn);
+        }
+        if !waiter.wanted.is_empty() {
+            self.wanted = std::mem::take(&mut waiter.wanted);
         }
         if self.results.is_empty() {
             let earlier = self.earlier_answer(&waiter, log, cx.turn);
@@ -76,6 +79,9 @@ impl Batch {
         let (scope, changes) =
             (Scope { waiter: &waiter, request: &request, log, voters }, self.changes.len());
         let Some(reply) = self.reply_to(&scope, scripts, cx) else {
+            if self.lacks_elements() {
+                return self.leave_to_load(Some(waiter));
+            }
             return self.pending.push_front(waiter);
         };
         (self.rounds, self.wanted) = (0, Wanted::default());
@@ -157,10 +163,17 @@ impl Batch {
             Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
             Action::Pipeline(programs) => {
                 while let Some(program) = programs.get(self.results.len()) {
-                    let outcome = match self.run_program(program, scope, scripts, cx) {
-                        None if self.is_out_of_memory && !self.results.is_empty() => break,
-                        outcome => outcome?,
-                    };
+                    let outcome = self.run_program(program, scope, scripts, cx);
+                    if outcome.is_none() && !self.results.is_empty() {
+                        // The client's node sends the other programs again.
+                        if self.lacks_elements() {
+                            self.leave_to_load(None);
+                            break;
+                        } else if self.is_out_of_memory {
+                            break;
+                        }
+                    }
+                    let outcome = outcome?;
                     // A program that returned a `Need` is sent again, and later programs must not overtake it.
                     let needs =
                         matches!(&outcome, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
@@ -306,7 +319,14 @@ impl Batch {
                 return false;
             }
         }
-        self.awaited == 0 && keys.iter().all(|key| self.expire_for_command(key, cx))
+        if self.awaited > 0 {
+            return false;
+        }
+        let is_ready = keys.iter().all(|key| self.expire_for_command(key, cx));
+        if !is_ready {
+            self.keep_elements(keys, cx.turn);
+        }
+        is_ready
     }
 
     /// Whether no watched key has been written since the client read it.
@@ -370,7 +390,14 @@ impl Batch {
                 Ok(()) => keys.unloaded(),
                 Err(Unfinished::Unread(unread)) => unread,
                 Err(Unfinished::Refused(Refusal::Omitted)) if self.wanted.add_run(&keys) => {
-                    return self.load_wanted(&keys, kept_bytes, cx).map(outcome_of);
+                    let refusal = self.load_wanted(&keys, kept_bytes, cx);
+                    if self.lacks_elements() {
+                        used.retain(|key| {
+                            self.keys.get(key).is_some_and(|it| it.elements.is_some())
+                        });
+                        self.keep_elements(&used, cx.turn);
+                    }
+                    return refusal.map(outcome_of);
                 }
                 Err(Unfinished::Refused(refusal)) => return Some(outcome_of(refusal)),
             };

@@ -12,7 +12,6 @@ use super::*;
 use crate::api::Now;
 use crate::boot::Boot;
 use crate::membership::{Hello, MemberInfo, PROTOCOL, Record};
-use crate::message::WriteResult;
 use crate::namespace::{Conflict, Namespace, Namespaces};
 use crate::turn::Task;
 use crate::wire;

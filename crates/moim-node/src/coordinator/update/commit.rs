@@ -12,8 +12,8 @@ use moim_core::clock::{Dot, Hlc};
 use moim_core::object::{Contents, Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
 
+use super::collection;
 use super::step::Step;
-use super::{StepPart, collection};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::coordinator::sibling_write::seen_in;
@@ -121,7 +121,7 @@ impl Step {
     }
 
     fn job(&self, key: &[u8], runs_again: bool) -> Job {
-        let origin = Origin::Step(StepPart::new(self.queue, 0, runs_again));
+        let origin = Origin::Step(self.part_at(0, runs_again));
         Job {
             origin,
             admitted: AdmittedRequest { target: self.target_of(key), ..self.admitted.clone() },
@@ -133,6 +133,7 @@ impl Coordinator {
     /// Starts the writes of everything that the step's requests have changed.
     pub(super) fn commit(&mut self, step: &mut Step, turn: &mut Turn) {
         let conflict = step.admitted.conflict;
+        step.release_unchanged(turn);
         // In `siblings` a deletion covers the versions that were read, so deleting nothing writes
         // nothing.
         let is_stored = |edit: &Edit| edit.changed || conflict == Conflict::Lww;

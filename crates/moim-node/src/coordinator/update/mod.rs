@@ -20,6 +20,7 @@
 //! | `moved` | passing on a step whose slot has moved to other nodes |
 //! | `step` | reading the keys of one step and running its requests |
 //! | `memory` | loading the large collections that a step needs, within a limit for all steps |
+//! | `loading` | waiting for large collections, while the queue serves other keys |
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
@@ -32,6 +33,7 @@ mod expiry;
 mod forward;
 mod group;
 mod handover;
+mod loading;
 mod memory;
 mod moved;
 mod selection;
@@ -55,6 +57,7 @@ use crate::api::{Failure, NotReady, Outcome, Queue};
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
+use loading::Aside;
 pub(super) use step::Task;
 use step::{Progress, Step, Waiter};
 
@@ -78,6 +81,8 @@ impl QueueId {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StepPart {
     queue: QueueId,
+    /// The number of the step.
+    step: u32,
     /// The key's position among those that the step reads.
     at: usize,
     /// Whether the step runs again if this write is superseded. Otherwise the write gets a new
@@ -88,8 +93,8 @@ pub(crate) struct StepPart {
 }
 
 impl StepPart {
-    fn new(queue: QueueId, at: usize, runs_again: bool) -> Self {
-        Self { queue, at, runs_again, complete: Hlc::ZERO }
+    fn new(queue: QueueId, step: u32, at: usize, runs_again: bool) -> Self {
+        Self { queue, step, at, runs_again, complete: Hlc::ZERO }
     }
 
     pub(super) fn with_complete(self, complete: Hlc) -> Self {
@@ -104,16 +109,34 @@ pub(super) enum Event {
     Wake,
     /// A key has been read. The object includes every write of the key up to the given time.
     Read(Option<StoredObject>, Hlc),
+    /// Enough owners have loaded a large collection.
+    Loaded,
+    /// A large collection takes long to load.
+    Slow,
     /// A write has ended, or a read has failed.
     Ended(Outcome),
     /// Another node's revision came first. Says whether a reader may have seen this step's write before that.
     Outranked { may_be_read: bool },
 }
 
+/// The event that lets a queue continue.
+fn wake(id: QueueId) -> (StepPart, Event) {
+    (StepPart::new(id, 0, 0, false), Event::Wake)
+}
+
 #[derive(Debug, Default)]
 struct SlotQueue {
     waiting: VecDeque<Waiter>,
     step: Option<Box<Step>>,
+    /// The steps that wait for large collections.
+    aside: Vec<Aside>,
+}
+
+impl SlotQueue {
+    /// The number of requests that wait for a step or for a large collection.
+    fn len(&self) -> usize {
+        self.waiting.len() + self.aside.iter().map(|it| it.step.pending.len()).sum::<usize>()
+    }
 }
 
 /// The work that steps have done in one millisecond. Scripts count separately, so that they cannot starve commands.
@@ -140,7 +163,8 @@ impl Budget {
 #[derive(Debug, Default)]
 pub(crate) struct Updates {
     queues: BTreeMap<QueueId, SlotQueue>,
-    events: VecDeque<(QueueId, usize, Event)>,
+    events: VecDeque<(StepPart, Event)>,
+    last_step: u32,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     budget: Budget,
@@ -170,15 +194,21 @@ impl Updates {
 
     /// Records the result of a step's read or write.
     pub(super) fn note(&mut self, part: StepPart, event: Event) {
-        self.events.push_back((part.queue, part.at, event));
+        self.events.push_back((part, event));
+    }
+
+    fn next_step_number(&mut self) -> u32 {
+        self.last_step = self.last_step.wrapping_add(1);
+        self.last_step
     }
 
     /// Lets `place` update the owners of every request and step.
     pub(super) fn place_anew(&mut self, mut place: impl FnMut(&mut AdmittedRequest)) {
         for (&id, queue) in &mut self.queues {
             queue.waiting.iter_mut().for_each(|waiter| place(&mut waiter.admitted));
-            queue.step.iter_mut().flat_map(|step| step.places()).for_each(&mut place);
-            self.events.push_back((id, 0, Event::Wake));
+            let steps = queue.step.iter_mut().chain(queue.aside.iter_mut().map(|it| &mut it.step));
+            steps.flat_map(|step| step.places()).for_each(&mut place);
+            self.events.push_back(wake(id));
         }
     }
 
@@ -190,7 +220,8 @@ impl Updates {
     /// Whether any slot whose owners match `is_such` has a waiting or running request.
     fn has_any(&self, is_such: impl Fn(&[NodeId]) -> bool) -> bool {
         self.queues.values().any(|queue| {
-            let running = queue.step.as_ref().map(|step| &step.admitted);
+            let step = queue.step.as_ref().or_else(|| Some(&queue.aside.first()?.step));
+            let running = step.map(|step| &step.admitted);
             let first = running.or_else(|| Some(&queue.waiting.front()?.admitted));
             first.is_some_and(|admitted| is_such(&admitted.owners))
         })
@@ -203,14 +234,14 @@ impl Updates {
 
     fn release(&mut self) {
         self.released = true;
-        self.events.extend(self.queues.keys().map(|&id| (id, 0, Event::Wake)));
+        self.events.extend(self.queues.keys().map(|&id| wake(id)));
     }
 
-    /// Whether every queue waits for something that will happen: a read, a write, a new budget or the handover.
+    /// Whether every queue waits for something that will happen: a read, a load, a write, a new budget or the handover.
     fn gets_on(&self) -> bool {
         self.queues.iter().all(|(id, queue)| match &queue.step {
             Some(step) => step.is_waiting() || self.paused.contains(id),
-            None => !self.released,
+            None => !self.released || !queue.aside.is_empty(),
         })
     }
 }
@@ -221,13 +252,13 @@ impl Coordinator {
         let Job { origin, admitted } = job;
         let id = QueueId::of(&admitted.target, turn);
         let limit = turn.options.updates_per_slot_max;
-        if self.updates.queues.get(&id).map_or(0, |queue| queue.waiting.len()) >= limit {
+        if self.updates.queues.get(&id).map_or(0, SlotQueue::len) >= limit {
             let failure = Failure::Overloaded { queue: Queue::UpdatesPerSlot, limit: limit as u64 };
             return self.finish(origin, Outcome::Failed(failure), turn);
         }
         let queue = self.updates.queues.entry(id).or_default();
         if queue.step.is_none() && queue.waiting.is_empty() {
-            self.updates.events.push_back((id, 0, Event::Wake));
+            self.updates.events.push_back(wake(id));
         }
         queue.waiting.push_back(Waiter::new(origin, admitted, task, turn.is_stopping()));
         self.updates.requests += 1;
@@ -243,16 +274,19 @@ impl Coordinator {
         let Updates { budget, paused, events, .. } = &mut self.updates;
         if budget.mono_ms != turn.now.mono_ms {
             *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
-            paused.drain(..).rev().for_each(|id| events.push_front((id, 0, Event::Wake)));
+            paused.drain(..).rev().for_each(|id| events.push_front(wake(id)));
         }
         let has_work = !self.updates.events.is_empty() || !self.outbox.is_empty();
-        while let Some((id, at, event)) = self.updates.events.pop_front() {
-            let Some(queue) = self.updates.queues.get_mut(&id) else { continue };
+        while let Some((part, event)) = self.updates.events.pop_front() {
+            let Some(queue) = self.updates.queues.get_mut(&part.queue) else { continue };
             let mut step = queue.step.take();
-            if let Some(step) = &mut step {
-                step.take_event(at, event, &self.updates.budget, turn);
+            match (step.as_mut().filter(|step| step.number == part.step), event) {
+                (_, Event::Wake) => {}
+                (Some(_), Event::Slow) => step = step.and_then(|it| self.set_aside(it, part.at)),
+                (Some(step), event) => step.take_event(part.at, event, &self.updates.budget, turn),
+                (None, event) => self.take_aside_event(part, event, turn),
             }
-            self.advance_queue(id, step, scripts, turn);
+            self.advance_queue(part.queue, step, scripts, turn);
         }
         self.outbox.flush(turn);
         has_work
@@ -287,13 +321,17 @@ impl Coordinator {
 
     /// Takes the requests of the next step from a queue. Removes the queue if it is empty.
     fn next_step(&mut self, id: QueueId, turn: &mut Turn) -> Option<Box<Step>> {
+        let number = self.updates.next_step_number();
         loop {
             let queue = self.updates.queues.get_mut(&id)?;
             let Some(first) = queue.waiting.front() else {
-                self.updates.queues.remove(&id);
+                if queue.aside.is_empty() {
+                    self.updates.queues.remove(&id);
+                }
                 return None;
             };
-            if !self.updates.released && first.admitted.owners.contains(&turn.own()) {
+            let is_held = !self.updates.released && first.admitted.owners.contains(&turn.own());
+            if is_held || (first.is_late && !queue.aside.is_empty()) {
                 return None;
             }
             // A stopping node rejects late requests only now, when the earlier ones are done.
@@ -305,7 +343,11 @@ impl Coordinator {
             };
             let Some(refusal) = refusal else {
                 let share = self.updates.memory.another();
-                return Some(Box::new(Step::take(id, &mut queue.waiting, share, turn)));
+                let step = Step::take(id, number, queue, share, turn);
+                if step.pending.is_empty() {
+                    continue;
+                }
+                return Some(Box::new(step));
             };
             let waiter = queue.waiting.pop_front()?;
             self.answer_waiter(waiter, Outcome::Failed(refusal), turn);

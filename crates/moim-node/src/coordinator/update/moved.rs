@@ -25,6 +25,15 @@ impl Step {
 }
 
 impl Coordinator {
+    /// Forwards the requests that have run, if only an owner can write their changes. Returns whether it has done so.
+    pub(super) fn pass_on_edits(&mut self, step: &mut Step, turn: &mut Turn) -> bool {
+        let needs_owner = step.needs_owner(turn);
+        if needs_owner {
+            step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, turn));
+        }
+        needs_owner
+    }
+
     /// Forwards a request to an owner of its slot. The results that it had here are discarded.
     pub(super) fn pass_on(&mut self, waiter: Waiter, turn: &mut Turn) {
         self.updates.requests -= 1;

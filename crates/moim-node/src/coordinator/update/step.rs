@@ -11,8 +11,9 @@ use moim_core::object::stream::IdLane;
 
 use super::commit::SingleWrite;
 use super::expiry::Expiries;
+use super::loading::{Aside, StepLoads, WaiterLoads};
 use super::memory::{Loading, Memory, Share};
-use super::{Budget, Event, QueueId, StepPart, watch};
+use super::{Budget, Event, QueueId, SlotQueue, StepPart, watch};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
@@ -65,6 +66,7 @@ pub(super) struct Waiter {
     results: Vec<Outcome>,
     /// The large collections that the next program has asked for.
     pub(super) wanted: Wanted,
+    pub(super) loads: WaiterLoads,
 }
 
 impl Waiter {
@@ -74,7 +76,19 @@ impl Waiter {
         task: Task,
         is_late: bool,
     ) -> Self {
-        Self { origin, admitted, is_late, task, results: Vec::new(), wanted: Wanted::default() }
+        let (wanted, loads) = (Wanted::default(), WaiterLoads::default());
+        Self { origin, admitted, is_late, task, results: Vec::new(), wanted, loads }
+    }
+
+    /// Whether the request declares this key.
+    pub(super) fn names(&self, key: &[u8]) -> bool {
+        let mut keys = self.task.programs().iter().flat_map(|program| &program.keys);
+        self.admitted.target.key() == key || keys.any(|named| named == key)
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        let writes = |program: &Program| program.access() != Access::Read;
+        matches!(self.task, Task::Update(_)) || self.task.programs().iter().any(writes)
     }
 
     /// The failure for a request whose time ran out while it waited.
@@ -147,16 +161,19 @@ pub(super) enum Progress {
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) queue: QueueId,
+    /// Identifies the step in its events.
+    pub(super) number: u32,
     /// The owners and levels of its requests, and the latest of their deadlines.
     pub(super) admitted: AdmittedRequest,
     /// Requests that have not run yet.
-    pending: VecDeque<Waiter>,
+    pub(super) pending: VecDeque<Waiter>,
     /// Requests that have run and wait for the step's writes.
     pub(super) ran: Vec<Waiter>,
     /// Requests that go back to the front of the queue.
     postponed: VecDeque<Waiter>,
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
+    pub(super) loads: StepLoads,
     pub(super) parts: Vec<Part>,
     pub(super) positions: BTreeMap<Bytes, usize>,
     /// The number of parts whose reads have started.
@@ -168,7 +185,7 @@ pub(super) struct Step {
     /// Whether any program has finished.
     pub(super) has_results: bool,
     /// How often the current program has been undone for unread keys.
-    rounds: u32,
+    pub(super) rounds: u32,
     pub(super) is_writing: bool,
     /// The write of the last attempt, if the step writes one key and runs again when that write is
     /// superseded.
@@ -179,15 +196,18 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// Takes requests from the front of a queue, which must not be empty.
+    /// Takes requests from the front of a queue, which must not be empty. Those that need a collection which is being
+    /// loaded join the step that waits for it.
     pub(super) fn take(
-        queue: QueueId,
-        waiting: &mut VecDeque<Waiter>,
+        id: QueueId,
+        number: u32,
+        queue: &mut SlotQueue,
         share: Share,
         turn: &Turn,
     ) -> Self {
+        let SlotQueue { waiting, aside, .. } = queue;
         let first = waiting.front().expect("a step starts with a request");
-        let mut step = Self::new(queue, first.admitted.clone(), share, turn);
+        let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.memory.is_exclusive = !first.wanted.is_empty();
         let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
         let levels = (step.admitted.r, step.admitted.w);
@@ -196,6 +216,7 @@ impl Step {
             && let Some(waiter) =
                 waiting.pop_front_if(|it| !it.is_late && (it.admitted.r, it.admitted.w) == levels)
         {
+            let Some(waiter) = Aside::add(aside, waiter) else { continue };
             let deadline = &mut step.admitted.deadline_mono_ms;
             *deadline = waiter.admitted.deadline_mono_ms.max(*deadline);
             step.add(waiter);
@@ -203,7 +224,13 @@ impl Step {
         step
     }
 
-    fn new(queue: QueueId, admitted: AdmittedRequest, share: Share, turn: &Turn) -> Self {
+    fn new(
+        queue: QueueId,
+        number: u32,
+        admitted: AdmittedRequest,
+        share: Share,
+        turn: &Turn,
+    ) -> Self {
         let policy = turn.placement.policy(admitted.target.namespace);
         let rules = policy
             .map_or_else(Rules::default, |policy| policy.rules(queue.1, turn.feature_level()));
@@ -219,12 +246,14 @@ impl Step {
         keys.set_notifier(turn.notifier(queue.0));
         Self {
             queue,
+            number,
             admitted,
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
             keys,
             expiries: Expiries::default(),
+            loads: StepLoads::default(),
             parts: Vec::new(),
             positions: BTreeMap::new(),
             asked: 0,
@@ -242,7 +271,13 @@ impl Step {
 
     /// Starts the step again with the same requests. They keep their results until they run again.
     fn restart(&mut self, turn: &Turn) {
-        let fresh = Self::new(self.queue, self.admitted.clone(), self.memory.share.another(), turn);
+        let fresh = Self::new(
+            self.queue,
+            self.number,
+            self.admitted.clone(),
+            self.memory.share.another(),
+            turn,
+        );
         let old = std::mem::replace(self, fresh);
         (self.written, self.attempts) = (old.written, old.attempts + 1);
         old.ran.into_iter().for_each(|waiter| self.add(waiter));
@@ -266,7 +301,13 @@ impl Step {
             }
         }
         waiter.wanted.keys().for_each(|key| self.want(key));
+        self.loads.may_write |= waiter.may_write();
         self.pending.push_back(waiter);
+    }
+
+    /// Identifies the read or write of the key at this position.
+    pub(super) fn part_at(&self, at: usize, runs_again: bool) -> StepPart {
+        StepPart::new(self.queue, self.number, at, runs_again)
     }
 
     /// Adds a key to the step's reads. A key of another slot is skipped, and the program that uses
@@ -323,12 +364,12 @@ impl Step {
     /// Records the end of one read or write.
     pub(super) fn take_event(&mut self, at: usize, event: Event, budget: &Budget, turn: &mut Turn) {
         match event {
-            Event::Wake => return,
+            Event::Wake | Event::Slow => return,
             Event::Read(stored, complete) => {
                 self.parts[at].complete = complete;
                 self.load(at, stored, budget, turn);
             }
-            Event::Ended(Outcome::Written { .. }) => {}
+            Event::Loaded | Event::Ended(Outcome::Written { .. }) => {}
             Event::Ended(failed) => drop(self.failed.get_or_insert(failed)),
             Event::Outranked { may_be_read } => {
                 self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
@@ -349,7 +390,9 @@ impl Step {
             self.expiries.forget(at);
         }
         if let Some(StoredObject { header: Header::Collection(it), .. }) = &mut stored {
+            let was_indexed = it.is_indexed();
             self.keep_or_drop_elements(at, it, budget, turn);
+            self.note_large(at, it, was_indexed, turn);
         }
         let (part, kept_bytes_max) = (&mut self.parts[at], turn.options.kept_bytes_max());
         let key = part.target.shared_key();
@@ -501,7 +544,14 @@ impl Coordinator {
                 }
                 return Progress::Ended;
             }
-            if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
+            if step.loads.is_cut_short {
+                step.ran.extend(step.pending.pop_front_if(|waiter| !waiter.results.is_empty()));
+                step.postponed = std::mem::take(&mut step.pending);
+                if self.pass_on_edits(step, turn) {
+                    return Progress::Ended;
+                }
+                self.commit(step, turn);
+            } else if step.asked < step.parts.len() || !step.memory.rereads.is_empty() {
                 self.read_parts(step, turn);
             } else if let Some(version) = step.written.as_mut().and_then(SingleWrite::take_own) {
                 step.ran.extend(step.pending.drain(..));
@@ -509,12 +559,15 @@ impl Coordinator {
             } else if let Some(written) = step.written.take() {
                 step.pending.iter_mut().for_each(|waiter| waiter.results.clear());
                 step.failed = written.may_be_read.then(|| step.outranked(turn));
+            } else if self.load_what_was_read(step, turn) {
+                return Progress::Waits;
+            } else if step.has_stale_clock(turn) {
+                return Progress::Paused;
             } else {
                 match self.run_pending(step, scripts, turn) {
                     Some(Stop::Read) => {}
                     Some(Stop::Pause) => return Progress::Paused,
-                    Some(Stop::Full) | None if step.needs_owner(turn) => {
-                        step.ran.drain(..).for_each(|waiter| self.pass_on(waiter, turn));
+                    Some(Stop::Full) | None if self.pass_on_edits(step, turn) => {
                         return Progress::Ended;
                     }
                     Some(Stop::Full) | None => self.commit(step, turn),
@@ -529,7 +582,7 @@ impl Coordinator {
         let rereads = step.memory.rereads.len().min(STEP_KEYS - unread.len());
         let parts: Vec<usize> = unread.chain(step.memory.rereads.drain(..rereads)).collect();
         for (earlier, at) in parts.into_iter().enumerate() {
-            let origin = Origin::Step(StepPart::new(step.queue, at, false));
+            let origin = Origin::Step(step.part_at(at, false));
             step.awaited += 1;
             let admitted = AdmittedRequest {
                 target: step.target_at(at),
@@ -538,6 +591,7 @@ impl Coordinator {
                 ..step.admitted.clone()
             };
             self.begin_read(Job { origin, admitted }, turn);
+            self.load_ahead(step, at, turn);
         }
     }
 
@@ -553,6 +607,13 @@ impl Coordinator {
                 && let Some(timeout) = waiter.timeout(turn)
             {
                 self.answer_waiter(waiter, Outcome::Failed(timeout), turn);
+                continue;
+            }
+            if waiter.results.is_empty()
+                && let Some(failed) = step.lack_of_time(&waiter, turn)
+            {
+                step.note_rejection();
+                self.answer_waiter(waiter, failed, turn);
                 continue;
             }
             let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);

@@ -1,19 +1,24 @@
-//! Fetches a large collection from the node that its stub names, one page at a time, and answers such requests.
+//! Fetches a large collection from the node that its stub names, one page at a time.
 //!
-//! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
-//! provided that the copy includes that state. All pages then come from one snapshot.
+//! A fetch that fails keeps its elements, and the next fetch of the key continues with them. If the source has the same
+//! state, it continues at the next rank. Otherwise it starts at the first rank, and the source sends only the hashes of
+//! the elements that have arrived.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_core::object::{Assembly, Collection, Header, Object, PageResult};
+use moim_core::object::{Assembly, Collection, PageResult};
 
-use super::{Need, TICK_MS, Transfer, Waiter};
-use crate::api::{BatchId, ReplicaError};
+use super::progress::Source;
+use super::room::Reservation;
+use super::{Transfer, encode, stub_of};
+use crate::api::ReplicaError;
 use crate::message::{CatchUpMessage, ElementPage, Message, OpId, PageRequest};
 use crate::options::Mutation;
-use crate::replica::{Replica, Work};
-use crate::target::{Asker, Target};
-use crate::turn::{NOTHING, Turn};
+use crate::replica::Replica;
+use crate::target::Target;
+use crate::turn::Turn;
 
 /// How long a node waits for one page, in milliseconds. The source may first have to load the collection.
 const PAGE_MS: u64 = 60_000;
@@ -24,6 +29,9 @@ const UNREACHABLE_MS: u64 = 2_000;
 /// The interval at which a request is repeated, in milliseconds.
 const REPEAT_MS: u64 = 500;
 
+/// How long the elements of a failed fetch wait for the next one, in milliseconds.
+const INTERRUPTED_MS: u64 = 120_000;
+
 /// A collection that is being fetched.
 #[derive(Debug)]
 pub(super) struct Fetch {
@@ -31,6 +39,10 @@ pub(super) struct Fetch {
     assembly: Assembly,
     /// The state that the assembly has started from.
     start: Option<Collection>,
+    /// The state of an earlier attempt, as long as the next page may consist of its elements.
+    earlier: Option<Collection>,
+    /// The rank from which this attempt last went back to the first page.
+    rewound_rank: usize,
     /// Whether the current page is requested with all its elements.
     wants_all: bool,
     op: OpId,
@@ -39,7 +51,72 @@ pub(super) struct Fetch {
     last_mono_ms: u64,
 }
 
+/// The fetches that have failed, each with the time at which it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Interrupted(BTreeMap<Bytes, (Box<Fetch>, u64)>);
+
+impl Interrupted {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The approximate memory of the elements that have arrived.
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.values().map(|(fetch, _)| fetch.added_memory_bytes()).sum()
+    }
+
+    /// Keeps a fetch. Older ones are dropped while all of them take more than half of the cache.
+    fn keep(&mut self, key: &Bytes, fetch: Box<Fetch>, turn: &Turn) {
+        let bytes = fetch.added_memory_bytes();
+        while self.bytes() + bytes > turn.options.cache_bytes / 2
+            && let Some((oldest, _)) = self.0.iter().min_by_key(|(_, (_, until_ms))| *until_ms)
+        {
+            self.0.remove(&oldest.clone());
+        }
+        self.0.insert(key.clone(), (fetch, turn.now.mono_ms + INTERRUPTED_MS));
+    }
+
+    /// Returns whether any fetch was dropped.
+    pub(super) fn drop_expired(&mut self, now_ms: u64) -> bool {
+        self.0.extract_if(.., |_, (_, until_ms)| *until_ms <= now_ms).count() > 0
+    }
+}
+
 impl Fetch {
+    fn new(source: NodeId, stub: &Collection, start: Option<Collection>) -> Self {
+        Self {
+            source,
+            assembly: Assembly::new(stub, start.as_ref()),
+            start,
+            earlier: None,
+            rewound_rank: 0,
+            wants_all: false,
+            op: OpId(0),
+            first_mono_ms: 0,
+            last_mono_ms: 0,
+        }
+    }
+
+    fn added_memory_bytes(&self) -> u64 {
+        let size = self.assembly.stub().size();
+        self.assembly.added_bytes().saturating_mul(size.memory_bytes() / size.bytes.max(1))
+    }
+
+    /// Prepares the next attempt of a fetch that has failed.
+    fn resume(&mut self, source: NodeId, stub: &Collection) {
+        (self.source, self.rewound_rank, self.wants_all) = (source, 0, false);
+        if stub.digest() != self.assembly.stub().digest() {
+            self.rewind(stub);
+        }
+    }
+
+    /// Goes back to the first page, and keeps the elements that have arrived.
+    fn rewind(&mut self, stub: &Collection) {
+        self.earlier.get_or_insert_with(|| self.assembly.stub().clone());
+        self.assembly.retarget(stub);
+        self.wants_all = false;
+    }
+
     fn ask_next(&mut self, target: &Target, turn: &mut Turn) {
         (self.op, self.first_mono_ms) = (turn.next_op(), turn.now.mono_ms);
         self.ask(target, turn);
@@ -47,38 +124,42 @@ impl Fetch {
 
     fn ask(&mut self, target: &Target, turn: &mut Turn) {
         self.last_mono_ms = turn.now.mono_ms;
+        let known = self.earlier.as_ref().or(self.start.as_ref());
         let request = PageRequest {
             namespace: target.namespace,
             key: target.shared_key(),
             wanted: encode(self.assembly.stub()),
-            known: self.start.as_ref().filter(|_| !self.wants_all).map(encode),
+            known: known.filter(|_| !self.wants_all).map(encode),
             from: self.assembly.next_rank() as u64,
         };
         let message = CatchUpMessage::Request(self.op, request);
         turn.send_plain(self.source, Message::CatchUp(Box::new(message)));
     }
 
+    /// Handles the source's answer that it no longer has the state. It supplies its current one from the first page on.
+    /// Returns whether the fetch continues, which it does if it has come further since the last such answer.
+    fn follow_source(&mut self) -> bool {
+        let rank = self.assembly.next_rank();
+        let is_further = rank > std::mem::replace(&mut self.rewound_rank, rank);
+        if is_further {
+            self.rewind(&self.assembly.stub().clone());
+        }
+        is_further
+    }
+
     fn add(&mut self, page: ElementPage) -> Option<PageResult> {
         let (supplied, wanted) = (stub_of(page.stub)?, self.assembly.stub());
         if supplied.digest() != wanted.digest() {
             (self.assembly.next_rank() == 0 && supplied.has_seen(wanted)).then_some(())?;
-            self.assembly = Assembly::new(&supplied, self.start.as_ref());
+            self.assembly.retarget(&supplied);
         }
         let result = self.assembly.add_page(page.elements).ok()?;
         let had_all = std::mem::replace(&mut self.wants_all, result == PageResult::Unaccounted);
+        self.earlier.take_if(|_| self.wants_all);
         (!(had_all && self.wants_all)).then_some(result)
     }
 }
 
-fn encode(large: &Collection) -> Bytes {
-    Object::Collection(large.clone()).encode()
-}
-
-fn stub_of(encoded: Bytes) -> Option<Collection> {
-    Object::decode(encoded).ok()?.stub().cloned()
-}
-
-/// The receiving side.
 impl Replica {
     /// Starts to fetch the elements of `stub`, if there is memory for them.
     pub(super) fn begin_fetch(
@@ -89,22 +170,26 @@ impl Replica {
     ) {
         let start = turn.store.large.latest(key);
         let shared_bytes = start.as_ref().map_or(0, |start| start.size().memory_bytes());
-        let bytes = [0, stub.size().memory_bytes().saturating_sub(shared_bytes)];
-        let catch_up =
-            self.catch_ups.keys.get(key).filter(|_| self.catch_ups.has_room(bytes, turn));
-        let Some(catch_up) = catch_up else { return };
-        let (assembly, op) = (Assembly::new(stub, start.as_ref()), turn.last_op());
-        let mut fetch = Fetch {
-            source,
-            assembly,
-            start,
-            wants_all: false,
-            op,
-            first_mono_ms: 0,
-            last_mono_ms: 0,
+        let memory = Reservation::for_fetch(
+            stub.size().memory_bytes().saturating_sub(shared_bytes),
+            turn.options.cache_bytes,
+        );
+        let Some(catch_up) = self.catch_ups.keys.get(key) else { return };
+        if !self.catch_ups.room.reserve(key, memory, false, turn.now.mono_ms) {
+            return;
+        }
+        let is_ahead =
+            |it: &Fetch| start.as_ref().is_none_or(|own| !own.has_seen(it.assembly.stub()));
+        let mut fetch = match self.catch_ups.interrupted.0.remove(key) {
+            Some((mut fetch, _)) if is_ahead(&fetch) => {
+                fetch.resume(source, stub);
+                fetch
+            }
+            _ => Box::new(Fetch::new(source, stub, start)),
         };
         fetch.ask_next(&catch_up.target, turn);
-        self.catch_ups.begin(key, Transfer::Fetch(Box::new(fetch)), bytes, turn);
+        self.catch_ups.progress.note(key, Source::Peer, 0, turn.now.mono_ms);
+        self.catch_ups.begin(key, Transfer::Fetch(fetch), memory, turn);
         self.look_for_left_over_rows(turn);
     }
 
@@ -120,44 +205,57 @@ impl Replica {
         let now_ms = turn.now.mono_ms;
         let patience_ms = if turn.can_supply(fetch.source) { PAGE_MS } else { UNREACHABLE_MS };
         if now_ms >= fetch.first_mono_ms + patience_ms {
-            self.fail_fetch(key, turn);
+            self.interrupt_fetch(key, turn);
         } else if now_ms >= fetch.last_mono_ms + REPEAT_MS {
             fetch.ask(target, turn);
         }
     }
 
+    /// Fails a fetch, and keeps its elements for the next one.
+    fn interrupt_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
+        if let Some(Transfer::Fetch(fetch)) = self.catch_ups.end(key, turn)
+            && fetch.assembly.added_bytes() > 0
+        {
+            self.catch_ups.interrupted.keep(key, fetch, turn);
+            self.catch_ups.make_room(key, turn);
+        }
+        self.fail_fetch(key, turn);
+    }
+
     fn fail_fetch(&mut self, key: &Bytes, turn: &mut Turn) {
         self.catch_ups.end(key, turn);
+        self.catch_ups.progress.fail(key, Source::Peer, turn.now.mono_ms);
         self.end_job(key, Err(ReplicaError::CatchUp), turn);
         self.continue_catch_up(key, turn);
     }
 
-    pub(crate) fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage, turn: &mut Turn) {
-        match message {
-            _ if turn.halted.is_some() => {}
-            CatchUpMessage::Request(op, request) => {
-                let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
-                self.on_page_request(asker, request, turn);
-            }
-            CatchUpMessage::Page(op, page) => {
-                let asked = self.catch_ups.keys.iter().find(|(_, it)| {
-                    matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.op) == (from, op))
-                });
-                if let Some(key) = asked.map(|(key, _)| key.clone()) {
-                    self.on_page(&key, page, turn);
-                }
-            }
-        }
-    }
-
-    fn on_page(&mut self, key: &Bytes, page: Option<ElementPage>, turn: &mut Turn) {
+    /// Handles the answer to a request for a page.
+    pub(super) fn on_page(
+        &mut self,
+        from: NodeId,
+        op: OpId,
+        page: Option<ElementPage>,
+        turn: &mut Turn,
+    ) {
+        let asked = self.catch_ups.keys.iter().find(|(_, it)| {
+            matches!(&it.transfer, Some((Transfer::Fetch(it), _)) if (it.source, it.op) == (from, op))
+        });
+        let Some(key) = &asked.map(|(key, _)| key.clone()) else { return };
         let Some((fetch, target)) = self.fetch_of(key) else { return };
+        let Some(page) = page else {
+            if fetch.follow_source() {
+                return fetch.ask_next(target, turn);
+            }
+            return self.interrupt_fetch(key, turn);
+        };
         let stops_early = turn.options.mutation == Some(Mutation::PagesUnaccounted);
-        match page.and_then(|page| fetch.add(page)) {
+        match fetch.add(page) {
             None => return self.fail_fetch(key, turn),
             Some(PageResult::More) if stops_early => {}
             Some(PageResult::More | PageResult::Unaccounted) => {
-                return fetch.ask_next(target, turn);
+                fetch.ask_next(target, turn);
+                let rank = fetch.assembly.next_rank() as u64;
+                return self.catch_ups.progress.note(key, Source::Peer, rank, turn.now.mono_ms);
             }
             Some(PageResult::Complete) => {}
         }
@@ -167,70 +265,7 @@ impl Replica {
             return self.fail_fetch(key, turn);
         };
         turn.stats.collections_fetched += 1;
+        self.catch_ups.progress.succeed(key, Source::Peer);
         self.take_fetched(key, (whole, added_bytes), turn);
-    }
-}
-
-/// The supplying side.
-impl Replica {
-    fn on_page_request(&mut self, asker: Asker, request: PageRequest, turn: &mut Turn) {
-        let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
-        let lent = |digest| self.catch_ups.lent.get(&digest).map(|(state, _)| state.clone());
-        if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
-            return self.supply(asker, &request, (state, NOTHING), turn);
-        }
-        match turn.placement.locate(request.namespace, &request.key) {
-            Some(target) if request.from == 0 => {
-                self.work(Work::Supply { asker, target, request: Box::new(request) }, turn);
-            }
-            _ => Self::send_page(asker, None, NOTHING, turn),
-        }
-    }
-
-    /// Answers a request for the first page from this node's copy, which `batch` has written.
-    pub(in crate::replica) fn supply_own(
-        &mut self,
-        (asker, target, request): (Asker, Target, Box<PageRequest>),
-        (held, batch): (Option<&Header>, BatchId),
-        turn: &mut Turn,
-    ) {
-        let own = held.and_then(Header::large).zip(stub_of(request.wanted.clone()));
-        let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
-            return Self::send_page(asker, None, NOTHING, turn);
-        };
-        if let Some(state) = turn.store.large.find(own.digest()) {
-            return self.supply(asker, &request, (state, batch), turn);
-        }
-        let limits = (asker.until_mono_ms, request.wanted.len());
-        let work = Box::new(Work::Supply { asker, target: target.clone(), request });
-        self.await_elements(&target, (Need::Own, Waiter::Work(work)), limits, turn);
-    }
-
-    fn supply(
-        &mut self,
-        asker: Asker,
-        request: &PageRequest,
-        (state, reveals): (Collection, BatchId),
-        turn: &mut Turn,
-    ) {
-        let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let (known, bytes) =
-            (request.known.clone().and_then(stub_of), turn.options.catch_up_page_bytes);
-        let elements = state.page(to_usize(request.from), known.as_ref(), to_usize(bytes));
-        Self::send_page(asker, Some(ElementPage { stub: encode(&state), elements }), reveals, turn);
-        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
-        self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));
-        self.catch_ups.tick_within(TICK_MS, turn);
-    }
-
-    /// Sends a page, or `None` if this node cannot supply the state.
-    pub(in crate::replica) fn send_page(
-        asker: Asker,
-        page: Option<ElementPage>,
-        reveals: BatchId,
-        turn: &mut Turn,
-    ) {
-        let message = Message::CatchUp(Box::new(CatchUpMessage::Page(asker.op, page)));
-        turn.send(asker.node, reveals, message);
     }
 }

@@ -11,31 +11,48 @@
 //! | file | contents |
 //! |---|---|
 //! | `needs` | which work has to wait, and how it continues |
-//! | `load` | reading this node's rows, and staging fetched ones |
-//! | `fetch` | asking another node for pages, and answering such requests |
+//! | `load` | reading this node's rows |
+//! | `fetch`, `supply` | asking another node for pages, and answering such requests |
+//! | `stage` | writing the rows of a fetched collection |
+//! | `holds` | getting a collection into memory before a step writes it |
+//! | `room` | the memory for transfers, and the order in which they start |
+//! | `progress` | noticing transfers that get no further |
 
 mod fetch;
+mod holds;
 mod load;
 mod needs;
+mod progress;
+mod room;
+mod stage;
+mod supply;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::object::{Assembly, Collection, Header};
+use moim_core::object::{Collection, Header, Object};
 
 use super::{Replica, Work};
 use crate::api::{ReadId, ReplicaError};
-use crate::message::OpId;
-use crate::target::Target;
+use crate::message::{CatchUpMessage, OpId};
+use crate::status::TransferView;
+use crate::target::{Asker, Target};
 use crate::turn::{Timer, Turn};
-use fetch::Fetch;
-use load::LeftOverRows;
+use fetch::{Fetch, Interrupted};
+use holds::Holds;
+use load::Load;
 pub(super) use needs::Need;
+use progress::Progress;
+use room::{Reservation, Room};
+use stage::LeftOverRows;
 
 /// The interval at which transfers are checked for lost messages, in milliseconds.
 const TICK_MS: u64 = 50;
+
+/// The interval at which expired state is dropped while no transfer runs, in milliseconds.
+const IDLE_TICK_MS: u64 = 500;
 
 /// The transfers of large collections, and the work that waits for them.
 #[derive(Debug, Default)]
@@ -47,9 +64,10 @@ pub(super) struct CatchUps {
     lent: BTreeMap<u128, (Collection, u64)>,
     /// The bytes of the messages that wait.
     waiting_bytes: u64,
-    /// The memory that is reserved for loads and for fetches. A load never waits for a fetch, because two nodes that
-    /// fetch from each other would wait forever.
-    reserved_bytes: [u64; 2],
+    room: Room,
+    holds: Holds,
+    interrupted: Interrupted,
+    progress: Progress,
     tick_mono_ms: Option<u64>,
     left_over: LeftOverRows,
 }
@@ -59,7 +77,7 @@ struct CatchUp {
     target: Target,
     jobs: VecDeque<Job>,
     /// The transfer for the first job, and the memory that it has reserved.
-    transfer: Option<(Transfer, [u64; 2])>,
+    transfer: Option<(Transfer, Reservation)>,
     /// Whether the jobs are being run, so that a new one only has to be queued.
     is_advancing: bool,
     /// Whether the rows of this node's copy could not be read.
@@ -68,7 +86,7 @@ struct CatchUp {
 
 #[derive(Debug)]
 enum Transfer {
-    Load(Box<Assembly>),
+    Load(Box<Load>),
     Fetch(Box<Fetch>),
     Staging(Collection),
 }
@@ -92,6 +110,8 @@ pub(super) enum Waiter {
     Group(u64, usize),
     /// A read of this node's coordinator, which has got a stub from this holder.
     Read(OpId, NodeId),
+    /// A coordinator that will write the collection once it is in memory.
+    Load(Asker),
 }
 
 /// The collection that a job has waited for, or `None` if it no longer needs one.
@@ -111,20 +131,16 @@ impl CatchUps {
         }
     }
 
-    /// Whether a load and a fetch of these sizes may start. One of each is always allowed.
-    fn has_room(&self, bytes: [u64; 2], turn: &Turn) -> bool {
-        let fits = |(used, more): (u64, u64)| {
-            used == 0 || more == 0 || used.saturating_add(more) <= turn.options.cache_bytes / 2
-        };
-        self.reserved_bytes.into_iter().zip(bytes).all(fits)
+    /// Starts a transfer whose memory has been reserved.
+    fn begin(&mut self, key: &Bytes, transfer: Transfer, memory: Reservation, turn: &mut Turn) {
+        let catch_up = self.keys.get_mut(key).expect("a job has asked for the transfer");
+        catch_up.transfer = Some((transfer, memory));
+        self.make_room(key, turn);
     }
 
-    fn begin(&mut self, key: &Bytes, transfer: Transfer, bytes: [u64; 2], turn: &mut Turn) {
-        let Some(catch_up) = self.keys.get_mut(key) else { return };
-        let bytes = bytes.map(|bytes| bytes.min(turn.options.cache_bytes));
-        catch_up.transfer = Some((transfer, bytes));
-        self.reserved_bytes = [0, 1].map(|at| self.reserved_bytes[at] + bytes[at]);
-        turn.store.large.reserve(key, self.reserved_bytes.iter().sum());
+    /// Evicts other collections than `key` from the cache to make room for the transfers.
+    fn make_room(&self, key: &Bytes, turn: &mut Turn) {
+        turn.store.large.reserve(key, self.room.reserved_bytes() + self.interrupted.bytes());
     }
 
     fn transfer(&mut self, key: &Bytes) -> Option<&mut Transfer> {
@@ -132,16 +148,47 @@ impl CatchUps {
     }
 
     fn end(&mut self, key: &Bytes, turn: &mut Turn) -> Option<Transfer> {
-        let (transfer, bytes) = self.keys.get_mut(key)?.transfer.take()?;
-        self.reserved_bytes = [0, 1].map(|at| self.reserved_bytes[at] - bytes[at]);
-        turn.store.large.reserve(key, self.reserved_bytes.iter().sum());
+        let (transfer, memory) = self.keys.get_mut(key)?.transfer.take()?;
+        self.room.release(memory);
+        self.make_room(key, turn);
         // Another key may wait for the memory.
         self.tick_within(1, turn);
         Some(transfer)
     }
 }
 
+fn encode(large: &Collection) -> Bytes {
+    Object::Collection(large.clone()).encode()
+}
+
+fn stub_of(encoded: Bytes) -> Option<Collection> {
+    Object::decode(encoded).ok()?.stub().cloned()
+}
+
 impl Replica {
+    /// Handles a message about the elements of a large collection.
+    pub(crate) fn on_catch_up(&mut self, from: NodeId, message: CatchUpMessage, turn: &mut Turn) {
+        match message {
+            CatchUpMessage::Load(op, request) => {
+                self.on_load_request(turn.asker(from, op, request.budget_ms), &request, turn);
+            }
+            _ if turn.halted.is_some() => {}
+            CatchUpMessage::Release(op, namespace, key) => {
+                self.on_release(op, (namespace, &key), turn);
+            }
+            CatchUpMessage::Request(op, request) => {
+                let asker = turn.asker(from, op, turn.options.exchange_answer_ms);
+                self.on_page_request(asker, request, turn);
+            }
+            CatchUpMessage::Page(op, page) => self.on_page(from, op, page, turn),
+        }
+    }
+
+    /// Describes the transfers of large collections, if there are any.
+    pub(crate) fn collection_transfers(&self) -> Option<TransferView> {
+        self.catch_ups.progress.view()
+    }
+
     /// Queues a job. `bytes` is the size of the message that it keeps in memory.
     pub(super) fn await_elements(
         &mut self,
@@ -216,17 +263,24 @@ impl Replica {
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
         let source = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
         let is_expired = job.until_mono_ms <= turn.now.mono_ms;
-        if let Some(whole) = wanted.as_ref().and_then(|it| turn.store.large.complete(key, it)) {
-            return Some(Ok(Some(whole)));
+        let own_stub = held.and_then(Header::stub);
+        let loaded = own_stub.and_then(|it| turn.store.large.find(it.digest()));
+        let unloaded = own_stub.filter(|_| loaded.is_none());
+        // A later write needs this node's elements, even if the wanted state does not.
+        let needs_own = matches!(job.waiter, Waiter::Load(_)) && unloaded.is_some();
+        if let Some(stub) = wanted.as_ref().filter(|_| !needs_own) {
+            if let Some(whole) = turn.store.large.complete(key, stub) {
+                return Some(Ok(Some(whole)));
+            }
+            if !is_read && held.is_some_and(|it| it.covers(&Header::Collection(stub.clone()))) {
+                return Some(Ok(None));
+            }
+            // Like any source, this node may supply a later state.
+            if is_read && source == own && loaded.as_ref().is_some_and(|it| it.has_seen(stub)) {
+                return Some(Ok(loaded));
+            }
         }
-        let is_known = |stub: &Collection| {
-            !is_read && held.is_some_and(|held| held.covers(&Header::Collection(stub.clone())))
-        };
-        if wanted.as_ref().is_some_and(is_known) {
-            return Some(Ok(None));
-        }
-        let unloaded = held.and_then(Header::stub);
-        match (unloaded.filter(|it| turn.store.large.find(it.digest()).is_none()), wanted) {
+        match (unloaded, wanted) {
             (Some(_), _) if is_expired => return Some(Ok(None)),
             (Some(stub), _) if !catch_up.is_unreadable => self.begin_row_load(key, stub, turn),
             (Some(_), _) if !is_read || source == own => return Some(Err(ReplicaError::Disk)),
@@ -272,7 +326,14 @@ impl Replica {
             return;
         }
         self.catch_ups.lent.retain(|_, (_, until_ms)| *until_ms > now_ms);
-        for key in self.catch_ups.keys.keys().cloned().collect::<Vec<_>>() {
+        self.catch_ups.holds.release_expired(now_ms);
+        self.catch_ups.progress.forget_abandoned(now_ms);
+        if self.catch_ups.interrupted.drop_expired(now_ms) {
+            self.catch_ups.make_room(&Bytes::new(), turn);
+        }
+        let mut keys: Vec<Bytes> = self.catch_ups.keys.keys().cloned().collect();
+        self.catch_ups.room.reopen(&mut keys, now_ms);
+        for key in keys {
             match self.catch_ups.transfer(&key) {
                 Some(Transfer::Fetch(_)) => self.watch_fetch(&key, turn),
                 Some(Transfer::Staging(_)) => self.stage(&key, turn),
@@ -280,8 +341,12 @@ impl Replica {
                 Some(Transfer::Load(_)) | None => {}
             }
         }
-        if !self.catch_ups.keys.is_empty() || !self.catch_ups.lent.is_empty() {
+        let CatchUps { keys, lent, room, holds, interrupted, progress, .. } = &self.catch_ups;
+        let is_empty = holds.is_empty() && interrupted.is_empty() && progress.is_empty();
+        if !keys.is_empty() || !lent.is_empty() {
             self.catch_ups.tick_within(TICK_MS, turn);
+        } else if !is_empty || room.has_tickets() {
+            self.catch_ups.tick_within(IDLE_TICK_MS, turn);
         }
     }
 }

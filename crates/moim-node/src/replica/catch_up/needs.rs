@@ -105,6 +105,14 @@ impl Replica {
                 let whole = result.and_then(|whole| whole.ok_or(ReplicaError::CatchUp));
                 turn.tasks.push_back(Task::Fetched(op, holder, whole));
             }
+            Waiter::Load(asker) => match (checked(result, turn), job.need) {
+                _ if asker.until_mono_ms <= turn.now.mono_ms => {}
+                (Ok(whole), Need::Incoming(stub)) => {
+                    self.hold(asker, &target.data_key, whole.unwrap_or(stub), turn);
+                }
+                (Ok(_), Need::Own) => unreachable!("a request to load names a state"),
+                (Err(why), _) => Self::refuse_write(asker, why, turn),
+            },
             Waiter::Group(number, at) => match checked(result, turn) {
                 Ok(whole) => self.resume_group(number, whole.map(|whole| (at, whole)), turn),
                 Err(why) => self.refuse_group(number, &why, turn),

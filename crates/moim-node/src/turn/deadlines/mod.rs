@@ -52,6 +52,8 @@ pub(crate) struct Deadlines {
     window: Window,
     /// The due rows whose keys are being examined.
     checking: BTreeSet<Bytes>,
+    /// The last row whose check has failed. The rows after it go first, so that failing rows cannot hold them up.
+    last_failed: Option<Bytes>,
     scan: Option<Scan>,
     /// When this node began to serve, in Unix milliseconds. Earlier expiries were left to the other owners.
     serving_since_ms: Option<u64>,
@@ -75,11 +77,34 @@ impl Deadlines {
         Self {
             window: Window::new(has_rows, WINDOW_BYTES_MAX),
             checking: BTreeSet::new(),
+            last_failed: None,
             scan: stored.lacks_deadlines.then(Scan::default),
             serving_since_ms: None,
             paused_until_mono_ms: 0,
             timer_mono_ms: 0,
         }
+    }
+
+    /// Returns the due rows that there is room to examine.
+    fn begin_checks(&mut self, wall_ms: u64) -> Vec<Bytes> {
+        let Deadlines { window, checking, last_failed, .. } = self;
+        let room = CHECKS_MAX - checking.len();
+        let is_due = |row: &&Bytes| keyspace::split_deadline_row(row).0 <= wall_ms;
+        let take_after = |start: Option<&Bytes>| -> Vec<Bytes> {
+            let due = window.rows_after(start).take_while(is_due);
+            due.filter(|row| !checking.contains(*row)).take(room).cloned().collect()
+        };
+        let mut due = take_after(last_failed.as_ref());
+        if due.is_empty() && room > 0 && last_failed.take().is_some() {
+            due = take_after(None);
+        }
+        checking.extend(due.iter().cloned());
+        due
+    }
+
+    fn fail_check(&mut self, row: Bytes) {
+        self.checking.remove(&row);
+        self.last_failed = self.last_failed.take().max(Some(row));
     }
 
     /// Whether this read was started for the rows or for the scan.
@@ -218,12 +243,7 @@ impl Turn {
             return Vec::new();
         }
         self.read_deadline_pages();
-        let Deadlines { window, checking, .. } = &mut self.deadlines;
-        let due = window.rows().take_while(|row| keyspace::split_deadline_row(row).0 <= wall_ms);
-        let due = due.filter(|row| !checking.contains(*row)).take(CHECKS_MAX - checking.len());
-        let due: Vec<Bytes> = due.cloned().collect();
-        checking.extend(due.iter().cloned());
-        due
+        self.deadlines.begin_checks(wall_ms)
     }
 
     /// Sets the timer for the rows that this turn has added or left. Called when a turn ends.
@@ -237,10 +257,11 @@ impl Turn {
 
     /// Ends the work on a due row. After a failure the row stays, and is taken again after a pause.
     pub(crate) fn end_check(&mut self, row: Bytes, has_failed: bool) {
-        self.deadlines.checking.remove(&row);
         if has_failed {
+            self.deadlines.fail_check(row);
             self.pause_deadlines();
         } else {
+            self.deadlines.checking.remove(&row);
             self.remove_row(row);
         }
     }
@@ -309,6 +330,28 @@ impl Turn {
                 && deadline_ms > self.now.wall_ms
             {
                 self.add_deadline(&target, deadline_ms);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_whose_checks_keep_failing_do_not_hold_up_later_rows() {
+        let mut deadlines = Deadlines::new(&StoredTrees::default(), &Options::default());
+        let rows: Vec<_> =
+            (0..3 * CHECKS_MAX as u64).map(|ms| keyspace::deadline_row(ms, b"k")).collect();
+        for row in &rows {
+            deadlines.window.note(row.clone(), true);
+        }
+        for expected in rows.chunks(CHECKS_MAX).cycle().take(7) {
+            let due = deadlines.begin_checks(1_000_000);
+            assert_eq!(due, expected);
+            for row in due {
+                deadlines.fail_check(row);
             }
         }
     }

@@ -4,6 +4,7 @@
 //! not durable yet. So a refill first waits until earlier writes are durable, and applies the later ones to its page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -45,6 +46,15 @@ impl Window {
 
     pub(super) fn rows(&self) -> impl Iterator<Item = &Bytes> {
         self.rows.iter()
+    }
+
+    /// The rows after `start`, or all rows without a start.
+    pub(super) fn rows_after(
+        &self,
+        start: Option<&Bytes>,
+    ) -> impl Iterator<Item = &Bytes> + use<'_> {
+        self.rows
+            .range::<Bytes, _>((start.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
     }
 
     /// Whether a row exists, or `None` if only the disk knows.

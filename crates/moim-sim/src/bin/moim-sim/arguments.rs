@@ -157,14 +157,20 @@ impl Arguments {
     }
 
     /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections, and
-    /// another eighth on a consistent namespace.
+    /// another eighth on a consistent namespace. Unless a profile was asked for, every fourth of those has slow loads and
+    /// long turns, and so do a few others.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
         let workload = match seed % 8 {
             0 => Some(Workload::Collections),
             4 => Some(Workload::Consistent),
             _ => None,
         };
-        Settings { workload: self.workload.or(workload), ..self.settings(seed) }
+        let profile = matches!(seed % 32, 1 | 8 | 12).then_some(Profile::SlowLoads);
+        Settings {
+            workload: self.workload.or(workload),
+            profile: self.profile.or(profile),
+            ..self.settings(seed)
+        }
     }
 }
 

@@ -28,6 +28,10 @@ impl Act<'_> {
         let served = self.check_calm().and_then(|()| self.settle()).and_then(|()| self.read_all());
         self.check_replies()?;
         served?;
+        if let Some(node) = self.world.nodes().find(|node| node.groups().diverged > 0) {
+            let what = format!("a node has found different histories: {:?}", node.divergences(0));
+            return Err((Property::CopiesConverge, what));
+        }
         // Every lease has ended after this, even if a clock was an hour ahead.
         for _ in 0..2 {
             self.world.pass_an_hour();

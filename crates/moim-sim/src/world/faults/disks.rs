@@ -27,6 +27,18 @@ impl World {
         self.plan_sequel(lasts_us, Sequel::DiskQuicken(node));
     }
 
+    /// Makes the pages of one disk slow, or those of all disks.
+    pub(super) fn slow_loads(&mut self, node: usize, lasts_us: u64) {
+        self.count_fault("slow loads");
+        let are_all = self.chance.faults.chance(500);
+        let nodes: Vec<usize> =
+            (0..self.servers.len()).filter(|&at| are_all || at == node).collect();
+        for &at in &nodes {
+            self.servers[at].page_slow_us = self.chance.faults.between(30_000, 700_000);
+        }
+        self.plan_sequel(lasts_us, Sequel::PagesQuicken(nodes));
+    }
+
     /// Nothing more becomes durable until there is room again. Often somebody has noticed before that little was left,
     /// and sometimes it stays at that.
     pub(super) fn fill_disk(&mut self, node: usize, lasts_us: u64) {

@@ -5,7 +5,7 @@ use moim_node::Input;
 use super::Sequel;
 use crate::profile::Profile;
 use crate::world::World;
-use crate::world::server::Doom;
+use crate::world::server::{Doom, LongTurn};
 
 impl World {
     pub(in crate::world) fn start(&mut self, node: usize) {
@@ -126,6 +126,22 @@ impl World {
             self.count_fault("pauses");
             self.servers[node].paused = true;
             self.plan_sequel(lasts_us, Sequel::Resume(node));
+        }
+    }
+
+    /// Makes the next turn of a node take up to ten times `silence_ms`.
+    pub(super) fn lengthen_turn(&mut self, node: usize) {
+        let silence_us = u64::from(self.options().silence_ms) * 1_000;
+        if self.servers[node].long_turn == LongTurn::None {
+            self.servers[node].long_turn =
+                LongTurn::Next(self.chance.faults.between(silence_us, 10 * silence_us));
+        }
+    }
+
+    /// Cancels a long turn that has not begun.
+    pub(super) fn shorten_turn(&mut self, node: usize) {
+        if let LongTurn::Next(_) = self.servers[node].long_turn {
+            self.servers[node].long_turn = LongTurn::None;
         }
     }
 

@@ -7,7 +7,7 @@
 //! | module | injects |
 //! |---|---|
 //! | `links` | cut, slow and unreliable links |
-//! | `machines` | crashes, pauses and restarts |
+//! | `machines` | crashes, pauses, long turns and restarts |
 //! | `disks` | slow, full, failed and lost disks |
 //! | `damage` | damaged disks, of which the undamaged records are salvaged |
 //! | `clocks` | clock jumps and drift |
@@ -47,6 +47,8 @@ pub(super) enum Sequel {
     Unfilter(u64),
     /// A disk is quick again.
     DiskQuicken(usize),
+    /// These disks read pages quickly again.
+    PagesQuicken(Vec<usize>),
     /// A disk is full.
     DiskExhausted(usize),
     /// A disk has room again.
@@ -113,6 +115,8 @@ impl World {
             Fault::Pause => self.pause(node, lasts_us),
             Fault::Restart => self.restart(node, lasts_us),
             Fault::SlowDisk => self.slow_disk(node, lasts_us),
+            Fault::SlowLoads => self.slow_loads(node, lasts_us),
+            Fault::LongTurn => self.lengthen_turn(node),
             Fault::FullDisk => self.fill_disk(node, lasts_us),
             Fault::LowDisk => self.keep_disk_low(node, !self.servers[node].room.stays_low),
             Fault::ReadErrors => self.fail_reads(node, lasts_us),
@@ -150,6 +154,9 @@ impl World {
             Sequel::Unfilter(filter) => self.network.unfilter(filter),
             Sequel::Quiet => self.network.quiet(),
             Sequel::DiskQuicken(node) => self.servers[node].disk_slow_us = 0,
+            Sequel::PagesQuicken(nodes) => {
+                nodes.into_iter().for_each(|node| self.servers[node].page_slow_us = 0);
+            }
             Sequel::DiskExhausted(node) if self.servers[node].room.low => self.exhaust_disk(node),
             Sequel::DiskRoom(node) => self.make_room(node),
             Sequel::DiskReads(node) => self.servers[node].read_errors = 0,
@@ -181,6 +188,8 @@ impl World {
         }
         for node in 0..self.servers.len() {
             self.servers[node].disk_slow_us = 0;
+            self.servers[node].page_slow_us = 0;
+            self.shorten_turn(node);
             self.servers[node].read_errors = 0;
             self.make_room(node);
             if self.servers[node].doom.is_some() {

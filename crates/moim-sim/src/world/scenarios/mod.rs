@@ -4,6 +4,8 @@ mod away;
 mod backups;
 mod collections;
 mod commands;
+mod histories;
+mod loads;
 mod named;
 
 use moim_node::options::Mutation;

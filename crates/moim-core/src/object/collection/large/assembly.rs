@@ -30,15 +30,7 @@ impl Assembly {
     /// Starts to restore `stub` from the elements of `start`, which must be in memory. The result shares memory with
     /// `start`.
     pub fn new(stub: &Collection, start: Option<&Collection>) -> Self {
-        let mut head = stub.0.head.clone();
-        let earlier = start.map(|start| &start.0.head);
-        let mut is_compatible = earlier.is_none_or(|earlier| earlier.mark == head.mark);
-        for writer in &mut head.writers {
-            let before = earlier.and_then(|earlier| earlier.writer(writer.actor));
-            writer.elements = before.map_or(0, |before| before.elements);
-            is_compatible &=
-                before.is_none_or(|it| it.base == writer.base && it.newest <= writer.newest);
-        }
+        let (head, is_compatible) = head_after(stub, start.map(|start| &start.0.head));
         Self {
             stub: stub.clone(),
             head,
@@ -48,6 +40,25 @@ impl Assembly {
             is_compatible,
             confirmed: 0,
         }
+    }
+
+    /// Restores `stub` from now on, which may be another state of the collection. The elements so far stay. Pages start
+    /// at the first rank again, and need only confirm those elements.
+    pub fn retarget(&mut self, stub: &Collection) {
+        let counted: usize = self.head.writers.iter().map(|writer| writer.elements).sum();
+        let (mut head, is_compatible) = head_after(stub, Some(&self.head));
+        let is_counted = counted == self.elements.len();
+        // The new head may list a writer that the old one did not count.
+        if !is_counted {
+            head.writers.iter_mut().for_each(|writer| writer.elements = 0);
+            for element in self.elements.iter() {
+                if let Ok(writer) = head.position(element.id.actor) {
+                    head.writers[writer].elements += 1;
+                }
+            }
+        }
+        self.is_compatible &= is_compatible && is_counted;
+        (self.stub, self.head, self.confirmed) = (stub.clone(), head, 0);
     }
 
     /// Returns the stub.
@@ -75,7 +86,8 @@ impl Assembly {
         Ok(Collection::new(head, stub.0.outline, Storage::Decoded(elements)).with_size(size, node))
     }
 
-    pub(super) fn insert(&mut self, element: Element) -> Result<(), DecodeError> {
+    pub(super) fn insert(&mut self, element: impl Into<Arc<Element>>) -> Result<(), DecodeError> {
+        let element = element.into();
         let rank = self.elements.partition_point(|other| other.storage_order(&element).is_lt());
         let is_new = self.elements.get(rank).is_none_or(|it| it.storage_order(&element).is_ne());
         let writer = self.head.position(element.id.actor).ok();
@@ -85,7 +97,7 @@ impl Assembly {
         self.head.writers[writer].elements += 1;
         self.bytes += element.bytes();
         self.added_bytes += element.bytes();
-        self.elements.insert(rank, Arc::new(element));
+        self.elements.insert(rank, element);
         Ok(())
     }
 
@@ -96,6 +108,20 @@ impl Assembly {
             self.head.uncount(element.id.actor);
         });
     }
+}
+
+/// Returns the stub's head with the element counts of an `earlier` head. Also returns whether it allows every element of
+/// the earlier head whose writer it lists.
+fn head_after(stub: &Collection, earlier: Option<&Head>) -> (Head, bool) {
+    let mut head = stub.0.head.clone();
+    let mut is_compatible = earlier.is_none_or(|earlier| earlier.mark == head.mark);
+    for writer in &mut head.writers {
+        let before = earlier.and_then(|earlier| earlier.writer(writer.actor));
+        writer.elements = before.map_or(0, |before| before.elements);
+        is_compatible &=
+            before.is_none_or(|it| it.base == writer.base && it.newest <= writer.newest);
+    }
+    (head, is_compatible)
 }
 
 fn allows(head: &Head, element: &Element) -> bool {

@@ -19,7 +19,7 @@ mod tests;
 
 pub use assembly::Assembly;
 pub use page::PageResult;
-pub use rows::{Row, RowChanges, RowName};
+pub use rows::{AddedRow, Row, RowChanges, RowName};
 
 use std::sync::{Arc, Weak};
 

@@ -2,8 +2,8 @@
 //!
 //! The receiver starts from a state that it has. For an element that this state has seen, a page has only a hash. The
 //! last element of a page is always sent whole, because it tells the receiver where the page ends. The receiver drops
-//! its elements that a page does not list. If it lacks an element whose hash is listed, it must ask for the page again
-//! with all elements.
+//! its elements that a page does not list. If it lacks an element whose hash is listed, it keeps the part of the page
+//! before that element, and must ask for the rest with all elements.
 
 use bytes::{BufMut, Bytes};
 
@@ -20,7 +20,7 @@ const HASH_BYTES: usize = 8;
 pub enum PageResult {
     /// The replica asks for the next page.
     More,
-    /// The replica asks for the same page with all elements.
+    /// The replica asks for the next page with all elements.
     Unaccounted,
     /// The replica has all elements.
     Complete,
@@ -66,26 +66,34 @@ impl Assembly {
         let mut reader = Reader::new(page);
         let hashes = reader.slice("hashes of a page")?;
         let (hashes, []) = hashes.as_chunks::<HASH_BYTES>() else { return Err(invalid) };
-        let whole = decode_list(reader, &self.head)?;
+        let mut whole = decode_list(reader, &self.head)?;
         let (last, end) =
             (whole.last().ok_or(invalid)?, self.confirmed + hashes.len() + whole.len());
         let is_complete = end as u64 >= self.stub.size().elements;
         let covered =
             self.elements.partition_point(|it| is_complete || it.storage_order(last).is_le());
         let (mut hashes, mut codec) = (hashes.iter().peekable(), RowCodec::new());
-        let mut dropped = Vec::new();
+        let (mut dropped, mut matched, mut last_match) = (Vec::new(), 0, None);
         for (rank, element) in (self.confirmed..).zip(self.elements.range(self.confirmed..covered))
         {
             if hashes.next_if(|&&hash| u64::from_be_bytes(hash) == codec.hash(element)).is_none() {
                 dropped.push(rank);
+            } else {
+                (matched, last_match) = (matched + 1, Some((rank, element)));
             }
         }
-        if hashes.peek().is_some() {
-            return Ok(PageResult::Unaccounted);
+        let is_accounted = hashes.peek().is_none();
+        if !is_accounted {
+            dropped.retain(|&rank| last_match.is_some_and(|(last, _)| rank < last));
+            whole.retain(|it| last_match.is_some_and(|(_, last)| it.storage_order(last).is_lt()));
         }
+        self.confirmed += matched + whole.len();
         self.remove(&dropped);
         whole.into_iter().try_for_each(|element| self.insert(element))?;
-        self.confirmed = end;
-        Ok(if is_complete { PageResult::Complete } else { PageResult::More })
+        Ok(match (is_accounted, is_complete) {
+            (false, _) => PageResult::Unaccounted,
+            (true, false) => PageResult::More,
+            (true, true) => PageResult::Complete,
+        })
     }
 }

@@ -2,6 +2,7 @@
 //! changes.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
@@ -171,7 +172,32 @@ fn take_ranges(
     (0..counts.len()).filter(|&at| counts[at] >= rows_min).map(names_of).collect()
 }
 
+/// The element of a row that an [`Assembly`] has added.
+#[derive(Debug)]
+pub struct AddedRow(Arc<Element>);
+
 impl Assembly {
+    /// Like [`Self::add_rows`], but returns the elements in the order of the rows, for [`Self::remove_row`].
+    pub fn add_removable_rows(
+        &mut self,
+        rows: impl IntoIterator<Item = Bytes>,
+    ) -> Result<Vec<AddedRow>, DecodeError> {
+        let mut codec = RowCodec::new();
+        let add = |row| {
+            let element = Arc::new(codec.decode(row)?);
+            self.insert(Arc::clone(&element)).map(|()| AddedRow(element))
+        };
+        rows.into_iter().map(add).collect()
+    }
+
+    /// Removes the element of a row that has been deleted since it was added.
+    pub fn remove_row(&mut self, AddedRow(element): &AddedRow) {
+        let rank = self.elements.partition_point(|other| other.storage_order(element).is_lt());
+        if self.elements.get(rank).is_some_and(|found| found.storage_order(element).is_eq()) {
+            self.remove(&[rank]);
+        }
+    }
+
     /// Adds the elements of rows, which may come in any order.
     pub fn add_rows(&mut self, rows: impl IntoIterator<Item = Bytes>) -> Result<(), DecodeError> {
         let mut codec = RowCodec::new();

@@ -33,7 +33,16 @@ fn assert_same(assembly: Assembly, expected: &Collection) {
 
 /// Fetches `wanted` in pages. Returns the assembly and the bytes of the pages.
 fn fetch(wanted: &Collection, start: Option<&Collection>, page_bytes: usize) -> (Assembly, usize) {
-    let mut assembly = Assembly::new(&decoded(wanted.encode()), start);
+    resume(Assembly::new(&decoded(wanted.encode()), start), wanted, start, page_bytes)
+}
+
+/// Fetches the remaining pages of an assembly that has some elements of the state `start`.
+fn resume(
+    mut assembly: Assembly,
+    wanted: &Collection,
+    start: Option<&Collection>,
+    page_bytes: usize,
+) -> (Assembly, usize) {
     let (mut known, mut bytes) = (start, 0);
     loop {
         let page = wanted.page(assembly.next_rank(), known, page_bytes);
@@ -65,6 +74,37 @@ proptest! {
             rows.extend(changes.added);
             let mut assembly = Assembly::new(&decoded(new.encode()), None);
             assembly.add_rows(rows.into_values()).unwrap();
+            assert_same(assembly, new);
+        }
+    }
+
+    #[test]
+    fn an_interrupted_fetch_can_continue_with_any_other_state(events in history(any_write()), page_bytes in 1_usize..60) {
+        let states = large_states(play(&events).1);
+        for (at, interrupted) in states.iter().enumerate() {
+            let start = states.get(at * 7 % (states.len() + 1));
+            for new in &states {
+                let mut assembly = Assembly::new(&decoded(interrupted.encode()), start);
+                assembly.add_page(interrupted.page(0, start, page_bytes)).unwrap();
+                assembly.retarget(&decoded(new.encode()));
+                assert_same(resume(assembly, new, Some(interrupted), page_bytes).0, new);
+            }
+        }
+    }
+
+    #[test]
+    fn loaded_rows_can_follow_a_later_state(events in history(any_write())) {
+        let states = large_states(play(&events).1);
+        for (new, old) in states.iter().flat_map(|new| states.iter().map(move |old| (new, old))) {
+            let Some(changes) = new.rows_after(old, usize::MAX) else { continue };
+            let mut assembly = Assembly::new(&decoded(old.encode()), None);
+            let (names, rows): (Vec<_>, Vec<_>) = old.rows(0, u64::MAX).into_iter().unzip();
+            let added: BTreeMap<_, _> = names.into_iter().zip(assembly.add_removable_rows(rows).unwrap()).collect();
+            for name in &changes.removed {
+                assembly.remove_row(&added[name]);
+            }
+            assembly.retarget(&decoded(new.encode()));
+            assembly.add_rows(changes.added.into_iter().map(|(_, row)| row)).unwrap();
             assert_same(assembly, new);
         }
     }
@@ -210,4 +250,18 @@ fn a_stub_is_replaced_by_a_new_life_of_its_key_without_its_elements() {
     cluster.now_ms = 30;
     let (_, new) = cluster.write_unchecked(0, Write::Push("new")).unwrap();
     assert_eq!(decoded(old.to_large(NODE).encode()).join(&new), Ok(JoinResult::Incoming));
+}
+
+#[test]
+fn a_resumed_fetch_gets_only_hashes_of_the_elements_that_it_has() {
+    let (mut cluster, mut contents) = (Cluster::new(), Contents::new(Kind::List));
+    (0..100).for_each(|at| contents.insert_item(at, vec![7; 1_000].into()));
+    let old = cluster.store(0, &contents, false).to_large(NODE);
+    let mut assembly = Assembly::new(&decoded(old.encode()), None);
+    assert_eq!(assembly.add_page(old.page(0, None, 80_000)), Ok(PageResult::More));
+    let new = cluster.write_unchecked(0, Write::Pop).unwrap().1.to_large(NODE);
+    assembly.retarget(&decoded(new.encode()));
+    let (assembly, bytes) = resume(assembly, &new, Some(&old), 80_000);
+    assert_same(assembly, &new);
+    assert!(bytes < 30_000, "{bytes} bytes were sent for the last fifth of 100,000");
 }

@@ -188,7 +188,13 @@ export const en = {
     free: template("{0} free"),
     repair: "Repair",
     repaired: template("{0:key} repaired"),
-    transfers: { refill: "Refilling", repair: "Repairing", hint: "Delivering hints" },
+    transfers: {
+      refill: "Refilling",
+      repair: "Repairing",
+      hint: "Delivering hints",
+      group: "Copying groups",
+      collection: "Loading collections",
+    },
     version: "Version",
     note: "States are as the node that serves this page sees them. Key counts are estimates and include every copy.",
     states: {

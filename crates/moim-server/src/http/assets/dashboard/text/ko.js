@@ -207,7 +207,13 @@ export const ko = {
     free: template("{0} 남음"),
     repair: "복구",
     repaired: template("키 {0}개 복구"),
-    transfers: { refill: "다시 채우는 중", repair: "복구 중", hint: "힌트 전달 중" },
+    transfers: {
+      refill: "다시 채우는 중",
+      repair: "복구 중",
+      hint: "힌트 전달 중",
+      group: "그룹 복사 중",
+      collection: "컬렉션 불러오는 중",
+    },
     version: "버전",
     note: "상태는 이 페이지를 제공하는 노드가 본 것입니다. 키 수는 모든 복제본을 포함한 추정치입니다.",
     states: {

@@ -1,0 +1,76 @@
+//! Answers the requests of other nodes for the pages of a large collection.
+//!
+//! The source supplies exactly the stub's state if that is still in its memory. Otherwise it supplies its own copy,
+//! provided that the copy includes that state. All pages then come from one snapshot.
+
+use moim_core::object::{Collection, Header};
+
+use super::{Need, TICK_MS, Waiter, encode, stub_of};
+use crate::api::BatchId;
+use crate::message::{CatchUpMessage, ElementPage, Message, PageRequest};
+use crate::replica::{Replica, Work};
+use crate::target::{Asker, Target};
+use crate::turn::{NOTHING, Turn};
+
+impl Replica {
+    pub(super) fn on_page_request(&mut self, asker: Asker, request: PageRequest, turn: &mut Turn) {
+        let digest = stub_of(request.wanted.clone()).map(|wanted| wanted.digest());
+        let lent = |digest| self.catch_ups.lent.get(&digest).map(|(state, _)| state.clone());
+        if let Some(state) = digest.and_then(|it| lent(it).or_else(|| turn.store.large.find(it))) {
+            return self.supply(asker, &request, (state, NOTHING), turn);
+        }
+        match turn.placement.locate(request.namespace, &request.key) {
+            Some(target) if request.from == 0 => {
+                self.work(Work::Supply { asker, target, request: Box::new(request) }, turn);
+            }
+            _ => Self::send_page(asker, None, NOTHING, turn),
+        }
+    }
+
+    /// Answers a request for the first page from this node's copy, which `batch` has written.
+    pub(in crate::replica) fn supply_own(
+        &mut self,
+        (asker, target, request): (Asker, Target, Box<PageRequest>),
+        (held, batch): (Option<&Header>, BatchId),
+        turn: &mut Turn,
+    ) {
+        let own = held.and_then(Header::large).zip(stub_of(request.wanted.clone()));
+        let Some((own, _)) = own.filter(|(own, wanted)| own.has_seen(wanted)) else {
+            return Self::send_page(asker, None, NOTHING, turn);
+        };
+        if let Some(state) = turn.store.large.find(own.digest()) {
+            return self.supply(asker, &request, (state, batch), turn);
+        }
+        let limits = (asker.until_mono_ms, request.wanted.len());
+        let work = Box::new(Work::Supply { asker, target: target.clone(), request });
+        self.await_elements(&target, (Need::Own, Waiter::Work(work)), limits, turn);
+    }
+
+    fn supply(
+        &mut self,
+        asker: Asker,
+        request: &PageRequest,
+        (state, reveals): (Collection, BatchId),
+        turn: &mut Turn,
+    ) {
+        let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+        let (known, bytes) =
+            (request.known.clone().and_then(stub_of), turn.options.catch_up_page_bytes);
+        let elements = state.page(to_usize(request.from), known.as_ref(), to_usize(bytes));
+        Self::send_page(asker, Some(ElementPage { stub: encode(&state), elements }), reveals, turn);
+        let until_mono_ms = turn.now.mono_ms + u64::from(turn.options.exchange_answer_ms);
+        self.catch_ups.lent.insert(state.digest(), (state, until_mono_ms));
+        self.catch_ups.tick_within(TICK_MS, turn);
+    }
+
+    /// Sends a page, or `None` if this node cannot supply the state.
+    pub(in crate::replica) fn send_page(
+        asker: Asker,
+        page: Option<ElementPage>,
+        reveals: BatchId,
+        turn: &mut Turn,
+    ) {
+        let message = Message::CatchUp(Box::new(CatchUpMessage::Page(asker.op, page)));
+        turn.send(asker.node, reveals, message);
+    }
+}
