@@ -74,7 +74,6 @@ mod replica;
 mod ring_change;
 mod rows;
 pub mod rule;
-pub mod salvage;
 mod stability;
 pub mod status;
 mod store;
@@ -87,5 +86,5 @@ pub mod wire;
 
 pub use api::{Effect, Input, Now, Outcome, Request, RequestId};
 pub use boot::{Boot, BootError};
-pub use node::{Node, availability, redundancy};
+pub use node::{Node, availability, redundancy, salvage};
 pub use ring_change::{Assessment, Obstacle, Survey, Waiting, holds_keys};

@@ -19,6 +19,7 @@
 //! | `gossip` | sending heartbeats and acting on gossip |
 //! | `transfers` | tracking the progress of data transfers |
 //! | `status` | read-only views of the node's state |
+//! | `salvage` | repairing a disk that has lost some records, before the node starts |
 //! | `redundancy`, `availability` | how many copies are live, and whether the node can serve |
 
 pub mod availability;
@@ -30,6 +31,7 @@ mod meeting;
 mod records;
 mod recovery;
 pub mod redundancy;
+pub mod salvage;
 mod settings;
 mod status;
 mod transfers;
