@@ -9,7 +9,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `reader` | the value of each type; lengths and strings |
-//! | `packed` | the compact encodings inside such a string: ziplist, listpack and intset |
+//! | `packed` | the compact encodings inside such a string: ziplist, listpack, intset and zipmap |
 //! | `stream` | the value of a stream |
 //! | `libraries` | the payload of `FUNCTION DUMP` |
 //! | [`snapshot`] | a key with its value, for the writer of snapshot files |

@@ -37,6 +37,27 @@ pub(super) fn intset(packed: &Bytes, emit: Emit<'_>) -> Result<(), DumpError> {
     (0..count).try_for_each(|_| emit(text_of(take_integer(input, width)?)))
 }
 
+/// A zipmap, in which Redis wrote small hashes up to version 2.4: the number of fields, and then each field and its
+/// value. A value can be followed by unused bytes, whose number comes after its length.
+pub(super) fn zipmap(packed: &Bytes, emit: Emit<'_>) -> Result<(), DumpError> {
+    let take_length = |input: &mut &[u8]| match take_array(input)? {
+        [END] => Err(DumpError::Content),
+        [0xfe] => take_size(input),
+        [length] => Ok(usize::from(length)),
+    };
+    let input = &mut &packed[..];
+    let ([claimed], mut count) = (take_array(input)?, 0);
+    while *input != [END] {
+        let length = take_length(input)?;
+        emit(packed.slice_ref(take(input, length)?))?;
+        let (length, [unused]) = (take_length(input)?, take_array(input)?);
+        emit(packed.slice_ref(take(input, length)?))?;
+        take(input, unused.into())?;
+        count += 1;
+    }
+    require(claimed >= 0xfe || usize::from(claimed) == count)
+}
+
 /// A ziplist, which Redis wrote up to version 6.2: its size, the offset of its last entry, the number of entries, and
 /// the entries. Each entry begins with the size of the one before it.
 pub(super) fn ziplist(packed: &Bytes, emit: Emit<'_>) -> Result<(), DumpError> {

@@ -84,6 +84,7 @@ impl Reader {
             kind::SORTED_SET_ZIPLIST => sorted_set(&self.packed(input, packed::ziplist)?)?,
             kind::SORTED_SET_LISTPACK => sorted_set(&self.packed(input, packed::listpack)?)?,
             kind::HASH => Content::Hash(self.repeated(input, Self::field)?),
+            kind::HASH_ZIPMAP => hash(&self.packed(input, packed::zipmap)?)?,
             kind::HASH_ZIPLIST => hash(&self.packed(input, packed::ziplist)?)?,
             kind::HASH_LISTPACK => hash(&self.packed(input, packed::listpack)?)?,
             kind::VALKEY_HASH_WITH_EXPIRY if is_valkey => {

@@ -230,3 +230,16 @@ proptest! {
         drop(read(&payload(&[&[kind], &rest[..]].concat(), 9)));
     }
 }
+
+#[test]
+fn a_zipmap_is_a_hash() {
+    let read = |zipmap: &[u8]| {
+        decode_value(&[&[9, u8::try_from(zipmap.len()).unwrap()], zipmap].concat(), 2, 1_000)
+    };
+    let zipmap = b"\x02\x03foo\x03\x02bar..\xfe\x01\0\0\0a\x00\x00\xff";
+    let fields = vec![("foo".into(), "bar".into()), ("a".into(), "".into())];
+    assert_eq!(read(zipmap), Ok(Content::Hash(fields)));
+    for length in 0..zipmap.len() {
+        assert_eq!(read(&zipmap[..length]), Err(DumpError::Content));
+    }
+}
