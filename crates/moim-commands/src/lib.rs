@@ -10,6 +10,7 @@
 //! | [`program`] | commands that take effect together or not at all: one command, a script or a transaction |
 //! | [`acl`] | the commands, keys, channels and namespaces that a user may use |
 //! | [`memcached`] | the operations of the Memcached protocol |
+//! | [`transfer`] | the operations that write a large collection for an import or a restore |
 //! | [`publish`] | messages that scripts publish |
 //! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
@@ -61,6 +62,7 @@ pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tip;
+pub mod transfer;
 mod work;
 
 #[cfg(test)]

@@ -115,6 +115,18 @@ impl Found {
         }
     }
 
+    /// The mark of a collection that an import or a restore has written only in part.
+    pub fn unfinished(&self) -> Option<moim_commands::transfer::Unfinished> {
+        moim_commands::transfer::Unfinished::of_deadline(self.collection.as_ref()?.expires_ms())
+    }
+
+    /// Shows a key as missing if it had no value before an import began to write it.
+    pub fn hide_unfinished(&mut self) {
+        if self.unfinished().is_some_and(|mark| !mark.replaces_value) {
+            (self.collection, self.versions) = (None, Vec::new());
+        }
+    }
+
     /// The state that commands see for the key.
     pub fn held(&self) -> Held {
         match (&self.collection, &self.versions[..]) {

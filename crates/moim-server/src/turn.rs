@@ -244,7 +244,10 @@ impl TurnTask {
                 Effect::Token(id, token) => {
                     self.handle.shared().waiting.borrow_mut().set_token(id, token);
                 }
-                Effect::Reply(id, outcome) => {
+                Effect::Reply(id, mut outcome) => {
+                    if let Outcome::Found(found) = &mut outcome {
+                        found.hide_unfinished();
+                    }
                     let shared = self.handle.shared();
                     let Some(waiter) = shared.waiting.borrow_mut().remove(id) else { continue };
                     let now = *now.get_or_insert_with(std::time::Instant::now);

@@ -30,6 +30,9 @@ use crate::percent;
 /// The timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A request's timeout grows by this much for each MiB of its body.
+const EXTRA_PER_MIB: Duration = Duration::from_secs(2);
+
 /// The limit on a response's body. It leaves room for siblings of the largest values.
 const REPLY_BYTES_MAX: u64 = 2 << 30;
 
@@ -172,6 +175,9 @@ impl Client {
             request = request.header("X-Moim-Context", context);
         }
         let request = request.body(call.body).map_err(Error::Http)?;
+        let extra = EXTRA_PER_MIB * u32::try_from(request.body().len() >> 20).unwrap_or(u32::MAX);
+        let timeout = self.agent.config().timeouts().global.map(|it| it.saturating_add(extra));
+        let request = self.agent.configure_request(request).timeout_global(timeout).build();
         let (head, mut body) = self.agent.run(request)?.into_parts();
         let body = body.with_config().limit(self.reply_bytes_max).read_to_vec()?;
         Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })

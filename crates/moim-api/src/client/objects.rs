@@ -15,7 +15,9 @@ use crate::document::{
     SavedUsers,
 };
 use crate::percent;
-use crate::record::{COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, NEXT_HEADER, Record};
+use crate::record::{
+    COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, NEXT_HEADER, REPLACING_HEADER, Record,
+};
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -74,6 +76,8 @@ pub struct PageRequest<'a> {
     pub w: Option<&'a str>,
     /// Whether to accept a page for which too few nodes answered.
     pub allow_incomplete: bool,
+    /// Whether a key that an import is replacing counts as missing. Otherwise it makes the page incomplete.
+    pub skips_replacing: bool,
 }
 
 /// A page of records. For each key, it has the last write that was acknowledged before the request, or a later one.
@@ -115,7 +119,11 @@ impl Client {
         let next = reply.header(NEXT_HEADER).map(str::parse).transpose().map_err(malformed)?;
         let complete_for = reply.header(COMPLETE_FOR_HEADER).unwrap_or_default();
         let complete_for_w = complete_for.parse().map_err(malformed)?;
-        let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true");
+        let replacing = reply.header(REPLACING_HEADER).filter(|_| !request.skips_replacing);
+        if let Some(key) = replacing.filter(|_| !request.allow_incomplete) {
+            return Err(being_replaced(key));
+        }
+        let is_incomplete = reply.header(INCOMPLETE_HEADER) == Some("true") || replacing.is_some();
         let records = Record::decode_all(reply.body.into()).collect::<Result<_, _>>();
         Ok(Page { records: records.map_err(malformed)?, next, complete_for_w, is_incomplete })
     }
@@ -234,6 +242,18 @@ impl Client {
         }
         Err(RequestError::Rejected(Box::new(problem)))
     }
+}
+
+fn being_replaced(key: &str) -> RequestError {
+    RequestError::Rejected(Box::new(Problem {
+        kind: "urn:moim:problem:unfinished".to_owned(),
+        status: 503,
+        detail: format!(
+            "an import is replacing the key '{key}'; let it finish, delete the key, or go on without the key with \
+             --allow-incomplete"
+        ),
+        ..Problem::default()
+    }))
 }
 
 fn restore_path(namespace: &str) -> String {

@@ -34,8 +34,8 @@ pub use self::health::{Access, CopyCounts, Loss, Server, Tls};
 pub use self::history::{Event, History, Point};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
-    Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason, Restore, SavedUser,
-    SavedUsers,
+    BatchProgress, Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason,
+    Restore, SavedUser, SavedUsers,
 };
 pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};
 pub use self::problem::{Missing, Problem};

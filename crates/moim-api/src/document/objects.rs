@@ -27,12 +27,25 @@ pub struct Fingerprint {
 pub struct RecordsWritten {
     /// The number of records whose values were stored.
     pub written: u64,
+    /// How many of those expire earlier than their record says, because of the namespace's `max_ttl_ms`.
+    pub shortened: u64,
     /// The number of records that asked for a deletion.
     pub deleted: u64,
     /// The number of records whose values had all expired. Their keys were deleted.
     pub expired: u64,
     /// The records that cannot be stored in this namespace, in the order of the batch. Sending them again does not help.
     pub rejected: Vec<RejectedRecord>,
+}
+
+/// The part of a batch that need not be sent again after an error.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BatchProgress {
+    /// The number of records at the start of the batch that are done.
+    pub records: usize,
+    /// Their result.
+    pub result: RecordsWritten,
 }
 
 /// A record that was not stored.

@@ -39,6 +39,9 @@ pub struct Problem {
     /// Seconds to wait before a retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u32>,
+    /// For a batch of records: the records at its start that are done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<super::BatchProgress>,
 }
 
 /// A replica that failed to answer a request.

@@ -12,6 +12,7 @@
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
 //! | `stubs` | large collections whose elements are loaded on demand |
+//! | `unfinished` | collections that an import has written only in part |
 //! | `counters` | recording the increments of a string |
 //! | `hash`, `set`, `sorted_set`, `list`, `stream` | the view of each type of collection |
 
@@ -29,6 +30,7 @@ mod stubs;
 #[cfg(test)]
 mod tests;
 mod types;
+mod unfinished;
 
 pub use collections::View;
 pub use hash::Hash;
@@ -37,6 +39,7 @@ pub use set::Set;
 pub use sorted_set::SortedSet;
 pub use stubs::Want;
 pub use types::{Collections, Edit, Held, KeyType, NewValue, Refusal, Rules, Value};
+pub use unfinished::Unfinished;
 
 use std::collections::{BTreeMap, btree_map};
 

@@ -105,6 +105,7 @@ impl Held {
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         match self {
             Self::Missing => false,
+            _ if self.unfinished().is_some_and(|mark| !mark.replaces_value) => false,
             Self::Stub { collection, .. } => collection.is_live(now_ms),
             Self::Collection(contents) if contents.expired_fields(now_ms) == contents.len() => {
                 false

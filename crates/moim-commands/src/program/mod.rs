@@ -15,7 +15,7 @@ use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
     not_an_integer, number,
 };
-use crate::{memcached, table};
+use crate::{memcached, table, transfer};
 
 /// The commands of a program, and how to answer them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,6 +173,7 @@ fn run_command(
     match table::find(arguments) {
         Some(command) => command.call(keys, arguments),
         None if memcached::is_operation(arguments) => memcached::run(keys, arguments),
+        None if transfer::is_operation(arguments) => transfer::run(keys, arguments),
         None => keys.refuse_with(format!(
             "ERR the node that serves these keys does not know the command '{}'; nothing was changed",
             shown(arguments.get(0))
@@ -202,7 +203,9 @@ pub fn keys_of(arguments: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
         None if ScriptCall::is_script(arguments) => {
             ScriptCall::parse(arguments).map_or(0..0, |call| call.key_places()).into()
         }
-        None if memcached::is_operation(arguments) => (1..2).into(),
+        None if memcached::is_operation(arguments) || transfer::is_operation(arguments) => {
+            (1..2).into()
+        }
         None => (0..0).into(),
     };
     places.map(move |at| arguments.get(at))

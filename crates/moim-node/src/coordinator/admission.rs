@@ -44,6 +44,8 @@ impl Coordinator {
         let policy = turn.placement.policy(request.namespace).ok_or(Failure::NoSuchNamespace)?;
         // The limit of the node that the client asked applies, so the result does not depend on the coordinator.
         let pair_bytes_max = match allowed_bytes {
+            // Only a restore gets here. Its values were accepted when they were written, perhaps under a higher limit.
+            0 if turn.awaits_restore(request) => PAIR_BYTES_MAX,
             0 => policy.pair_bytes_max(),
             forwarded => forwarded.min(PAIR_BYTES_MAX),
         };

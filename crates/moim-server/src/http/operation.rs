@@ -164,6 +164,9 @@ pub(super) async fn read(
         outcome = place.send(site, Action::Fetch, wanted).await?;
     }
     match outcome {
+        Outcome::Found(found) if found.unfinished().is_some() => Err(Kind::NotReady.because(
+            "an import is replacing this key; retry later. If the import has stopped, run it again or delete the key",
+        )),
         Outcome::Found(found) if found.is_too_large_to_copy() => Err(Kind::TooLarge.because(format!(
             "the key holds a collection of more than {COPIED_BYTES_MAX} bytes; read it in parts over the Redis protocol"
         ))),

@@ -44,6 +44,7 @@ pub(super) enum Kind {
     NotReady,
     Timeout,
     DiskFull,
+    Unfinished,
 }
 
 impl Kind {
@@ -127,6 +128,9 @@ impl Kind {
             }
             Self::NotReady => {
                 ("not-ready", "The node is not ready", StatusCode::SERVICE_UNAVAILABLE)
+            }
+            Self::Unfinished => {
+                ("unfinished", "The batch needs another request", StatusCode::SERVICE_UNAVAILABLE)
             }
             Self::DiskFull => ("disk-full", "The disk is full", StatusCode::INSUFFICIENT_STORAGE),
             Self::Timeout => ("timeout", "The request timed out", StatusCode::GATEWAY_TIMEOUT),

@@ -70,7 +70,7 @@ impl Database for Cluster {
     }
 
     fn write_records(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
-        self.retry(|client| client.write_records(namespace, records))
+        self.write_batch(namespace, records)
     }
 
     fn restore_mark(&self, namespace: &str) -> Result<Restore> {

@@ -5,11 +5,12 @@
 //! command waits, and then pauses between its requests for a while so that clients are served
 //! first.
 
+mod records;
 mod retry;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use moim_api::client::{Client, RequestError};
@@ -36,6 +37,8 @@ pub struct Cluster {
     current: Mutex<Arc<Client>>,
     pause: Mutex<Pause>,
     limits: Limits,
+    /// Warns once that a namespace has shortened deadlines.
+    ttl_warning: Once,
 }
 
 impl Cluster {
@@ -52,7 +55,8 @@ impl Cluster {
             }
         }
         let (current, pause) = (Mutex::new(Arc::new(client)), Mutex::default());
-        Ok(Self { job: job.clone(), status, addresses, current, pause, limits: Limits::default() })
+        let (limits, ttl_warning) = (Limits::default(), Once::new());
+        Ok(Self { job: job.clone(), status, addresses, current, pause, limits, ttl_warning })
     }
 
     /// The status of the first node at the time of connecting.

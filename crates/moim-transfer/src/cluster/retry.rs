@@ -40,7 +40,9 @@ impl Verdict {
                 let seconds = problem.retry_after_s.unwrap_or(1).min(RETRY_AFTER_S_MAX);
                 Self::Overloaded(Duration::from_secs(seconds.into()))
             }
-            RequestError::Rejected(problem) if problem.kind.ends_with(":timeout") => {
+            RequestError::Rejected(problem)
+                if problem.kind.ends_with(":timeout") || problem.kind.ends_with(":unfinished") =>
+            {
                 Self::Temporary
             }
             // This includes too few replicas, which a node also reports if only it is cut off.

@@ -104,3 +104,17 @@ fn an_interrupt_ends_the_retries() {
     });
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Interrupted);
 }
+
+#[test]
+fn a_batch_that_makes_progress_has_no_time_limit() {
+    let script =
+        &[(503, "unfinished"), (504, "timeout"), (503, "unfinished"), (504, "timeout"), OK];
+    let batch = [moim_api::record::Record::deletion("k".into())];
+    let mut cluster = connect(&node("a", &[], script), &Job::default());
+    // This limit allows one retry after each request that has made progress.
+    cluster.limits.failing_max = Duration::from_millis(200);
+    cluster.limits.first_wait = Duration::from_millis(400);
+    assert!(cluster.write_batch("0", &batch).is_ok());
+    let endless = connect(&node("a", &[], &[(503, "unfinished")]), &Job::default());
+    assert_eq!(endless.write_batch("0", &batch).unwrap_err().kind(), ErrorKind::Unavailable);
+}

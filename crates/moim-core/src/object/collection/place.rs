@@ -56,6 +56,11 @@ impl Place {
         }
     }
 
+    /// Returns a place that is the same for every write.
+    pub(super) fn numbered(number: u32) -> Self {
+        Self { first: Level { number: number.into(), tiebreak: 1 }, rest: Box::default() }
+    }
+
     /// Gives the new levels the tiebreak of their write.
     pub(super) fn assign(&mut self, tiebreak: u64) {
         for level in std::iter::once(&mut self.first).chain(&mut self.rest) {

@@ -6,12 +6,14 @@
 //! | `pages` | reading the pages of a range of partitions, at a pace that yields to clients |
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
-//! | `parts` | splitting a large collection into transactions |
+//! | `collection` | writing a collection, so that readers never see a part of it |
+//! | `level_2` | writing a large collection with ordinary commands, until `moim upgrade finish` |
 //! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
 
 mod backup;
+mod collection;
+mod level_2;
 mod pages;
-mod parts;
 mod read;
 mod replace;
 mod write;
@@ -62,8 +64,11 @@ struct Scope {
     id: NamespaceId,
     conflict: Conflict,
     is_consistent: bool,
+    is_restoring: bool,
     cluster: u64,
     partitions: PartitionCount,
+    /// The time after which a batch returns, and leaves its remaining work to the next request.
+    work_until: Option<Instant>,
 }
 
 /// Answers a request for one of this module's routes.
@@ -93,6 +98,10 @@ pub(super) async fn answer(
 }
 
 impl Scope {
+    fn is_out_of_time(&self) -> bool {
+        self.work_until.is_some_and(|until| Instant::now() >= until)
+    }
+
     /// Whether a summary may lack an acknowledged write. In a consistent namespace, the leader can be the only owner that
     /// has applied the last write, so every owner must have answered.
     fn may_be_stale(&self, summary: &Summary) -> bool {
@@ -129,6 +138,8 @@ impl Scope {
                 id: if is_scripts { SCRIPTS } else { policy.id() },
                 conflict: policy.conflict,
                 is_consistent: policy.is_consistent(),
+                is_restoring: record.backups.restores.contains_key(&policy.id()),
+                work_until: None,
                 cluster: record.cluster,
                 partitions: record.ring.partitions(),
             })

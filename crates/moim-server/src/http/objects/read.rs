@@ -29,6 +29,9 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
+/// The most bytes of a key that a header shows.
+const SHOWN_KEY_BYTES: usize = 100;
+
 /// A larger collection is encoded on another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;
 
@@ -50,7 +53,7 @@ pub(super) async fn page(
     };
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
-    let start = pages.next();
+    let (start, mut replacing) = (pages.next(), None);
     // A page must move the cursor, however long that takes.
     while pages.next().is_some()
         && out.len() < page_bytes
@@ -61,6 +64,10 @@ pub(super) async fn page(
             if scope.id != SCRIPTS {
                 let check = |it: &Permissions| it.check_key(&entry.0, Rights::READ);
                 caller.check(site, "a page of records", check).map_err(with_prefix_remedy)?;
+            }
+            if entry.1.unfinished().is_some_and(|mark| mark.replaces_value) {
+                let shown = &entry.0[..entry.0.len().min(SHOWN_KEY_BYTES)];
+                replacing = Some(moim_api::percent::encode(shown));
             }
             let wall_ms = site.context.handle.now().wall_ms;
             let record = if entry.1.collection.is_some() && bytes_of(&entry) > INLINE_BYTES_MAX {
@@ -79,6 +86,7 @@ pub(super) async fn page(
     for (name, value) in [
         (record::NEXT_HEADER, pages.next().map(|next| next.to_string())),
         (record::COMPLETE_FOR_HEADER, Some(complete_for)),
+        (record::REPLACING_HEADER, replacing),
         (record::INCOMPLETE_HEADER, pages.coverage.is_incomplete.then(|| "true".to_owned())),
     ] {
         if let Some(value) = value {
@@ -136,8 +144,11 @@ fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
     })
 }
 
-/// The record of a key, unless all its fields have expired.
+/// The record of a key, unless all its fields have expired or an import has not finished writing it.
 fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
+    if found.unfinished().is_some() {
+        return None;
+    }
     let version = |version: &moim_core::object::Version| Version {
         value: version.value().cloned().unwrap_or_default(),
         written_ms: version.written.millis(),

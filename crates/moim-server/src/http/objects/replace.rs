@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_api::record::{Record, ValueType, Version};
-use moim_commands::payload::DumpError;
 use moim_commands::program::Code;
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
-use moim_node::api::{Action, Expiry, Failure, Intent};
-use moim_node::namespace::{Conflict, Namespace};
+use moim_node::api::{Action, Expiry, Failure, Found, Intent};
+use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
 use moim_node::program::{Program, Watched};
 use moim_node::{Outcome, Request};
 
-use super::{Scope, TIMEOUT_MS, parts};
+use super::{Scope, TIMEOUT_MS};
 use crate::buffer_pool;
 use crate::http::document::RejectionReason;
 use crate::http::failure::too_large;
@@ -24,15 +23,21 @@ use crate::http::site::Site;
 /// The waits before the retries of one record. After the last, the batch fails and its client retries.
 const RETRY_WAITS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
 
-/// A larger payload is decoded on another thread.
-const INLINE_BYTES_MAX: usize = 32 << 10;
-
 /// Why a record was not written.
 pub(super) enum NotWritten {
     /// The namespace cannot hold the record.
     Rejected(RejectionReason, String),
     /// The cluster cannot write at the moment.
     Failed(Refusal),
+    /// Only the client may try again. If it has gone, another client may be writing a later value.
+    Stopped(Refusal),
+}
+
+impl NotWritten {
+    pub(super) fn superseded() -> Self {
+        let why = "another client wrote a key while its record was being written; retry the batch";
+        Self::Stopped(Kind::Unfinished.because(why))
+    }
 }
 
 /// Gives the key the values of the record. A record without a value deletes the key.
@@ -47,10 +52,10 @@ pub(super) async fn replace(site: &Site, scope: &Scope, record: &Record) -> Resu
     writer.attempt().await
 }
 
-struct KeyWriter<'a> {
-    site: &'a Site,
-    scope: &'a Scope,
-    record: &'a Record,
+pub(super) struct KeyWriter<'a> {
+    pub(super) site: &'a Site,
+    pub(super) scope: &'a Scope,
+    pub(super) record: &'a Record,
 }
 
 impl KeyWriter<'_> {
@@ -102,9 +107,7 @@ impl KeyWriter<'_> {
             );
             return Err(NotWritten::Rejected(RejectionReason::Type, why));
         }
-        let limit_bytes = self.site.context.handle.view(|node| {
-            node.namespaces().get(self.scope.id).map_or(u64::MAX, Namespace::pair_bytes_max)
-        });
+        let limit_bytes = self.pair_bytes_max();
         let sizes = versions.iter().map(|version| (key.len() + version.value.len()) as u64);
         if let Some(pair_bytes) = sizes.max().filter(|bytes| *bytes > limit_bytes) {
             return Err(self.not_written(&Failure::TooLarge { pair_bytes, limit_bytes }));
@@ -118,70 +121,54 @@ impl KeyWriter<'_> {
         Ok(())
     }
 
-    async fn put_collection(&self, version: &Version) -> Result<(), NotWritten> {
-        let bytes_max = self.site.context.handle.view(|node| node.options().collection_bytes_max);
-        let (key, version) = (self.record.key.clone(), version.clone());
-        let is_small = version.value.len() <= INLINE_BYTES_MAX;
-        let split = move || parts::split(&key, &version, bytes_max);
-        let transactions = if is_small {
-            split()
-        } else {
-            tokio::task::spawn_blocking(split)
-                .await
-                .map_err(|_panicked| NotWritten::Failed(unexpected()))?
-        };
-        let transactions = transactions.map_err(|error| bad_payload(error, bytes_max))?;
-        let needs_guard = self.scope.is_consistent && transactions.len() > 1;
-        for (index, commands) in transactions.into_iter().enumerate() {
-            let guard = if needs_guard { Some(self.guard().await?) } else { None };
-            let result = self.run(commands, guard).await;
-            // A part of a collection must not stay behind as if it were the whole.
-            if index > 0 && matches!(result, Err(NotWritten::Rejected(..))) {
-                self.send(Action::Delete { context: None }).await?;
-            }
-            result?;
-        }
-        Ok(())
+    /// The limit of a key with one value or element. A restore also accepts those that a higher limit has allowed.
+    pub(super) fn pair_bytes_max(&self) -> u64 {
+        self.site.context.handle.view(|node| {
+            let policy = node.namespaces().get(self.scope.id).filter(|_| !self.scope.is_restoring);
+            policy.map_or(PAIR_BYTES_MAX, Namespace::pair_bytes_max)
+        })
     }
 
-    /// Watches the key, as `WATCH` does. In a consistent namespace, a part that has timed out may still be applied later.
-    /// With this guard it is not applied once a retry has written the key.
-    async fn guard(&self) -> Result<(Bytes, Watched), NotWritten> {
+    /// Reads the key without its elements. The guard makes a later write depend on this read, as `WATCH` does.
+    pub(super) async fn watch(&self) -> Result<(Found, (Bytes, Watched)), NotWritten> {
         let since_ms = self.site.context.handle.now().wall_ms;
         let Outcome::Found(found) = self.send(Action::Peek).await? else {
             return Err(NotWritten::Failed(unexpected()));
         };
-        Ok((self.record.key.clone(), Watched::new(0, &found, since_ms)))
+        let guard = (self.record.key.clone(), Watched::new(0, &found, since_ms));
+        Ok((found, guard))
     }
 
-    async fn run(
+    /// Runs a transaction. Returns its last reply if that is a number, and otherwise 0. Returns `None` if the guard has
+    /// stopped the transaction.
+    pub(super) async fn run(
         &self,
         commands: Vec<OwnedArguments>,
         guard: Option<(Bytes, Watched)>,
-    ) -> Result<(), NotWritten> {
+    ) -> Result<Option<i64>, NotWritten> {
         let program = Program::of(Code::transaction(commands), guard);
         let reply = match self.send(Action::Run(Box::new(program))).await? {
             Outcome::Ran(Some(reply)) => reply,
-            Outcome::Ran(None) => {
-                let why = "another write changed a key while its record was being written; retry the batch";
-                return Err(NotWritten::Failed(Kind::Unavailable.because(why)));
-            }
+            Outcome::Ran(None) => return Ok(None),
             _ => return Err(NotWritten::Failed(unexpected())),
         };
         let replies = split_array(&reply).unwrap_or_else(|| vec![reply]);
         let Some(error) = replies.iter().find_map(|reply| reply.strip_prefix(b"-")) else {
-            return Ok(());
+            let number = replies.last().and_then(|reply| reply.strip_prefix(b":"));
+            let number = number.and_then(|it| moim_commands::number::integer(it.trim_ascii_end()));
+            return Ok(Some(number.unwrap_or(0)));
         };
         let error = String::from_utf8_lossy(error);
         let (code, text) = error.trim_end().split_once(' ').unwrap_or_default();
         let reason = match code {
+            "LOADING" => return Err(NotWritten::superseded()),
             "OOM" | "TOOLARGE" => RejectionReason::TooLarge,
             _ => RejectionReason::Other,
         };
         Err(NotWritten::Rejected(reason, text.to_owned()))
     }
 
-    async fn send(&self, action: Action) -> Result<Outcome, NotWritten> {
+    pub(super) async fn send(&self, action: Action) -> Result<Outcome, NotWritten> {
         let (namespace, key) = (self.scope.id, self.record.key.clone());
         let timeout_ms = Some(TIMEOUT_MS);
         let request = Request { namespace, key, action, r: None, w: None, timeout_ms };
@@ -191,7 +178,7 @@ impl KeyWriter<'_> {
         }
     }
 
-    fn not_written(&self, failure: &Failure) -> NotWritten {
+    pub(super) fn not_written(&self, failure: &Failure) -> NotWritten {
         match failure {
             Failure::TooLarge { pair_bytes, limit_bytes } => {
                 let problem = too_large(*pair_bytes, *limit_bytes, &self.scope.name);
@@ -200,24 +187,4 @@ impl KeyWriter<'_> {
             failure => NotWritten::Failed(self.site.refuse(failure, Intent::Write)),
         }
     }
-}
-
-fn bad_payload(error: DumpError, bytes_max: u64) -> NotWritten {
-    let (reason, why) = match error {
-        DumpError::Checksum | DumpError::Content => {
-            (RejectionReason::Malformed, "the value is not a valid payload of DUMP".to_owned())
-        }
-        DumpError::Type => (
-            RejectionReason::Type,
-            "Moim stores only strings, hashes, lists, sets, sorted sets and streams".to_owned(),
-        ),
-        DumpError::TooLong => (
-            RejectionReason::TooLarge,
-            format!(
-                "one collection may take {bytes_max} bytes of memory, and this one takes more; raise \
-                 node.memory_bytes on all servers"
-            ),
-        ),
-    };
-    NotWritten::Rejected(reason, why)
 }

@@ -2,6 +2,8 @@
 //!
 //! The records are written concurrently, as ordinary writes with new timestamps. All batches on a node share one window
 //! of records in flight. It shrinks while clients use the node, so that their requests wait behind few records.
+//!
+//! A request works for a limited time. If it ends before its last record, its error says where the client continues.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -11,15 +13,16 @@ use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
 use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Record};
+use moim_commands::Expiry;
 use moim_commands::acl::{self, Rights};
-use moim_node::namespace::SCRIPTS;
+use moim_node::namespace::{Namespace, SCRIPTS};
 use tokio::task::JoinSet;
 
 use super::Scope;
 use super::replace::{NotWritten, replace};
 use crate::http::access::{Caller, check_command};
 use crate::http::body;
-use crate::http::document::{RecordsWritten, RejectedRecord, RejectionReason};
+use crate::http::document::{BatchProgress, RecordsWritten, RejectedRecord, RejectionReason};
 use crate::http::operation::unexpected;
 use crate::http::problem::{Kind, Refusal};
 use crate::http::query::Query;
@@ -43,7 +46,7 @@ const BUSY_FOR: Duration = Duration::from_millis(100);
 pub(super) async fn batch(
     site: &Rc<Site>,
     caller: &Caller,
-    (scope, request): (Scope, &Parts),
+    (mut scope, request): (Scope, &Parts),
     body: &mut Incoming,
 ) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
@@ -53,14 +56,25 @@ pub(super) async fn batch(
     }
     let _room = site.gather()?;
     let large = LargeBatch::admit(site, body)?;
-    let records = decode(read(site, body, large.is_some()).await?)?;
+    let body = read(site, body, large.is_some()).await?;
+    // A large key is sent and decoded again with each request, so its batch gets more time.
+    let work_time = site.context.settings.batch_work_time;
+    let work_time = work_time + work_time / 80 * mebibytes(body.len() as u64);
+    scope.work_until = Some(Instant::now() + work_time);
+    let records = decode(body)?;
     let last: HashMap<_, _> = records.iter().map(|record| record.key.clone()).zip(0..).collect();
-    let mut writer = Writer::new(site, scope);
+    let policy = |node: &moim_node::Node| node.namespaces().get(scope.id).map(Namespace::ttl);
+    let ttl = site.context.handle.view(policy).unwrap_or_default();
+    let mut writer = Writer::new(site, scope, records.len());
     for (index, mut record) in records.into_iter().enumerate() {
         let (was_deletion, wall_ms) =
             (record.versions.is_empty(), site.context.handle.now().wall_ms);
         record.versions.retain(|version| !(1..=wall_ms).contains(&version.expires_ms));
+        let is_shortened = record.versions.iter().any(|version| {
+            ttl.deadline(Expiry::of_deadline(version.expires_ms), wall_ms) != version.expires_ms
+        });
         let effect = match (record.versions.is_empty(), was_deletion) {
+            (false, _) if is_shortened => Effect::Shortened,
             (false, _) => Effect::Written,
             (true, true) => Effect::Deleted,
             (true, false) => Effect::Expired,
@@ -103,8 +117,14 @@ async fn read(site: &Site, body: &mut Incoming, is_large: bool) -> Result<Bytes,
         problem.limit_bytes = Some(limit_bytes);
         problem
     };
-    let body = body::read(body, limit_bytes, site.context.settings.body_patience).await;
+    let extra_s = mebibytes(body.size_hint().lower().min(limit_bytes));
+    let patience = site.context.settings.body_patience + Duration::from_secs(extra_s.into());
+    let body = body::read(body, limit_bytes, patience).await;
     body.map_err(|refused| refused.or_too_large(too_large))
+}
+
+fn mebibytes(bytes: u64) -> u32 {
+    u32::try_from(bytes >> 20).unwrap_or(u32::MAX)
 }
 
 fn decode(body: Bytes) -> Result<Vec<Record>, Refusal> {
@@ -169,6 +189,8 @@ impl Drop for Places {
 #[derive(Clone, Copy)]
 enum Effect {
     Written,
+    /// The value is written, and the namespace's maximum TTL makes it expire earlier.
+    Shortened,
     Deleted,
     Expired,
 }
@@ -181,7 +203,8 @@ struct Writer<'a> {
     site: &'a Rc<Site>,
     scope: Rc<Scope>,
     running: JoinSet<RecordResult>,
-    result: RecordsWritten,
+    /// The effect of each record that is done, or its rejection.
+    done: Vec<Option<Result<Effect, RejectedRecord>>>,
     /// The first failure that a retry of the batch may overcome.
     failure: Option<Refusal>,
     client_requests: u64,
@@ -189,24 +212,24 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn new(site: &'a Rc<Site>, scope: Scope) -> Self {
+    fn new(site: &'a Rc<Site>, scope: Scope, records: usize) -> Self {
         Self {
             site,
             scope: Rc::new(scope),
             running: JoinSet::new(),
-            result: RecordsWritten::default(),
+            done: vec![None; records],
             failure: None,
             client_requests: site.context.handle.client_requests(),
             last_client: None,
         }
     }
 
-    /// Waits for room in the window, and starts to write a record. Returns false if the batch has failed.
+    /// Waits for room in the window, and starts to write a record. Returns false if the request has to end.
     async fn start(&mut self, index: usize, effect: Effect, record: Record) -> bool {
         let places = 1 + record.bytes() / BYTES_PER_PLACE;
         while self.site.transfers.writing.get() + places > self.window() && self.await_one().await {
         }
-        if self.failure.is_some() {
+        if self.failure.is_some() || (index > 0 && self.scope.is_out_of_time()) {
             return false;
         }
         let (places, scope) = (Places::take(self.site, places), Rc::clone(&self.scope));
@@ -238,14 +261,12 @@ impl<'a> Writer<'a> {
     }
 
     fn count(&mut self, (index, effect, result): RecordResult) {
-        match (result, effect) {
-            (Ok(()), Effect::Written) => self.result.written += 1,
-            (Ok(()), Effect::Deleted) => self.result.deleted += 1,
-            (Ok(()), Effect::Expired) => self.result.expired += 1,
-            (Err(NotWritten::Rejected(reason, detail)), _) => {
-                self.result.rejected.push(RejectedRecord { index, reason, detail });
+        match result {
+            Ok(()) => self.done[index] = Some(Ok(effect)),
+            Err(NotWritten::Rejected(reason, detail)) => {
+                self.done[index] = Some(Err(RejectedRecord { index, reason, detail }));
             }
-            (Err(NotWritten::Failed(refusal)), _) => {
+            Err(NotWritten::Failed(refusal) | NotWritten::Stopped(refusal)) => {
                 self.failure.get_or_insert(refusal);
             }
         }
@@ -254,11 +275,30 @@ impl<'a> Writer<'a> {
     /// Waits for all records, also after a failure, so that no write of this batch can overtake its retry.
     async fn finish(mut self) -> Result<RecordsWritten, Refusal> {
         while self.await_one().await {}
-        if let Some(mut failure) = self.failure {
-            failure.maybe_applied = Some(true);
-            return Err(failure);
+        let (total, mut progress) = (self.done.len(), BatchProgress::default());
+        for done in self.done.into_iter().map_while(|done| done) {
+            let result = &mut progress.result;
+            match done {
+                Ok(Effect::Written) => result.written += 1,
+                Ok(Effect::Shortened) => {
+                    result.written += 1;
+                    result.shortened += 1;
+                }
+                Ok(Effect::Deleted) => result.deleted += 1,
+                Ok(Effect::Expired) => result.expired += 1,
+                Err(rejected) => result.rejected.push(rejected),
+            }
+            progress.records += 1;
         }
-        self.result.rejected.sort_unstable_by_key(|rejected| rejected.index);
-        Ok(self.result)
+        if progress.records == total {
+            return Ok(progress.result);
+        }
+        let mut failure = self.failure.unwrap_or_else(|| {
+            let done = progress.records;
+            Kind::Unfinished
+                .because(format!("{done} of the {total} records of a batch are written"))
+        });
+        (failure.maybe_applied, failure.progress) = (Some(true), Some(progress));
+        Err(failure)
     }
 }

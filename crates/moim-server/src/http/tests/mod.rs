@@ -6,6 +6,7 @@ mod collections;
 mod consistent;
 mod dashboard;
 mod harness;
+mod large_records;
 mod objects;
 mod rights;
 mod users;

@@ -17,15 +17,15 @@ use crate::http::Settings;
 /// A deadline in the year 2100.
 const LATER_MS: u64 = 4_102_444_800_000;
 
-fn string(key: &str, value: &str) -> Record {
+pub(super) fn string(key: &str, value: &str) -> Record {
     Record::new(key.to_owned().into(), ValueType::String, value.to_owned().into(), 0)
 }
 
-fn collection(key: &'static str, value_type: ValueType, content: &Content) -> Record {
+pub(super) fn collection(key: &'static str, value_type: ValueType, content: &Content) -> Record {
     Record::new(key.into(), value_type, payload::encode_exactly(content), LATER_MS)
 }
 
-async fn post(server: &Server, namespace: &str, records: &[Record]) -> Value {
+pub(super) async fn post(server: &Server, namespace: &str, records: &[Record]) -> Value {
     let line = format!("POST /v1/objects/{namespace}");
     let reply = server.ask(&line, "", Record::encode_all(records)).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
@@ -38,7 +38,7 @@ fn records_of(reply: &Reply) -> Vec<Record> {
 }
 
 /// Reads all pages. The write times are checked and then removed, and siblings are sorted.
-async fn read(server: &Server, namespace: &str, query: &str) -> BTreeMap<Bytes, Record> {
+pub(super) async fn read(server: &Server, namespace: &str, query: &str) -> BTreeMap<Bytes, Record> {
     let (mut all, mut from) = (BTreeMap::new(), Some("0".to_owned()));
     while let Some(cursor) = from {
         let page = server.get(&format!("/v1/objects/{namespace}?from={cursor}&{query}")).await;
@@ -60,7 +60,7 @@ fn by_key(records: &[Record]) -> BTreeMap<Bytes, Record> {
 }
 
 /// A collection of each type with this many elements, in the order in which a page returns them.
-fn collections(count: u32) -> Vec<Record> {
+pub(super) fn collections(count: u32) -> Vec<Record> {
     let names = || (0..count).map(|number| Bytes::from(format!("{number:06}")));
     let scored = names().zip(0..).map(|(name, at)| (name, f64::from(at) / 3.0 - 1e-300));
     let deadlines = [0, LATER_MS - 1].into_iter().cycle();
@@ -92,7 +92,7 @@ fn collections(count: u32) -> Vec<Record> {
 }
 
 /// The value of a record. Sets and hashes are sorted, because their order is not defined.
-fn content_of(record: &Record) -> (ValueType, u64, Content) {
+pub(super) fn content_of(record: &Record) -> (ValueType, u64, Content) {
     let mut content = payload::decode(&record.versions[0].value, 1 << 30).content.unwrap();
     match &mut content {
         Content::Set(members) => members.sort(),

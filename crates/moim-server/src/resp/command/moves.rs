@@ -324,6 +324,9 @@ async fn read(request: &Request, connection: &Connection) -> Result<Option<Sourc
     let failed = |failure| failure::reply(&failure, request.namespace, store);
     let since_ms = store.now().wall_ms;
     match store.request(Request { action: Action::Fetch, ..request.clone() }).await {
+        Outcome::Found(found) if found.unfinished().is_some() => {
+            Err(Reply::error(moim_commands::transfer::Unfinished::ERROR))
+        }
         Outcome::Found(found) if found.is_too_large_to_copy() => Err(across::too_large_to_copy()),
         Outcome::Found(mut found) => {
             let (watched, collection) =

@@ -280,6 +280,21 @@ impl Contents {
         self.put(Body::Item { place, value }, None);
     }
 
+    /// Sets the item with this number in a list that is copied. Two nodes that write the same number write the same
+    /// item, so a merge does not repeat it.
+    pub fn put_numbered_item(&mut self, number: u32, value: Bytes) {
+        self.put(Body::Item { place: Place::numbered(number), value }, None);
+    }
+
+    /// Adds or replaces a record of a stream that is copied. Returns false if the record is malformed.
+    pub fn put_valid_record(&mut self, name: Bytes, value: Bytes) -> bool {
+        let is_valid = super::stream::is_valid(&name, &value);
+        if is_valid {
+            self.put_record(name, value);
+        }
+        is_valid
+    }
+
     /// Replaces the value of the item with this rank. Returns whether there is such an item.
     pub fn replace_item(&mut self, rank: usize, value: Bytes) -> bool {
         let place = self.at(rank).and_then(Element::place).cloned();

@@ -1,13 +1,17 @@
-//! Turns a collection into the transactions that store it.
+//! Writes a large collection with ordinary commands, because nodes of release 3 know no other way.
 //!
-//! A small collection takes one `RESTORE`. One transaction cannot write a large collection, so the first replaces the key
-//! and the others add elements. Each transaction also sets the key's deadline, in case the key has just expired.
+//! A collection that fits into one write takes one `RESTORE`. For a larger one, the first transaction replaces the key
+//! and the others add elements, so readers can see a part of it. A transaction applies only if the collection still has
+//! the length that the previous one has left. Each also sets the key's deadline, in case the key has just expired.
 
 use bytes::Bytes;
 use moim_api::record::Version;
-use moim_commands::payload::{self, DumpError};
-use moim_commands::{Content, OwnedArguments, Stream};
+use moim_commands::{Content, OwnedArguments, Stream, payload};
 use moim_core::object::stream::{Pending, StreamId};
+use moim_node::api::Action;
+
+use super::collection::{ONE_WRITE, fits};
+use super::replace::{KeyWriter, NotWritten};
 
 /// The size at which a transaction is full. Unit tests split small collections.
 const PART_ELEMENTS: usize = if cfg!(test) { 128 } else { 4_096 };
@@ -18,19 +22,61 @@ const RESTORED_PENDING_MAX: usize = 32_768;
 
 const ALL_IDS: std::ops::RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
-/// Returns the transactions that replace `key` with a collection of at most `bytes_max` bytes.
-pub(super) fn split(
-    key: &Bytes,
-    version: &Version,
-    bytes_max: u64,
-) -> Result<Vec<Vec<OwnedArguments>>, DumpError> {
-    let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-    let content = payload::decode(&version.value, bytes_max).content?;
+/// The transactions that replace one key.
+pub(super) struct Transactions {
+    all: Vec<Vec<OwnedArguments>>,
+    /// The command that returns the collection's length, unless the length can change by itself.
+    length: Option<OwnedArguments>,
+}
+
+impl KeyWriter<'_> {
+    pub(super) async fn put_transactions(
+        &self,
+        Transactions { all, length }: Transactions,
+    ) -> Result<(), NotWritten> {
+        let mut expected = None;
+        for (index, mut commands) in all.into_iter().enumerate() {
+            let guard = if index > 0 { Some(self.watch().await?.1) } else { None };
+            if let Some(length) = &length {
+                if index > 0 && self.run(vec![length.clone()], None).await? != expected {
+                    return Err(NotWritten::superseded());
+                }
+                commands.push(length.clone());
+            }
+            let result = self.run(commands, guard).await;
+            // A part of a collection must not stay behind as if it were the whole.
+            if index > 0 && matches!(result, Err(NotWritten::Rejected(..))) {
+                self.send(Action::Delete { context: None }).await?;
+            }
+            expected = Some(result?.ok_or_else(NotWritten::superseded)?);
+        }
+        Ok(())
+    }
+}
+
+/// The command that replaces a key with a payload.
+pub(super) fn restore(key: &[u8], expires_ms: u64, payload: &[u8]) -> OwnedArguments {
+    let deadline = text(expires_ms.min(i64::MAX.unsigned_abs()));
+    let words: [&[u8]; 6] = [b"restore", key, &deadline, payload, b"absttl", b"replace"];
+    OwnedArguments::of(&words)
+}
+
+/// Returns the transactions that replace `key` with `content`, which is the value of `version`.
+pub(super) fn split(key: &Bytes, version: &Version, content: Content) -> Transactions {
     let expires_ms = version.expires_ms.min(i64::MAX.unsigned_abs());
     let mut parts = Parts { key, expires_ms, full: Vec::new(), open: Vec::new(), size: (0, 0) };
-    let is_small = content.elements() <= PART_ELEMENTS && content.bytes() <= PART_BYTES;
-    if is_small || matches!(content, Content::String(_)) {
-        return Ok(vec![vec![parts.restore(&version.value)]]);
+    let length = match content {
+        Content::List(_) => Some("llen"),
+        Content::Set(_) => Some("scard"),
+        Content::SortedSet(_) => Some("zcard"),
+        Content::Hash(_) => Some("hlen"),
+        Content::Stream(_) => Some("xlen"),
+        Content::ExpiringHash(_) | Content::String(_) => None,
+    };
+    let length = length.map(|name| parts.command(name, &[]));
+    // RESTORE also limits the words of a stream's entries, which its size does not show.
+    if fits(&content, ONE_WRITE) && !matches!(content, Content::Stream(_)) {
+        return Transactions { all: vec![vec![restore(key, expires_ms, &version.value)]], length };
     }
     if !matches!(content, Content::Stream(_)) {
         parts.push("del", &[]);
@@ -57,7 +103,7 @@ pub(super) fn split(
         Content::String(_) => unreachable!("a string takes one transaction"),
     }
     parts.close();
-    Ok(parts.full)
+    Transactions { all: parts.full, length }
 }
 
 /// The transactions of one key.
@@ -74,10 +120,6 @@ impl Parts<'_> {
     fn command(&self, name: &str, words: &[&[u8]]) -> OwnedArguments {
         let head = [name.as_bytes(), &self.key[..]];
         OwnedArguments::gather(head.into_iter().chain(words.iter().copied()))
-    }
-
-    fn restore(&self, payload: &[u8]) -> OwnedArguments {
-        self.command("restore", &[&text(self.expires_ms), payload, b"absttl", b"replace"])
     }
 
     fn push(&mut self, name: &str, words: &[&[u8]]) {
@@ -109,7 +151,8 @@ impl Parts<'_> {
     /// Restores the groups without entries, adds the entries, and then sets the counters.
     fn push_stream(&mut self, stream: &Stream) {
         let (groups, to_claim) = groups_of(stream);
-        self.open.push(self.restore(&payload::encode_exactly(&Content::Stream(groups))));
+        let groups = payload::encode_exactly(&Content::Stream(groups));
+        self.open.push(restore(self.key, self.expires_ms, &groups));
         self.close();
         for entry in stream.iter() {
             let words: Vec<_> = std::iter::once(text(entry.id())).chain(entry.words()).collect();

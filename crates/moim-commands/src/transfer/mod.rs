@@ -1,0 +1,200 @@
+//! The operations with which an import or a restore writes a large collection. They need feature level 3.
+//!
+//! A value is written in one of two ways:
+//!
+//! - **As parts.** The first part replaces the key, and gives it an [`Unfinished`] mark. A later part applies only if the
+//!   mark names its value and its position. So a part that is sent twice applies once, writers of one value share the
+//!   work, and a writer of another value stops the earlier one.
+//! - **As changes** to the value that the key has, in one write. The sender watches the key.
+//!
+//! Clients and scripts cannot send these operations, because they are not in the table of commands.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `elements` | a value as a list of elements, and its parts |
+//! | `changes` | the difference between two values |
+
+mod changes;
+mod elements;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use moim_core::codec::{DecodeError, Put as _, Reader};
+
+pub use self::elements::{Elements, Parts};
+pub use crate::keys::Unfinished;
+use crate::work::Work;
+use crate::{Arguments, Contents, Expiry, Keys, Kind, OwnedArguments, Reply};
+
+const NAME: &str = "moim.transfer";
+
+/// An operation names its type by the position in this list. The order is part of the peer protocol.
+const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+
+/// The reply to a part if the key no longer has the mark of its value. Otherwise the reply is the number of stored parts.
+pub const SUPERSEDED: i64 = -1;
+
+/// An element of any type of collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Element {
+    name: Bytes,
+    value: Bytes,
+    /// The deadline of a field, the bits of a score, or the rank of a list's item.
+    number: u64,
+}
+
+/// A change of one element. Only the name of a removed element counts, or its rank in a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Edit {
+    Put(Element),
+    Remove(Element),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// A part of the value with this token.
+    Part { token: u64, index: u64, is_last: bool },
+    /// Changes to the current value.
+    Changes,
+}
+
+#[derive(Debug)]
+struct Operation {
+    kind: Kind,
+    step: Step,
+    /// The deadline of the complete value in Unix milliseconds, or 0 for none.
+    expires_ms: u64,
+    edits: Vec<Edit>,
+}
+
+pub(crate) fn is_operation(arguments: Arguments<'_>) -> bool {
+    arguments.len() == 3 && arguments.get(0) == NAME.as_bytes()
+}
+
+pub(crate) fn run(keys: &mut Keys, arguments: Arguments<'_>) -> Reply {
+    match Operation::decode(Reader::new(Bytes::copy_from_slice(arguments.get(2)))) {
+        Ok(operation) => operation.apply(keys, arguments.get(1)).unwrap_or_else(|error| error),
+        Err(_) => malformed(keys),
+    }
+}
+
+fn malformed(keys: &mut Keys) -> Reply {
+    keys.refuse_with("ERR a node sent a malformed part of a collection; nothing was changed")
+}
+
+impl Operation {
+    fn command(&self, key: &[u8]) -> OwnedArguments {
+        let mut out = Vec::new();
+        let kind = KINDS.iter().position(|kind| *kind == self.kind);
+        out.put_varint(kind.expect("a counter is sent as a string") as u64);
+        match self.step {
+            Step::Changes => out.push(0),
+            Step::Part { token, index, is_last } => {
+                out.push(1 + u8::from(is_last));
+                out.put_varint(token);
+                out.put_varint(index);
+            }
+        }
+        out.put_varint(self.expires_ms);
+        for edit in &self.edits {
+            let (Edit::Put(element) | Edit::Remove(element)) = edit;
+            out.push(matches!(edit, Edit::Remove(_)).into());
+            out.put_length_prefixed(&element.name);
+            out.put_length_prefixed(&element.value);
+            out.put_varint(element.number);
+        }
+        OwnedArguments::of(&[NAME.as_bytes(), key, &out])
+    }
+
+    fn decode(mut reader: Reader) -> Result<Self, DecodeError> {
+        let kind = KINDS[reader.count("type", KINDS.len() - 1)?];
+        let step = match reader.count("step", 2)? {
+            0 => Step::Changes,
+            step => {
+                let (token, index) = (reader.varint("token")?, reader.varint("part")?);
+                if token > Unfinished::TOKEN_MAX || index >= Unfinished::PARTS_MAX {
+                    return Err(DecodeError::Invalid("part"));
+                }
+                Step::Part { token, index, is_last: step == 2 }
+            }
+        };
+        let expires_ms = reader.varint("deadline")?.min(i64::MAX.unsigned_abs());
+        let mut edits = Vec::new();
+        while reader.remaining() > 0 {
+            let edit = if reader.count("edit", 1)? == 0 { Edit::Put } else { Edit::Remove };
+            // The bytes are copied, so that an element does not keep its whole part in memory.
+            let name = Bytes::copy_from_slice(&reader.slice("name")?);
+            let value = Bytes::copy_from_slice(&reader.slice("value")?);
+            edits.push(edit(Element { name, value, number: reader.varint("number")? }));
+        }
+        Ok(Self { kind, step, expires_ms, edits })
+    }
+
+    fn apply(self, keys: &mut Keys, key: &[u8]) -> Result<Reply, Reply> {
+        let (mark, has_value) = keys.transfer_state(key)?;
+        let complete_ms = keys.deadline(Expiry::of_deadline(self.expires_ms));
+        let (contents, expires_ms, parts) = match self.step {
+            Step::Changes if mark.is_some() || !has_value => (None, 0, 0),
+            Step::Changes => (keys.stored_collection(key)?, complete_ms, 1),
+            Step::Part { token, index, is_last } => {
+                let own = mark.filter(|mark| mark.token == token);
+                let contents = match own {
+                    Some(own) if own.parts != index => return Ok(Reply::count(own.parts)),
+                    Some(_) => keys.stored_collection(key)?,
+                    None => (index == 0).then(|| Contents::new(self.kind)),
+                };
+                let replaces_value = mark.map_or(has_value, |mark| mark.replaces_value);
+                let next = Unfinished { replaces_value, token, parts: index + 1 };
+                (contents, if is_last { complete_ms } else { next.deadline() }, next.parts)
+            }
+        };
+        let Some(mut contents) = contents.filter(|it| it.kind() == self.kind) else {
+            return Ok(Reply::Integer(SUPERSEDED));
+        };
+        Work::Change.charge(keys, self.edits.len())?;
+        for edit in self.edits {
+            apply_edit(&mut contents, edit, self.step).ok_or_else(|| malformed(keys))?;
+        }
+        contents.set_expires_ms(expires_ms);
+        keys.put_transferred(key, contents)?;
+        Ok(Reply::count(parts))
+    }
+}
+
+/// Returns `None` if the edit is not valid for these contents.
+fn apply_edit(contents: &mut Contents, edit: Edit, step: Step) -> Option<()> {
+    let Element { name, value, number } = match edit {
+        Edit::Put(element) => element,
+        Edit::Remove(item) if contents.kind() == Kind::List => {
+            return contents.remove_at(usize::try_from(item.number).ok()?).map(drop);
+        }
+        Edit::Remove(element) => {
+            contents.remove(&element.name);
+            return Some(());
+        }
+    };
+    match contents.kind() {
+        Kind::Hash => {
+            contents.put_field(name.clone(), value, None);
+            if number != 0 {
+                contents.set_field_deadline(&name, number);
+            }
+        }
+        Kind::Set => {
+            contents.put_member(name);
+        }
+        Kind::SortedSet => {
+            let score = Some(f64::from_bits(number)).filter(|score| !score.is_nan())?;
+            contents.put_score(name, score, None);
+        }
+        Kind::List if step == Step::Changes => {
+            let rank = usize::try_from(number).ok().filter(|rank| *rank <= contents.len())?;
+            contents.insert_item(rank, value);
+        }
+        Kind::List => contents.put_numbered_item(u32::try_from(number).ok()?, value),
+        Kind::Stream => contents.put_valid_record(name, value).then_some(())?,
+        Kind::Counter => return None,
+    }
+    Some(())
+}

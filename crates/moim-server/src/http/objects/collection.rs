@@ -1,0 +1,238 @@
+//! Writes the collection of a record, so that readers never see a part of it.
+//!
+//! | The value | How it is written | Meanwhile, readers see |
+//! |---|---|---|
+//! | is small | with one `RESTORE` | the old value |
+//! | differs little from the old one | as changes, in one write | the old value |
+//! | replaces a value, and fits into one write | as one part | the old value |
+//! | is for a missing key | in parts | that the key is missing |
+//! | is larger, and replaces a value | in parts | `-LOADING` |
+//!
+//! [`moim_commands::transfer`] explains why parts are safe to repeat.
+
+use bytes::Bytes;
+use moim_api::record::Version;
+use moim_commands::payload::{self, DumpError};
+use moim_commands::transfer::{Elements, Parts, SUPERSEDED, Unfinished};
+use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
+use moim_core::object::{Collection, Size};
+use moim_node::Outcome;
+use moim_node::api::{Action, Failure};
+use moim_node::membership::FeatureLevel;
+use moim_node::objects::{Objects, Query};
+
+use super::level_2;
+use super::replace::{KeyWriter, NotWritten};
+use crate::http::document::RejectionReason;
+use crate::http::operation::unexpected;
+use crate::http::problem::Kind;
+
+/// A larger payload is decoded on another thread.
+const INLINE_BYTES_MAX: usize = 32 << 10;
+
+/// The size up to which a collection takes one `RESTORE`. Unit tests use lower limits here and below.
+const SMALL: Size = Size { elements: if cfg!(test) { 64 } else { 4_096 }, bytes: 1 << 20 };
+
+/// The size at which a part is full.
+const PART: Size = Size { elements: if cfg!(test) { 128 } else { 16_384 }, bytes: 2 << 20 };
+
+/// The most that one write replaces or changes.
+pub(super) const ONE_WRITE: Size =
+    Size { elements: if cfg!(test) { 256 } else { 1 << 17 }, bytes: 8 << 20 };
+
+/// A restore accepts a collection of this many times the memory limit. Merges and deliveries can exceed that limit.
+const RESTORED_LIMITS_MAX: u64 = 4;
+
+/// The bytes by which the pending entries of a stream may exceed the memory limit.
+const DELIVERY_BYTES_MAX: u64 = 16 << 20;
+
+/// A decoded record.
+enum Plan {
+    Small,
+    Level2(level_2::Transactions),
+    Large(Elements, Parts),
+}
+
+pub(super) fn fits(content: &Content, limit: Size) -> bool {
+    content.elements() as u64 <= limit.elements && content.bytes() as u64 <= limit.bytes
+}
+
+fn is_within(size: Size, limit: Size) -> bool {
+    size.elements <= limit.elements && size.bytes <= limit.bytes
+}
+
+/// Runs work that takes time in proportion to a collection on another thread.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, NotWritten> {
+    tokio::task::spawn_blocking(work).await.map_err(|_panicked| NotWritten::Failed(unexpected()))
+}
+
+impl KeyWriter<'_> {
+    pub(super) async fn put_collection(&self, version: &Version) -> Result<(), NotWritten> {
+        let (limit_bytes, level) = self
+            .site
+            .context
+            .handle
+            .view(|it| (it.options().collection_bytes_max, it.feature_level()));
+        let allowed_bytes = if self.scope.is_restoring {
+            limit_bytes.saturating_mul(RESTORED_LIMITS_MAX)
+        } else {
+            limit_bytes
+        };
+        let (key, owned) = (self.record.key.clone(), version.clone());
+        let decode = move || plan(&key, &owned, allowed_bytes, level);
+        let is_inline = version.value.len() <= INLINE_BYTES_MAX;
+        let plan = if is_inline { decode() } else { in_background(decode).await? };
+        match plan.map_err(|error| bad_payload(error, limit_bytes))? {
+            Plan::Small => {
+                let restore =
+                    level_2::restore(&self.record.key, version.expires_ms, &version.value);
+                self.run(vec![restore], None).await.map(drop)
+            }
+            Plan::Level2(transactions) => self.put_transactions(transactions).await,
+            Plan::Large(elements, parts) => {
+                Box::pin(self.put_large(elements, &parts, version.expires_ms)).await
+            }
+        }
+    }
+
+    async fn put_large(
+        &self,
+        mut elements: Elements,
+        parts: &Parts,
+        expires_ms: u64,
+    ) -> Result<(), NotWritten> {
+        let key = &self.record.key;
+        let pair_bytes = key.len() as u64 + elements.largest_bytes();
+        let limit_bytes = self.pair_bytes_max();
+        if pair_bytes > limit_bytes {
+            return Err(self.not_written(&Failure::TooLarge { pair_bytes, limit_bytes }));
+        }
+        if elements.has_expired(self.site.context.handle.now().wall_ms) {
+            return self.send(Action::Delete { context: None }).await.map(drop);
+        }
+        let (found, guard) = self.watch().await?;
+        let old = found.collection.filter(|it| Unfinished::of_deadline(it.expires_ms()).is_none());
+        if let Some(old) = self.with_elements(old, &elements).await {
+            let key = key.clone();
+            let compare = move || {
+                let changes = elements.changes(&key, &old.contents(), ONE_WRITE, expires_ms);
+                (elements, changes)
+            };
+            let changes;
+            (elements, changes) = in_background(compare).await?;
+            // If the key has changed since it was read, the whole value is written.
+            if let Some(changes) = changes
+                && self.run(vec![changes], Some(guard)).await? == Some(1)
+            {
+                return Ok(());
+            }
+        }
+        if !found.versions.is_empty() && is_within(elements.size(), ONE_WRITE) {
+            let whole = elements.parts(Size { elements: u64::MAX, bytes: u64::MAX });
+            return self.put_parts(&elements, &whole, expires_ms).await;
+        }
+        self.put_parts(&elements, parts, expires_ms).await
+    }
+
+    /// Reads the elements of the key's collection, if few changes may turn it into `new`.
+    async fn with_elements(&self, old: Option<Collection>, new: &Elements) -> Option<Collection> {
+        let old = old.filter(|old| old.kind() == Some(new.kind()))?;
+        if old.size().elements.abs_diff(new.size().elements) > ONE_WRITE.elements {
+            return None;
+        }
+        if old.has_elements() {
+            return Some(old);
+        }
+        // Only a page returns a collection of any size.
+        let key = &self.record.key;
+        let policy_slot =
+            |node: &moim_node::Node| Some(node.namespaces().get(self.scope.id)?.slot_of(key));
+        let partition = self.scope.partitions.of(self.site.context.handle.view(policy_slot)?);
+        let query =
+            Query::Page { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
+        let outcome = self.send(Action::Objects { query, allow_incomplete: true }).await.ok()?;
+        let Outcome::Objects(objects) = outcome else { return None };
+        let Objects::Page(page) = *objects else { return None };
+        let (_, found) = page.entries.into_iter().find(|(name, _)| name == key)?;
+        found.collection.filter(|whole| whole.digest() == old.digest() && whole.has_elements())
+    }
+
+    /// Writes the parts that the key lacks, until the batch's time is over.
+    async fn put_parts(
+        &self,
+        elements: &Elements,
+        parts: &Parts,
+        expires_ms: u64,
+    ) -> Result<(), NotWritten> {
+        let (mut next, mut has_progressed) = (0, false);
+        while next < parts.count() {
+            let unfinished = move || {
+                let why =
+                    format!("{next} of the {} parts of a large key are written", parts.count());
+                NotWritten::Stopped(Kind::Unfinished.because(why))
+            };
+            if has_progressed && self.scope.is_out_of_time() {
+                return Err(unfinished());
+            }
+            let part: OwnedArguments = elements.part(&self.record.key, parts, next, expires_ms);
+            let stored = match self.run(vec![part], None).await {
+                Err(NotWritten::Failed(_)) if has_progressed => return Err(unfinished()),
+                result => result?.unwrap_or(SUPERSEDED),
+            };
+            let stored = usize::try_from(stored).map_err(|_negative| NotWritten::superseded())?;
+            // The reply to the first part may only tell where an earlier request has stopped.
+            has_progressed |= next > 0;
+            next = stored;
+        }
+        Ok(())
+    }
+}
+
+fn plan(
+    key: &Bytes,
+    version: &Version,
+    allowed_bytes: u64,
+    level: FeatureLevel,
+) -> Result<Plan, DumpError> {
+    // The decoder counts at least 16 bytes for each word of a stream's entry, and a stored word can take fewer.
+    let decoded_bytes_max = usize::try_from(allowed_bytes.saturating_mul(2)).unwrap_or(usize::MAX);
+    let content = payload::decode(&version.value, decoded_bytes_max).content?;
+    if fits(&content, SMALL) || matches!(content, Content::String(_)) {
+        return Ok(Plan::Small);
+    }
+    if level < FeatureLevel::LEVEL_3 {
+        return Ok(Plan::Level2(level_2::split(key, version, content)));
+    }
+    let elements = Elements::of(content).ok_or(DumpError::Type)?;
+    let extra_bytes = match elements.kind() {
+        CollectionKind::Stream => allowed_bytes.min(DELIVERY_BYTES_MAX),
+        _ => 0,
+    };
+    if elements.size().memory_bytes() > allowed_bytes.saturating_add(extra_bytes) {
+        return Err(DumpError::TooLong);
+    }
+    let parts = elements.parts(PART);
+    Ok(Plan::Large(elements, parts))
+}
+
+fn bad_payload(error: DumpError, bytes_max: u64) -> NotWritten {
+    let (reason, why) = match error {
+        DumpError::Checksum | DumpError::Content => {
+            (RejectionReason::Malformed, "the value is not a valid payload of DUMP".to_owned())
+        }
+        DumpError::Type => (
+            RejectionReason::Type,
+            "Moim stores only strings, hashes, lists, sets, sorted sets and streams".to_owned(),
+        ),
+        DumpError::TooLong => (
+            RejectionReason::TooLarge,
+            format!(
+                "one collection may take {bytes_max} bytes of memory, and this one takes more; raise \
+                 node.memory_bytes on all servers"
+            ),
+        ),
+    };
+    NotWritten::Rejected(reason, why)
+}

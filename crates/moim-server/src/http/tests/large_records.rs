@@ -1,0 +1,151 @@
+//! Records with collections that take more than one write.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_api::record::{Record, ValueType};
+use moim_commands::Content;
+use serde_json::{Value, json};
+
+use super::harness::{Server, Setup, with, with_server};
+use super::objects::{collection, collections, content_of, post, read, string};
+use crate::http::Settings;
+
+/// A list of numbers. A part has 128 items, and one write has up to 256.
+fn list(numbers: impl Iterator<Item = u32>) -> Record {
+    let items = numbers.map(|number| Bytes::from(number.to_string())).collect();
+    collection("k", ValueType::List, &Content::List(items))
+}
+
+/// Runs a test in an available and in a consistent namespace. A request returns as early as it can.
+fn in_short_requests(test: impl AsyncFn(&Server, &str)) {
+    let settings = Settings { batch_work_time: Duration::ZERO, ..Settings::default() };
+    with(Setup { settings, ..Setup::default() }, |server| async move {
+        super::consistent::create(&server).await;
+        test(&server, "0").await;
+        test(&server, "c").await;
+    });
+}
+
+/// Sends one request, and returns whether it has finished the record.
+async fn send(server: &Server, namespace: &str, record: &Record) -> bool {
+    let body = Record::encode_all(std::slice::from_ref(record));
+    let reply = server.ask(&format!("POST /v1/objects/{namespace}"), "", body).await;
+    if reply.status == 200 {
+        assert_eq!(reply.json()["written"], 1, "{}", reply.text());
+    } else {
+        reply.problem(503, "unfinished");
+    }
+    reply.status == 200
+}
+
+/// Repeats a request until the record is written, and returns the number of requests.
+async fn finish(server: &Server, namespace: &str, record: &Record) -> u32 {
+    let mut requests = 1;
+    while !send(server, namespace, record).await {
+        requests += 1;
+    }
+    let found = read(server, namespace, "").await;
+    assert!(content_of(&found[&record.key]) == content_of(record), "{:?}", record.key);
+    requests
+}
+
+async fn status(server: &Server, namespace: &str) -> u16 {
+    server.get(&format!("/v1/kv/{namespace}/k")).await.status
+}
+
+#[test]
+fn each_request_continues_a_large_key_which_is_missing_until_it_is_complete() {
+    in_short_requests(async |server, namespace| {
+        assert!(!send(server, namespace, &list(0..640)).await);
+        assert_eq!(status(server, namespace).await, 404);
+        assert!(read(server, namespace, "").await.is_empty());
+        assert_eq!(finish(server, namespace, &list(0..640)).await, 3);
+        for record in collections(500) {
+            assert!(finish(server, namespace, &record).await > 1);
+        }
+    });
+}
+
+#[test]
+fn a_repeated_or_slightly_changed_value_takes_one_write() {
+    in_short_requests(async |server, namespace| {
+        for (old, new) in collections(2_000).iter().zip(collections(2_003)) {
+            finish(server, namespace, old).await;
+            for record in [old, &new, old] {
+                assert_eq!(finish(server, namespace, record).await, 1);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_key_is_unavailable_while_a_large_value_replaces_another() {
+    in_short_requests(async |server, namespace| {
+        finish(server, namespace, &list(0..640)).await;
+        assert!(!send(server, namespace, &list(1_000..1_640)).await);
+        assert_eq!(status(server, namespace).await, 503);
+        assert!(read(server, namespace, "").await.is_empty());
+        let page = server.get(&format!("/v1/objects/{namespace}")).await;
+        assert_eq!(page.header("x-moim-replacing"), Some("k"));
+        finish(server, namespace, &list(2_000..2_640)).await;
+        assert_eq!(finish(server, namespace, &list(3_000..3_256)).await, 1);
+    });
+}
+
+#[test]
+fn overlapping_requests_leave_exactly_one_of_their_values() {
+    with_server(|server| async move {
+        super::consistent::create(&server).await;
+        let (first, second) = (list(0..2_000), list(5_000..7_000));
+        for namespace in ["0", "c"] {
+            for other in [&first, &second] {
+                post(&server, namespace, &[Record::deletion("k".into())]).await;
+                let both =
+                    tokio::join!(send(&server, namespace, &first), send(&server, namespace, other));
+                let winner = if both.1 { other } else { &first };
+                assert!(both.0 || both.1);
+                let found = read(&server, namespace, "").await;
+                assert!(content_of(&found[&b"k"[..]]) == content_of(winner));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_batch_that_runs_out_of_time_says_where_to_continue() {
+    in_short_requests(async |server, namespace| {
+        let batch = Record::encode_all(&[string("a", "1"), string("b", "2")]);
+        let reply = server.ask(&format!("POST /v1/objects/{namespace}"), "", batch).await;
+        let progress = &reply.problem(503, "unfinished")["progress"];
+        assert_eq!([&progress["records"], &progress["result"]["written"]], [1, 1]);
+    });
+}
+
+#[test]
+fn a_rejected_value_leaves_the_old_one_and_a_restore_accepts_it() {
+    with_server(|server| async move {
+        let mut items = vec![Bytes::from("x"); 500];
+        items.push(vec![b'x'; 20_000].into());
+        let large = collection("k", ValueType::List, &Content::List(items));
+        let batch = [large, string("s", &"x".repeat(20_000))];
+        post(&server, "0", &[string("k", "old")]).await;
+        assert_eq!(post(&server, "0", &batch).await["written"], 0);
+        assert_eq!(server.get("/v1/kv/0/k").await.text(), "old");
+        assert_eq!(server.ask("PUT /v1/restores/1", "", r#"{"backup": "b"}"#).await.status, 200);
+        assert_eq!(post(&server, "1", &batch).await["written"], 2);
+    });
+}
+
+#[test]
+fn records_that_the_maximum_ttl_shortens_are_counted() {
+    with_server(|server| async move {
+        let policy = json!({ "name": "brief", "max_ttl_ms": 600_000 }).to_string();
+        let created = server.ask("PUT /v1/namespaces/brief", "", policy).await;
+        assert!(created.status < 300, "{}", created.text());
+        let soon_ms = server.handle.now().wall_ms + 300_000;
+        let soon = Record::new("soon".into(), ValueType::String, "v".into(), soon_ms);
+        let result: Value = post(&server, "brief", &[string("a", "1"), soon, list(0..640)]).await;
+        assert_eq!([&result["written"], &result["shortened"]], [3, 2]);
+    });
+}
