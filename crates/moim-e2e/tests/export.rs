@@ -170,6 +170,9 @@ fn duckdb_runs_the_query_of_the_manual_on_parquet_and_json_lines() -> Result<()>
     for command in page.lines().filter(|line| line.starts_with("HSET order:")) {
         send(&mut cluster.redis(1)?, command)?;
     }
+    let binary: [&[u8]; 4] = [b"HSET", b"order:1", b"picture", b"\xff"];
+    ensure!(cluster.redis(1)?.call(&binary)?.error().is_none());
+    send(&mut cluster.redis(1)?, "HEXPIRE order:2 9999 FIELDS 1 country")?;
     for name in ["orders.parquet", "orders.jsonl"] {
         export(&cluster, name, &["--prefix", "order:"])?;
     }

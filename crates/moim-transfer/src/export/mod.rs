@@ -144,7 +144,9 @@ pub fn export(
     let values = count_values(cluster, &start.namespaces)?;
     let mut output = Output::open(to, start, job)?;
     let copied = copy(cluster, job, &mut output, (&values, allow_incomplete));
-    copied.map_err(|error| output.suspend(error))?;
+    // A restore may have begun meanwhile.
+    let names: Vec<String> = values.into_keys().collect();
+    copied.and_then(|()| count_values(cluster, &names)).map_err(|error| output.suspend(error))?;
     output.finish(job)
 }
 

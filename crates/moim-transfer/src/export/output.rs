@@ -1,13 +1,15 @@
 //! Where an export writes its pages.
 //!
 //! An export to `FILE` appends to `FILE.partial`. Every few seconds it syncs that file, and then records its length and
-//! the position in `FILE.partial.json`. A later run cuts the file to that length and continues there.
+//! the position in `FILE.partial.json`. A later run cuts the file to that length and continues there, unless
+//! the checkpoint is old. All these files get the permissions of the file that the export replaces.
 //!
 //! An export to standard output or to a pipe cannot be continued. It writes text at once, and collects the other formats
 //! in a temporary file.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,6 +21,9 @@ use crate::{Error, Job, Result};
 
 /// The time between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An older partial file is not continued, because its keys may have changed many times since.
+const PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// The position that the first bytes of a partial file correspond to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -138,7 +143,8 @@ impl Output {
             #[cfg(feature = "full")]
             (Target::File(path, rows), Format::Parquet) => {
                 let converted = with_suffix(path, ".partial.tmp");
-                let file = File::create(&converted)?;
+                let file = open_like(&converted, path)?;
+                file.set_len(0)?;
                 super::parquet::convert(rows, &file, job)?;
                 publish(&file, &converted, path)?;
                 fs::remove_file(partial_path(path))
@@ -152,7 +158,8 @@ impl Output {
         let Target::File(path, file) = &self.target else { return Ok(()) };
         file.sync_data()?;
         let temporary = with_suffix(path, ".partial.tmp");
-        let mut checkpoint = File::create(&temporary)?;
+        let mut checkpoint = open_like(&temporary, path)?;
+        checkpoint.set_len(0)?;
         checkpoint.write_all(&serde_json::to_vec(&self.written)?)?;
         checkpoint.sync_data()?;
         fs::rename(temporary, checkpoint_path(path))
@@ -175,10 +182,11 @@ impl Output {
 /// Opens and locks the partial file. If it continues an earlier run, `written` becomes that run's checkpoint.
 fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Result<Target> {
     let partial = partial_path(&path);
-    let mut file =
-        File::options().read(true).write(true).create(true).truncate(false).open(&partial)?;
+    let mut file = open_like(&partial, &path)?;
     // Some network file systems have no locks. Only a lock that is held stops the export.
-    if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+    let is_locked = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+    // Another export may have given the file its final name just before this one got the lock.
+    if is_locked || fs::metadata(&partial).map(|it| it.ino()).ok() != Some(file.metadata()?.ino()) {
         return Err(io::Error::other("another export is writing it"));
     }
     let (length, start) = (file.metadata()?.len(), &written.position);
@@ -188,7 +196,13 @@ fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Resul
     };
     let text = fs::read(checkpoint_path(&path)).ok();
     let earlier = text.as_ref().and_then(|text| serde_json::from_slice(text).ok());
-    if let Some(earlier) = earlier.filter(is_continued) {
+    let saved = fs::metadata(checkpoint_path(&path)).and_then(|it| it.modified());
+    let is_old = saved.is_ok_and(|at| at.elapsed().is_ok_and(|pause| pause > PAUSE_MAX));
+    if is_old {
+        job.progress
+            .note("starting again, because the interrupted export is more than an hour old");
+    }
+    if let Some(earlier) = earlier.filter(|it| is_continued(it) && !is_old) {
         *written = earlier;
         job.progress.note(&format!(
             "continuing an interrupted export after {}; to start again, delete {}",
@@ -202,6 +216,22 @@ fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Resul
     file.set_len(written.bytes)?;
     file.seek(io::SeekFrom::End(0))?;
     Ok(Target::File(path, file))
+}
+
+/// Opens or creates a file for writing. If `model` exists, nobody can read the file who cannot read `model`.
+fn open_like(path: &Path, model: &Path) -> io::Result<File> {
+    let model = fs::metadata(model).ok();
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    let file = options.mode(if model.is_some() { 0o600 } else { 0o666 }).open(path)?;
+    if let Some(model) = model {
+        let has_group = fchown(&file, None, Some(model.gid())).is_ok();
+        // The owner must be able to continue the export.
+        let mode = (model.mode() & if has_group { 0o666 } else { 0o606 }) | 0o600;
+        // Some file systems have no permissions. A new file is then already as private as it can be.
+        drop(file.set_permissions(fs::Permissions::from_mode(mode)));
+    }
+    Ok(file)
 }
 
 /// Gives a complete file its final name, and removes the checkpoint.

@@ -155,3 +155,33 @@ fn a_parquet_file_has_the_columns_and_values_of_the_rows() {
         ["\"0\" \"é\n\" \"string\" \"v\" 0 0 0 \"\"", r#""0" "b" "string" "/w==" 7 5 3 "value""#];
     assert_eq!(values.collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn an_old_partial_file_starts_the_export_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, request) = (directory.path().join("keys"), request(Format::Csv));
+    let mut output = open(&path, &request).unwrap();
+    append(&mut output, "0", &[string("a", "1")]);
+    drop(output.suspend(Error::failed("stopped")));
+    drop(output);
+    let checkpoint = fs::File::open(path.with_extension("partial.json")).unwrap();
+    checkpoint.set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(open(&path, &request).unwrap().finish(&Job::default()).unwrap().keys, 0);
+}
+
+#[test]
+fn an_export_keeps_the_permissions_of_the_file_that_it_replaces() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    for (request, wanted) in formats().map(request).zip([0o600, 0o640].into_iter().cycle()) {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
+        fs::write(&path, "an older export").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(wanted)).unwrap();
+        let output = open(&path, &request).unwrap();
+        assert_eq!(mode(&path.with_extension("partial")), wanted);
+        output.finish(&Job::default()).unwrap();
+        assert_eq!(mode(&path), wanted, "{request:?}");
+    }
+}
