@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, SupportedProtocolVersion};
@@ -19,6 +20,10 @@ pub fn client_config(
     authority: Option<&Path>,
     own: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
+    Ok(Arc::new(build(rustls::ALL_VERSIONS, Arc::new(trusted(authority)?), own_identity(own)?)))
+}
+
+pub(crate) fn trusted(authority: Option<&Path>) -> Result<NodeVerifier, String> {
     let verifier = match authority {
         Some(path) => NodeVerifier::of_file(&File::read(Role::Authority, path)?, Names::Checked)?,
         None => NodeVerifier::new(rustls_native_certs::load_native_certs().certs, Names::Checked),
@@ -26,16 +31,19 @@ pub fn client_config(
     if verifier.roots.is_empty() {
         return Err("this system has no trusted authorities: name a CA file".to_owned());
     }
+    Ok(verifier)
+}
+
+pub(crate) fn own_identity(own: Option<(&Path, &Path)>) -> Result<Option<CertifiedKey>, String> {
     let read = |(chain, key)| {
         identity(&File::read(Role::Certificate, chain)?, &File::read(Role::Key, key)?)
     };
-    let own = own.map(read).transpose()?;
-    Ok(Arc::new(build(rustls::ALL_VERSIONS, Arc::new(verifier), own)))
+    own.map(read).transpose()
 }
 
 pub(crate) fn build(
     versions: &[&'static SupportedProtocolVersion],
-    verifier: Arc<NodeVerifier>,
+    verifier: Arc<impl ServerCertVerifier + 'static>,
     own: Option<CertifiedKey>,
 ) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `server` | [`ServerTls`]: the configurations for clients and for peers, from one set of files |
 //! | `client` | [`client_config`], for the command line |
+//! | `foreign` | [`foreign_client_config`], for the source of an import |
 //! | [`issue`] | creates an authority, and certificates for nodes and clients |
 //! | `verifier` | checks the certificate of a node |
 //! | `explain` | describes a failed handshake |
@@ -17,6 +18,7 @@
 mod client;
 mod explain;
 mod file;
+mod foreign;
 mod identity;
 pub mod issue;
 mod server;
@@ -32,6 +34,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use self::client::{client_config, server_name};
 pub use self::explain::{explain, explain_io, tls_error};
+pub use self::foreign::{Expected, foreign_client_config};
 pub use self::server::{Mode, ServerFiles, ServerPaths, ServerTls};
 pub use self::x509::{Validity, format_time, now_s};
 

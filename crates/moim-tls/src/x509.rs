@@ -1,7 +1,6 @@
 //! Reads the few fields of a certificate that Moim reports (RFC 5280, section 4.1).
 //!
-//! Only the operator's own files are read here. Certificates that arrive over the network are parsed
-//! and verified by rustls.
+//! Only the operator's own files are read here, and certificates that rustls has already verified.
 
 use std::time::SystemTime;
 
@@ -62,6 +61,8 @@ pub(crate) struct Fields<'a> {
     pub(crate) issuer: &'a [u8],
     pub(crate) validity: Validity,
     pub(crate) subject: &'a [u8],
+    /// The whole `SubjectPublicKeyInfo`.
+    pub(crate) public_key: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
@@ -74,7 +75,10 @@ impl<'a> Fields<'a> {
         let issuer = take(fields, SEQUENCE)?;
         let times = &mut take(fields, SEQUENCE)?;
         let validity = Validity { from_s: take_time(times)?, until_s: take_time(times)? };
-        Some(Self { is_version_1, issuer, validity, subject: take(fields, SEQUENCE)? })
+        let (subject, rest) = (take(fields, SEQUENCE)?, *fields);
+        take(fields, SEQUENCE)?;
+        let public_key = &rest[..rest.len() - fields.len()];
+        Some(Self { is_version_1, issuer, validity, subject, public_key })
     }
 }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use moim_server::config::read_password;
+use moim_tls::Expected;
 use moim_transfer::import::file::{self, Table, TableValue};
-use moim_transfer::import::live::{self, Access, Url};
+use moim_transfer::import::live::{self, Access, Consent, Url, Verification};
 use moim_transfer::import::{self, Report};
 use moim_transfer::text::{counted, visible};
 use moim_transfer::{Interrupt, Job};
@@ -55,16 +56,32 @@ pub(crate) struct Import {
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "From a server")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct ServerFlags {
     /// Keep copying changes. To cut over, stop the source's writers and press Ctrl-C.
     #[arg(long)]
     follow: bool,
+    /// Compare the source with Moim, and change nothing. The exit code is 1 if they differ.
+    #[arg(long, conflicts_with_all = ["follow", "restart", "trust_source"])]
+    verify: bool,
+    /// Exit with 0 even if clients still write to the source, or if it is a replica that has lost its master.
+    #[arg(long)]
+    allow_stale: bool,
+    /// Resume although the source has restarted. Imported keys that the source has lost are deleted in Moim.
+    #[arg(long)]
+    trust_source: bool,
     /// A file with the source's password. Without it, the variable `MOIM_SOURCE_PASSWORD` is used.
     #[arg(long, value_name = "FILE")]
     source_password_file: Option<PathBuf>,
     /// Trust the authorities in this file for the source, instead of the system's.
     #[arg(long, value_name = "FILE")]
     source_tls_ca: Option<PathBuf>,
+    /// Also accept a certificate for this name. By default, it is the host in --from.
+    #[arg(long, value_name = "NAME")]
+    source_tls_name: Option<String>,
+    /// Accept exactly the certificates in this file, whatever their names, dates and authorities.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["source_tls_ca", "source_tls_name"])]
+    source_tls_pin: Option<PathBuf>,
     /// A file with a client certificate for the source.
     #[arg(long, value_name = "FILE", requires = "source_tls_key")]
     source_tls_cert: Option<PathBuf>,
@@ -128,6 +145,7 @@ impl Import {
     pub(crate) fn run(self) -> Ended {
         transfer::run(self.bandwidth, self.connection.output, |job| {
             let report = match self.from.to_str().filter(|from| from.contains("://")) {
+                Some(url) if self.server.verify => return self.verify(url, job),
                 Some(url) => self.import_server(url, job),
                 None => self.import_file(job),
             }?;
@@ -136,13 +154,39 @@ impl Import {
         })
     }
 
-    fn import_server(&self, url: &str, job: &Job) -> Result<Report, Trouble> {
+    fn access(&self, url: &str) -> Result<(Access, Consent), Trouble> {
         let access = self.server.access(Url::parse(url)?)?;
         if self.file != FileFlags::default() {
             return Err(Trouble::usage("the flags for files do not apply to a server; see --help"));
         }
+        let ServerFlags { allow_stale, trust_source, .. } = self.server;
+        Ok((access, Consent { allows_stale: allow_stale, trusts_source: trust_source }))
+    }
+
+    fn verify(&self, url: &str, job: &Job) -> Ended {
+        let (access, consent) = self.access(url)?;
+        let result = live::verify(&self.prepare(job)?, &access, consent)?;
+        job.progress.finish();
+        let is_accepted = |kind: &str| self.skip_unsupported && kind == Verification::UNSUPPORTED;
+        let counts = result.differences.iter().filter(|(kind, _)| !is_accepted(kind));
+        let differences: u64 = counts.map(|(_, differing)| differing.count).sum();
+        if self.connection.output.json {
+            print::json(&json!(result))?;
+        } else {
+            let (equal, differences) =
+                (counted(result.equal, "equal key"), counted(differences, "difference"));
+            print::line(&format!("found {equal} and {differences}"))?;
+            for (kind, differing) in &result.differences {
+                print::line(&describe_differing(kind, differing))?;
+            }
+        }
+        Ok(if differences == 0 { Ending::Done } else { Ending::Failed })
+    }
+
+    fn import_server(&self, url: &str, job: &Job) -> Result<Report, Trouble> {
+        let (access, consent) = self.access(url)?;
         if !self.server.follow {
-            return Ok(live::import(&self.prepare(job)?, &access, None)?);
+            return Ok(live::import(&self.prepare(job)?, &access, consent, None)?);
         }
         // The first Ctrl-C starts the cut-over, so it must not interrupt the work.
         let mut work = job.clone();
@@ -152,13 +196,13 @@ impl Import {
             while watched.interrupt.sleep(Duration::from_hours(1)).is_ok() {}
             watched.progress.note("cutting over once all is copied; a second Ctrl-C would abort");
         });
-        Ok(live::import(&self.prepare(&work)?, &access, Some(&job.interrupt))?)
+        Ok(live::import(&self.prepare(&work)?, &access, consent, Some(&job.interrupt))?)
     }
 
     fn import_file(&self, job: &Job) -> Result<Report, Trouble> {
         if self.server != ServerFlags::default() {
             return Err(Trouble::usage(
-                "--follow and the --source flags need --from redis://HOST:PORT",
+                "--follow, --verify and the other flags for a server need --from redis://HOST:PORT",
             ));
         }
         let path = (self.from != "-").then(|| PathBuf::from(&self.from));
@@ -188,6 +232,7 @@ impl Import {
             print::json(&json!({
                 "keys": report.keys,
                 "expired": report.expired,
+                "shortened": report.shortened,
                 "changes": report.changes,
                 "libraries": report.libraries,
                 "left_out": report.omissions(),
@@ -218,10 +263,15 @@ impl ServerFlags {
             None => std::env::var("MOIM_SOURCE_PASSWORD").ok().filter(|it| !it.is_empty()),
         };
         let own = self.source_tls_cert.as_deref().zip(self.source_tls_key.as_deref());
-        if !url.uses_tls && (self.source_tls_ca.is_some() || own.is_some()) {
+        let (authority, name) = (self.source_tls_ca.as_deref(), self.source_tls_name.as_deref());
+        let pinned = self.source_tls_pin.as_deref();
+        if !url.uses_tls && (authority.or(pinned).is_some() || name.is_some() || own.is_some()) {
             return Err(Trouble::usage("the --source-tls flags need an address with rediss://"));
         }
-        let tls = url.uses_tls.then(|| moim_tls::client_config(self.source_tls_ca.as_deref(), own));
+        // A cluster may announce IP addresses, although its certificate has only the name in --from.
+        let named = Expected::Name { authority, name: name.unwrap_or_else(|| url.host()) };
+        let expected = pinned.map_or(named, Expected::Pinned);
+        let tls = url.uses_tls.then(|| moim_tls::foreign_client_config(expected, own));
         Ok(Access { url, password, tls: tls.transpose().map_err(Trouble::usage)? })
     }
 }
@@ -262,6 +312,10 @@ fn summary(report: &Report) -> String {
     if report.changes > 0 {
         write!(text, "; copied {}", counted(report.changes, "later change")).ok();
     }
+    if report.shortened > 0 {
+        write!(text, "; max_ttl_ms shortened the life of {}", counted(report.shortened, "key"))
+            .ok();
+    }
     if report.expired > 0 {
         write!(text, "; dropped {}", counted(report.expired, "expired key")).ok();
     }
@@ -281,6 +335,20 @@ fn describe(omissions: &import::Omissions) -> String {
         write!(text, ": {}", example.detail).ok();
     }
     if omissions.count > EXAMPLES_MAX as u64 {
+        text.push_str("\n  … and more, which --json lists");
+    }
+    text
+}
+
+fn describe_differing(kind: &str, differing: &live::Differing) -> String {
+    let mut text = format!("{kind}: {}", differing.count);
+    for named in differing.keys.iter().take(EXAMPLES_MAX) {
+        write!(text, "\n  {}", named.key).ok();
+        if !named.namespace.is_empty() {
+            write!(text, " in the namespace {}", visible(named.namespace.as_bytes())).ok();
+        }
+    }
+    if differing.count > EXAMPLES_MAX as u64 {
         text.push_str("\n  … and more, which --json lists");
     }
     text

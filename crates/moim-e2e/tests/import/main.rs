@@ -1,7 +1,9 @@
 //! `moim import` from real Redis servers and from their files, and the way back.
 
 mod data;
+mod large;
 mod redis;
+mod sources;
 
 use std::{env, fs};
 

@@ -16,15 +16,22 @@ pub(crate) struct Redis {
 impl Redis {
     /// Starts the program that `REDIS_SERVER` names, or `redis-server`. Its snapshot is `redis-NUMBER.rdb`.
     pub(crate) fn start(cluster: &Cluster, number: u16, flags: &str) -> Result<Self> {
+        let usual = format!("--dbfilename redis-{number}.rdb --repl-diskless-sync-delay 0");
+        let words = usual.split(' ').chain(flags.split_whitespace()).chain(["--save", ""]);
+        Self::start_with(cluster, number, &words.collect::<Vec<_>>())
+    }
+
+    pub(crate) fn start_sentinel(cluster: &Cluster, number: u16) -> Result<Self> {
+        cluster.write_file("sentinel.conf", "")?;
+        Self::start_with(cluster, number, &["sentinel.conf", "--sentinel"])
+    }
+
+    fn start_with(cluster: &Cluster, number: u16, words: &[&str]) -> Result<Self> {
         let program = env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".to_owned());
         needs::program(&program)?;
         let address = cluster.addresses(number).redis;
-        let usual = format!(
-            "--bind 127.0.0.1 --port {} --dbfilename redis-{number}.rdb --repl-diskless-sync-delay 0",
-            address.port()
-        );
         let mut command = cluster.command(program);
-        command.args(usual.split(' ').chain(flags.split_whitespace())).args(["--save", ""]);
+        command.args(words).args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"]);
         let process = Background::start(&mut command)?;
         eventually("Redis serves", || {
             let reply = Connection::open(address)?.call(&["PING"])?;

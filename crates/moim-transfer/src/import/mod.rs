@@ -9,9 +9,11 @@
 //! | [`live`] | a running Redis or Valkey |
 //! | `entry` | one key on its way to the cluster |
 //! | `writer`, `target` | batches, and the cluster that takes them |
+//! | `compare` | the keys that differ between a source and the cluster |
 //! | `report` | the counts of an import, and the keys that it left out |
 //! | `state`, `sorter` | the files that let an import resume, and keep its memory constant |
 
+mod compare;
 mod entry;
 pub mod file;
 pub mod live;
@@ -30,7 +32,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub use self::report::{Example, Omissions, Report};
 pub use self::target::Target;
 use crate::text::visible;
-use crate::{Error, Job, Result};
+use crate::{Error, ErrorKind, Job, Result};
 
 /// The settings that imports from all sources share.
 #[derive(Clone)]
@@ -56,6 +58,16 @@ fn check_exists(namespace: &str, existing: &[String]) -> Result<()> {
         "the cluster has no namespace \"{}\"; create it with `moim namespace create`, or choose another with -n",
         visible(namespace.as_bytes())
     )))
+}
+
+/// Says how to resume, unless the same command would meet the same error.
+fn with_resume_remedy(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Unavailable | ErrorKind::Interrupted => {
+            error.with_remedy("run the same command again to resume")
+        }
+        ErrorKind::Failed | ErrorKind::Usage => error,
+    }
 }
 
 fn now_ms() -> u64 {

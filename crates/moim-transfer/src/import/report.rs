@@ -19,6 +19,9 @@ pub struct Report {
     pub keys: u64,
     /// The keys that were dropped because they had expired.
     pub expired: u64,
+    /// The keys that expire earlier than in the source, because their namespace has a maximum TTL.
+    #[serde(default)]
+    pub shortened: u64,
     /// The keys that were copied again or deleted, because they changed in a running source.
     pub changes: u64,
     /// The function libraries that were loaded.
@@ -96,6 +99,11 @@ impl Report {
         if !self.named.is_empty() {
             self.named.remove(&hash(entry));
         }
+    }
+
+    /// Whether the key with this id is known to have been left out.
+    pub(super) fn has_omitted(&self, id: &[u8]) -> bool {
+        self.named.contains_key(&xxh3_64(id))
     }
 
     /// The number of keys that were left out, without libraries.

@@ -1,10 +1,13 @@
 //! The requests that an import sends to a cluster.
 
-use moim_api::client::{PageRequest, RequestError};
-use moim_api::document::RejectedRecord;
-use moim_api::record::{Cursor, Record};
+use std::collections::BTreeSet;
 
-use crate::{Cluster, Result};
+use moim_api::client::{PageRequest, RequestError};
+use moim_api::document::RecordsWritten;
+use moim_api::record::{Bytes, Cursor, Record};
+use moim_commands::payload::decode_libraries;
+
+use crate::{Cluster, Error, Result};
 
 /// A cluster, as an import sees it. Each method retries temporary failures.
 pub trait Target: Send + Sync {
@@ -14,14 +17,20 @@ pub trait Target: Send + Sync {
     /// The names of the namespaces.
     fn namespaces(&self) -> Result<Vec<String>>;
 
-    /// Replaces or deletes keys, and returns the records that the namespace cannot hold.
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<Vec<RejectedRecord>>;
+    /// The names of the namespaces that have a maximum TTL.
+    fn shortening_namespaces(&self) -> Result<BTreeSet<String>>;
+
+    /// Replaces or deletes keys.
+    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten>;
 
     /// Reads a page of keys, and returns it with the cursor of the next page.
     fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)>;
 
     /// Loads a function library as `FUNCTION LOAD REPLACE` does. If the cluster rejects the code, returns the reason.
     fn load_library(&self, code: &[u8]) -> Result<Option<String>>;
+
+    /// The code of each function library.
+    fn libraries(&self) -> Result<Vec<Bytes>>;
 }
 
 impl Target for Cluster {
@@ -34,12 +43,26 @@ impl Target for Cluster {
         Ok(namespaces.into_iter().map(|namespace| namespace.name).collect())
     }
 
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<Vec<RejectedRecord>> {
-        Ok(self.retry(|client| client.write_records(namespace, records))?.rejected)
+    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+        self.write_batch(namespace, records)
+    }
+
+    fn shortening_namespaces(&self) -> Result<BTreeSet<String>> {
+        let namespaces = self.retry(moim_api::client::Client::namespaces)?.into_iter();
+        Ok(namespaces
+            .filter(|it| it.max_ttl_ms.is_some_and(|ms| ms > 0))
+            .map(|it| it.name)
+            .collect())
+    }
+
+    fn libraries(&self) -> Result<Vec<Bytes>> {
+        let payload = self.retry(moim_api::client::Client::dump_functions)?;
+        decode_libraries(&payload, moim_api::record::BATCH_BYTES_MAX)
+            .map_err(|_malformed| Error::failed("the node's function libraries cannot be read"))
     }
 
     fn read(&self, namespace: &str, from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)> {
-        let request = PageRequest { from, ..PageRequest::default() };
+        let request = PageRequest { from, skips_replacing: true, ..PageRequest::default() };
         let page = self.retry(|client| client.read_page(namespace, &request))?;
         Ok((page.records, page.next))
     }

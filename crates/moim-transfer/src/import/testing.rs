@@ -1,9 +1,9 @@
 //! A cluster in memory, for tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use moim_api::document::{RejectedRecord, RejectionReason};
+use moim_api::document::{RecordsWritten, RejectedRecord, RejectionReason};
 use moim_api::record::{Bytes, Cursor, Record};
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -33,7 +33,7 @@ impl Target for Memory {
         Ok(["0", "3", "carts"].map(str::to_owned).into())
     }
 
-    fn write(&self, namespace: &str, records: &[Record]) -> Result<Vec<RejectedRecord>> {
+    fn write(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
         let failing_key = self.failing_key.lock().clone();
         if records.iter().any(|record| Some(&record.key) == failing_key.as_ref()) {
             return Err(Error::unavailable("the cluster is down"));
@@ -51,7 +51,15 @@ impl Target for Memory {
                 keys.insert(id, record.clone());
             }
         }
-        Ok(rejected)
+        Ok(RecordsWritten { rejected, ..RecordsWritten::default() })
+    }
+
+    fn shortening_namespaces(&self) -> Result<BTreeSet<String>> {
+        Ok(BTreeSet::new())
+    }
+
+    fn libraries(&self) -> Result<Vec<Bytes>> {
+        Ok(self.libraries.lock().iter().cloned().map(Bytes::from).collect())
     }
 
     fn read(&self, namespace: &str, _from: Cursor) -> Result<(Vec<Record>, Option<Cursor>)> {

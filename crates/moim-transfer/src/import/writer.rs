@@ -28,7 +28,8 @@ const IN_FLIGHT_MAX: usize = 4;
 /// For each entry of a batch that the cluster rejected: its index, with the reason and the detail.
 type Rejections = BTreeMap<usize, (String, String)>;
 
-type Sent = Result<(Vec<Entry>, Rejections)>;
+/// A batch, its rejections, and the number of its keys whose deadlines were shortened.
+type Sent = Result<(Vec<Entry>, Rejections, u64)>;
 
 pub(super) struct Writer {
     target: Arc<dyn Target>,
@@ -113,7 +114,7 @@ impl Writer {
         }
         let target = Arc::clone(&self.target);
         let thread = thread::Builder::new()
-            .spawn(move || write(&*target, &batch).map(|rejections| (batch, rejections)))
+            .spawn(move || write(&*target, batch))
             .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
         self.in_flight.push_back(thread);
         Ok(())
@@ -123,13 +124,16 @@ impl Writer {
         let Some(oldest) = self.in_flight.pop_front() else { return Ok(()) };
         let sent = oldest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         // Later batches must not be counted after a gap.
-        let (batch, rejections) =
+        let (batch, rejections, shortened) =
             sent.inspect_err(|_| self.in_flight.drain(..).for_each(|later| drop(later.join())))?;
         for (index, entry) in batch.iter().enumerate() {
             match rejections.get(&index) {
                 Some((reason, detail)) => self.report.omit(entry, reason, detail),
                 None => self.count(entry),
             }
+        }
+        if !self.is_updating {
+            self.report.shortened += shortened;
         }
         self.done += batch.len() as u64;
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.after_writing(&batch))
@@ -149,8 +153,8 @@ impl Writer {
 }
 
 /// Writes a batch, with one request for each namespace and library.
-fn write(target: &dyn Target, batch: &[Entry]) -> Result<Rejections> {
-    let mut rejections = Rejections::new();
+fn write(target: &dyn Target, batch: Vec<Entry>) -> Sent {
+    let (mut rejections, mut shortened) = (Rejections::new(), 0);
     let mut namespaces = BTreeMap::<&str, (Vec<usize>, Vec<Record>)>::new();
     for (index, entry) in batch.iter().enumerate() {
         match &entry.item {
@@ -168,12 +172,14 @@ fn write(target: &dyn Target, batch: &[Entry]) -> Result<Rejections> {
         }
     }
     for (namespace, (indexes, records)) in namespaces {
-        for rejected in target.write(namespace, &records)? {
+        let written = target.write(namespace, &records)?;
+        shortened += written.shortened;
+        for rejected in written.rejected {
             let index = indexes.get(rejected.index);
             let index =
                 index.ok_or_else(|| Error::failed("the node rejected an unknown record"))?;
             rejections.insert(*index, (rejected.reason.to_string(), rejected.detail));
         }
     }
-    Ok(rejections)
+    Ok((batch, rejections, shortened))
 }

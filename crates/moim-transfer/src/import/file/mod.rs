@@ -1,7 +1,8 @@
 //! Imports an RDB, JSON Lines or CSV file.
 //!
 //! The file is read twice. The first pass checks all of it, so that a damaged or ambiguous file changes nothing. The
-//! second pass writes, and saves its position as it goes. A pipe is first copied to a temporary file.
+//! second pass writes, and saves its position as it goes. A pipe is first copied to a temporary file. Before an import
+//! resumes, it checks that the cluster still has the keys that it would skip.
 //!
 //! | file | contents |
 //! |---|---|
@@ -20,15 +21,17 @@ pub(super) mod rdb;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use self::input::Input;
-use super::entry::{Entry, Place, id, split_id};
+use super::compare::{Comparison, Difference};
+use super::entry::{Entry, Item, Place, id, split_id};
 use super::sorter::Sorter;
 use super::state::State;
 use super::writer::Writer;
-use super::{Import, Report, check_exists};
+use super::{Import, Report, check_exists, with_resume_remedy};
 use crate::rows::excerpt;
 use crate::text::counted;
 use crate::{Error, ErrorKind, Result};
@@ -105,14 +108,29 @@ pub fn import(import: &Import, path: Option<PathBuf>, options: &Options) -> Resu
     let state = State::open(import, &identity)?;
     let mut writer = Writer::new(import);
     if let Some(saved) = state.read(CHECKPOINT)? {
-        (writer.done, writer.report) = serde_json::from_slice(&saved).unwrap_or_default();
-        let keys = counted(writer.report.keys, "key");
-        import.job.progress.note(&format!("resuming after {keys}; --restart would begin again"));
+        let (done, report): (u64, Report) = serde_json::from_slice(&saved).unwrap_or_default();
+        let note = match pass.count_lost(done, &report) {
+            Ok(0) => {
+                let keys = counted(report.keys, "key");
+                (writer.done, writer.report) = (done, report);
+                format!("resuming after {keys}; --restart would begin again")
+            }
+            Ok(lost) => format!(
+                "beginning again, because {} changed in Moim",
+                counted(lost, "imported key")
+            ),
+            // The user may have the right to write keys, but not to read them.
+            Err(error) if error.kind() == ErrorKind::Failed => {
+                format!("beginning again, because the imported keys cannot be checked: {error}")
+            }
+            Err(error) => return Err(error),
+        };
+        import.job.progress.note(&note);
     }
     if let Err(error) = pass.write(&mut writer, &state) {
         writer.abandon();
         save(&state, &writer)?;
-        return Err(error.with_remedy("run the same command again to resume"));
+        return Err(with_resume_remedy(error));
     }
     state.remove()?;
     input.check_unchanged()?;
@@ -187,6 +205,35 @@ impl Pass<'_> {
             counted(repeats, "duplicate")
         ));
         Err(self.at(place(number), error.with_remedy(remedy)))
+    }
+
+    /// Counts the keys among the first `done` entries that the cluster no longer has as the file has them. It also loads
+    /// the libraries among those entries again.
+    fn count_lost(&self, mut done: u64, report: &Report) -> Result<u64> {
+        let Import { job, target, .. } = self.import;
+        job.progress.begin("checking the imported keys");
+        let (mut comparison, mut namespaces) = (Comparison::new(self.import), BTreeSet::new());
+        comparison.shortening = target.shortening_namespaces()?;
+        self.each_entry(|entry| {
+            match &entry.item {
+                _ if done == 0 => {}
+                Item::Library(code) => drop(target.load_library(code)?),
+                item => {
+                    comparison.add_source(&entry.namespace, item)?;
+                    namespaces.insert(entry.namespace);
+                }
+            }
+            done = done.saturating_sub(1);
+            job.interrupt.check()
+        })?;
+        namespaces.iter().try_for_each(|namespace| comparison.add_cluster(namespace))?;
+        let mut lost = 0;
+        comparison.finish(|finding| {
+            let differs = finding.difference.is_some_and(|it| it != Difference::Unsupported);
+            lost += u64::from(differs && finding.is_in_source && !report.has_omitted(finding.id));
+            Ok(())
+        })?;
+        Ok(lost)
     }
 
     fn write(&self, writer: &mut Writer, state: &State) -> Result<()> {

@@ -180,7 +180,7 @@ fn an_import_resumes_with_its_counts_unless_the_file_has_changed() {
     *memory.failing_key.lock() = None;
 
     *memory.writes.lock() = 0;
-    let changed = text.replace("k0,v", "k0,w");
+    let changed = text.replace("k2499,v", "k2499,w");
     run(&import, &path, changed.as_bytes(), &Options::default()).unwrap();
     assert_eq!(std::mem::take(&mut *memory.writes.lock()), 2_501);
 
@@ -190,6 +190,19 @@ fn an_import_resumes_with_its_counts_unless_the_file_has_changed() {
     let omitted = &report.omissions()[0];
     assert_eq!((&*omitted.reason, omitted.keys[0].place.as_deref()), ("too large", Some("line 2")));
     assert_eq!(std::fs::read_dir(&import.state_directory).unwrap().count(), 0);
+}
+
+#[test]
+fn an_import_begins_again_if_the_keys_that_it_would_skip_have_changed() {
+    let (import, memory, directory) = testing::import();
+    let (path, mut text) = (directory.path().join("t.csv"), "key,value\n".to_owned());
+    (0..2_500).for_each(|number| writeln!(text, "k{number},v").unwrap());
+    *memory.failing_key.lock() = Some("k2400".into());
+    run(&import, &path, text.as_bytes(), &Options::default()).unwrap_err();
+    *memory.failing_key.lock() = None;
+    memory.keys.lock().pop_first();
+    let report = run(&import, &path, text.as_bytes(), &Options::default()).unwrap();
+    assert_eq!((report.keys, memory.records("0").len()), (2_500, 2_500));
 }
 
 fn exported(records: &[Record], is_csv: bool) -> Vec<u8> {

@@ -24,6 +24,11 @@ pub struct Url {
 }
 
 impl Url {
+    /// The host, without the brackets of an IPv6 address.
+    pub fn host(&self) -> &str {
+        self.address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
+    }
+
     /// Parses a URL. No error repeats it, because it may contain a password.
     pub fn parse(text: &str) -> Result<Self> {
         let invalid = |why: &str| {

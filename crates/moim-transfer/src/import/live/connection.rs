@@ -236,8 +236,9 @@ impl Connection {
 fn failure(address: &str, error: &io::Error) -> Error {
     if let Some(error) = moim_tls::tls_error(error) {
         let why = visible(moim_tls::explain(error).as_bytes());
-        return Error::failed(format!("TLS with the source {address} failed: {why}"))
-            .with_remedy("see --source-tls-ca, --source-tls-cert and --source-tls-key");
+        return Error::failed(format!("TLS with the source {address} failed: {why}")).with_remedy(
+            "see --source-tls-ca, --source-tls-name, --source-tls-pin and --source-tls-cert",
+        );
     }
     let message = format!("the connection to the source {address} failed: {error}");
     if error.kind() == ErrorKind::InvalidData {

@@ -28,7 +28,7 @@ pub(super) struct Changes {
     pub(super) needs_comparison: bool,
     pub(super) needs_libraries: bool,
     /// Whether there was a change that expiry cannot have caused.
-    has_writes: bool,
+    pub(super) has_writes: bool,
 }
 
 /// The state that the threads share.
@@ -110,11 +110,6 @@ impl Feeds {
         self.check()?;
         let none = Changes::new(&self.shared.directory);
         Ok(std::mem::replace(&mut self.shared.changes.lock(), none))
-    }
-
-    /// Whether clients have written since the changes were last taken.
-    pub(super) fn has_writes(&self) -> bool {
-        self.shared.changes.lock().has_writes
     }
 
     fn check(&self) -> Result<()> {

@@ -8,34 +8,40 @@
 //! |---|---|
 //! | `address`, `connection` | the URL, TLS, the login and the Redis protocol |
 //! | `source` | finds the masters, and reads their keys |
-//! | `compare`, `ledger` | find the keys that differ, and those that the import may delete |
+//! | `health`, `history` | notice a source whose data is old or lost |
+//! | `ledger` | the keys that the import may delete |
+//! | `verify` | compares both sides without a change |
 //! | `follow` | copies changes until the cut-over |
 //! | `feed`, `replication`, `notifications` | learn which keys have changed |
 
 mod address;
-mod compare;
 mod connection;
 mod feed;
 mod follow;
+mod health;
+mod history;
 mod ledger;
 mod notifications;
 mod replication;
 mod source;
+mod verify;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use moim_api::record::{Bytes, Cursor, Record};
+use moim_api::record::{Bytes, Record};
 
 pub use self::address::{Access, Url};
-use self::compare::Comparison;
+use self::history::History;
 pub(super) use self::ledger::Ledger;
 use self::source::{PIPELINE_KEYS_MAX, Source};
+pub use self::verify::{Differing, NamedKey, Verification, verify};
+use super::compare::{Comparison, Difference};
 use super::entry::{Entry, Item, split_id};
 use super::sorter::Sorter;
 use super::state::State;
 use super::writer::Writer;
-use super::{Import, Report, check_exists};
+use super::{Import, Report, check_exists, with_resume_remedy};
 use crate::text::counted;
 use crate::{Error, ErrorKind, Interrupt, Result};
 
@@ -47,24 +53,95 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The error of a deadline that is computed from `PTTL`.
 const DEADLINE_TOLERANCE_MS: u64 = 1_000;
 
+/// The most comparisons that may find changes before the import gives up.
+const COMPARISONS_MAX: u32 = 3;
+
+/// The file with the [`History`] of the source.
+const HISTORY: &str = "source.json";
+
+/// The risks that the operator has accepted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Consent {
+    /// The copy may be old, because clients still write to the source, or because it is a replica without a master.
+    pub allows_stale: bool,
+    /// Moim follows the source even if the source has restarted and lost keys.
+    pub trusts_source: bool,
+}
+
 /// Copies the keys of a source. With `cut_over`, it then copies changes until that flag is raised.
-pub fn import(import: &Import, access: &Access, cut_over: Option<&Interrupt>) -> Result<Report> {
+pub fn import(
+    import: &Import,
+    access: &Access,
+    consent: Consent,
+    cut_over: Option<&Interrupt>,
+) -> Result<Report> {
+    let mut source = connect(import, access, consent)?;
+    let databases = Databases::choose(import, &mut source)?;
+    let state = State::open(import, &format!("{:?}", (&access.url.address, access.url.database)))?;
+    let mut writer = Writer::new(import);
+    writer.ledger = Some(Ledger::open(state.directory())?);
+    let history = state.read(HISTORY)?.map(|saved| serde_json::from_slice(&saved)).transpose();
+    let history = history.map_err(|_malformed| damaged_state())?.unwrap_or_default();
+    let mut copier =
+        Copier { import, consent, source, databases, writer, state, history, retries: 0 };
+    copier.run(cut_over).map_err(with_resume_remedy)?;
+    copier.state.remove()?;
+    Ok(copier.writer.report)
+}
+
+fn connect(import: &Import, access: &Access, consent: Consent) -> Result<Source> {
     let mut source = Source::connect(access, &import.job.interrupt).map_err(|error| {
         if error.kind() != ErrorKind::Unavailable || access.url.uses_tls {
             return error;
         }
         error.with_remedy("check the address, and use rediss:// if the server requires TLS")
     })?;
-    let databases = Databases::choose(import, &mut source)?;
-    let state = State::open(import, &format!("{:?}", (&access.url.address, access.url.database)))?;
-    let mut writer = Writer::new(import);
-    writer.ledger = Some(Ledger::open(state.directory())?);
-    let mut copier = Copier { import, source, databases, writer, retries: 0 };
-    copier
-        .run(cut_over)
-        .map_err(|error| error.with_remedy("run the same command again to resume"))?;
-    state.remove()?;
-    Ok(copier.writer.report)
+    match source.check_current() {
+        Err(error) if consent.allows_stale => {
+            import.job.progress.note(&format!("warning: {error}"));
+        }
+        Err(error) => return Err(error),
+        Ok(_silence) => {}
+    }
+    source.allows_stale = consent.allows_stale;
+    Ok(source)
+}
+
+/// Passes every key of the source to `visit`.
+fn scan(
+    import: &Import,
+    source: &mut Source,
+    databases: &Databases,
+    mut visit: impl FnMut(Entry) -> Result<()>,
+) -> Result<()> {
+    source.check_current()?;
+    let used = source.databases()?;
+    let databases = databases.among(used.keys().copied());
+    let keys = databases.iter().filter_map(|(number, _)| used.get(number));
+    let (mut done, keys) = (0, keys.fold(0, |sum: u64, keys| sum.saturating_add(*keys)));
+    for (number, namespace) in databases {
+        source.scan(number, &mut |item| {
+            import.job.progress.set_position(done, keys);
+            done += 1;
+            visit(Entry { namespace: namespace.clone(), place: None, item })
+        })?;
+    }
+    Ok(())
+}
+
+/// Adds every key of the source to a comparison.
+fn read_source(
+    import: &Import,
+    source: &mut Source,
+    databases: &Databases,
+    comparison: &mut Comparison<'_>,
+) -> Result<()> {
+    import.job.progress.begin("comparing, reading the source");
+    comparison.tolerance_ms = if source.has_exact_deadlines { 0 } else { DEADLINE_TOLERANCE_MS };
+    scan(import, source, databases, |entry| {
+        import.job.advance(1, entry.item.bytes() as u64)?;
+        comparison.add_source(&entry.namespace, &entry.item)
+    })
 }
 
 /// Which databases are imported, and into which namespaces.
@@ -128,9 +205,13 @@ fn damaged_state() -> Error {
 
 struct Copier<'a> {
     import: &'a Import,
+    consent: Consent,
     source: Source,
     databases: Databases,
     writer: Writer,
+    state: State,
+    /// The servers whose data the cluster has.
+    history: History,
     /// The number of retries since the import last caught up with the source.
     retries: u32,
 }
@@ -159,16 +240,41 @@ impl Copier<'_> {
         if let Some(cut_over) = cut_over {
             return self.follow(cut_over);
         }
+        let began = Instant::now();
         self.copy_all()?;
-        self.compare()?;
-        if self.writer.report.changes > 0 {
-            self.import.job.progress.note(&format!(
-                "warning: {} changed during the import, so the source may still be written to; \
-                 --follow copies all changes until the cut-over",
-                counted(self.writer.report.changes, "key")
-            ));
+        self.source.await_master(began, &self.import.job.interrupt)?;
+        self.compare_until_equal("stop its writers and run the same command again, or use --follow")
+    }
+
+    /// Compares both sides and copies the differences, until a comparison finds none.
+    fn compare_until_equal(&mut self, remedy: &str) -> Result<()> {
+        let mut changes = 0;
+        for _ in 0..if self.consent.allows_stale { 1 } else { COMPARISONS_MAX } {
+            let before = self.writer.report.changes;
+            self.compare()?;
+            changes = self.writer.report.changes - before;
+            if changes == 0 {
+                return self.source.check_current().map(drop);
+            }
         }
-        Ok(())
+        let keys = counted(changes, "key");
+        self.fail_as_stale(&format!("the last comparison still found {keys} changed"), remedy)
+    }
+
+    /// Fails because clients still write to the source, unless the operator has accepted that.
+    fn fail_as_stale(&self, evidence: &str, remedy: &str) -> Result<()> {
+        let why = format!("{evidence}, so Moim may lack the source's latest writes");
+        if self.consent.allows_stale {
+            self.import.job.progress.note(&format!("warning: {why}"));
+            return Ok(());
+        }
+        Err(Error::failed(format!("{why}; {remedy}. --allow-stale accepts an old copy")))
+    }
+
+    fn save_history(&mut self, history: History) -> Result<()> {
+        let saved = serde_json::to_vec(&history).expect("a history has only text and numbers");
+        self.history = history;
+        self.state.write(HISTORY, &saved)
     }
 
     fn ledger(&mut self) -> &mut Ledger {
@@ -178,10 +284,12 @@ impl Copier<'_> {
     /// Copies all keys and libraries. If an earlier attempt has written keys, it copies only those that differ.
     fn copy_all(&mut self) -> Result<()> {
         if self.ledger().is_empty() {
-            let databases = self.begin_scan("copying")?;
-            self.scan(&databases, |writer, entry| match &entry.item {
+            let history = self.source.history()?;
+            self.save_history(history)?;
+            self.import.job.progress.begin("copying");
+            scan(self.import, &mut self.source, &self.databases, |entry| match &entry.item {
                 Item::Record(record) if record.versions.is_empty() => Ok(()),
-                _ => writer.push(entry),
+                _ => self.writer.push(entry),
             })?;
             self.writer.flush()?;
         } else {
@@ -193,68 +301,58 @@ impl Copier<'_> {
         self.copy_libraries()
     }
 
-    /// Begins a stage that reads the whole source. Returns the databases, and the number of their keys.
-    fn begin_scan(&mut self, stage: &str) -> Result<(BTreeSet<(u32, String)>, u64)> {
-        self.import.job.progress.begin(stage);
-        let used = self.source.databases()?;
-        let databases = self.databases.among(used.keys().copied());
-        let keys = databases.iter().filter_map(|(number, _)| used.get(number));
-        let keys = keys.fold(0, |sum: u64, keys| sum.saturating_add(*keys));
-        Ok((databases, keys))
-    }
-
-    fn scan(
-        &mut self,
-        (databases, keys): &(BTreeSet<(u32, String)>, u64),
-        mut visit: impl FnMut(&mut Writer, Entry) -> Result<()>,
-    ) -> Result<()> {
-        let mut done = 0;
-        for (number, namespace) in databases {
-            self.source.scan(*number, &mut |item| {
-                self.import.job.progress.set_position(done, *keys);
-                done += 1;
-                visit(&mut self.writer, Entry { namespace: namespace.clone(), place: None, item })
-            })?;
-        }
-        Ok(())
-    }
-
     /// Compares every key, and copies those that differ.
     fn compare(&mut self) -> Result<()> {
         let Import { job, target, state_directory, .. } = self.import;
-        let tolerance_ms = if self.source.has_exact_deadlines { 0 } else { DEADLINE_TOLERANCE_MS };
-        let mut comparison = Comparison::new(state_directory, tolerance_ms);
-        let databases = self.begin_scan("comparing, reading the source")?;
-        self.scan(&databases, |_, entry| {
-            job.advance(1, entry.item.bytes() as u64)?;
-            comparison.add_source(&entry.namespace, &entry.item)
-        })?;
+        let mut comparison = Comparison::new(self.import);
+        comparison.shortening = target.shortening_namespaces()?;
+        read_source(self.import, &mut self.source, &self.databases, &mut comparison)?;
+        let history = self.source.history()?;
         job.progress.begin("comparing, reading Moim");
         let mut namespaces = BTreeSet::new();
         self.ledger().compact(|id| {
             namespaces.insert(split_id(id).ok_or_else(damaged_state)?.0.to_owned());
             comparison.add_ledger(id)
         })?;
-        for namespace in &namespaces {
-            let mut next = Some(Cursor::default());
-            while let Some(cursor) = next {
-                let records;
-                (records, next) = target.read(namespace, cursor)?;
-                records.iter().try_for_each(|record| comparison.add_cluster(namespace, record))?;
-                job.advance(
-                    records.len() as u64,
-                    records.iter().map(|it| it.bytes() as u64).sum(),
-                )?;
+        namespaces.iter().try_for_each(|namespace| comparison.add_cluster(namespace))?;
+        let [mut differing, mut expiring] = [(); 2].map(|()| Sorter::new(state_directory));
+        let (mut source_keys, mut overwritten) = (0, 0);
+        comparison.finish(|finding| {
+            source_keys += u64::from(finding.is_in_source);
+            match (finding.difference, finding.is_in_ledger) {
+                // Keys that others have written stay.
+                (_, false) if !finding.is_in_source => Ok(()),
+                (None, true) => Ok(()),
+                (Some(Difference::ExpiredField), _) => expiring.push(finding.id.to_vec()),
+                (
+                    Some(Difference::OnlyInCluster | Difference::Value | Difference::Deadline),
+                    true,
+                ) => {
+                    overwritten += 1;
+                    differing.push(finding.id.to_vec())
+                }
+                // A key that is equal by chance is written too, so that the ledger learns of it.
+                _ => differing.push(finding.id.to_vec()),
             }
+        })?;
+        if overwritten > 0 && !history.continues(&self.history) && !self.consent.trusts_source {
+            return Err(Error::failed(format!(
+                "the source has restarted or was replaced, and may have lost data. To follow it, the import would \
+                 delete or overwrite {} in Moim, so it has stopped. If the source is right, run the same command \
+                 with --trust-source",
+                counted(overwritten, "key")
+            )));
         }
-        let mut differing = Sorter::new(state_directory);
-        let source_keys = comparison.finish(&mut differing)?;
         job.progress.begin("copying the differences");
         self.writer.report.clear_omitted_keys();
         self.copy_keys(differing)?;
+        // Expiry does not count as a change of the source.
+        let changes = self.writer.report.changes;
+        self.copy_keys(expiring)?;
         let report = &mut self.writer.report;
-        report.keys = source_keys.saturating_sub(report.omitted_keys());
-        Ok(())
+        (report.changes, report.keys) =
+            (changes, source_keys.saturating_sub(report.omitted_keys()));
+        self.save_history(history)
     }
 
     /// Copies the keys with these ids, and deletes those that the source does not have.

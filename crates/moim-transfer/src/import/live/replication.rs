@@ -1,7 +1,10 @@
 //! Learns which keys have changed by acting as a replica.
 //!
-//! A master begins with a snapshot. It is discarded, because the import reads the keys with `SCAN` and `DUMP`, which
-//! needs no disk space for the values. Of each command after the snapshot, only the keys are kept.
+//! A master begins with a snapshot. The import asks for one without keys, because it reads them with `SCAN` and `DUMP`,
+//! which needs no disk space for the values. Of each command after the snapshot, only the keys are kept.
+//!
+//! `FAILOVER` promotes the first replica that has acknowledged the whole stream, so the import always acknowledges one
+//! byte less than it has copied. The exception is a master that is shutting down, which waits for all its replicas.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -43,7 +46,7 @@ pub(super) fn listen(shared: &Shared, feed: &Feed) -> Result<String> {
     feed.set_received(offset.parse().map_err(|_invalid| link.unexpected("PSYNC"))?);
     feed.set_started(true);
     let database = stream_database(&link.read_with(skip_snapshot)?);
-    let mut stream = Stream { shared, feed, commands, database };
+    let mut stream = Stream { shared, feed, commands, database, may_shut_down: false };
     loop {
         let start = feed.received();
         let Err(error) = stream.read(&mut link);
@@ -71,6 +74,8 @@ fn request_stream(
 ) -> Result<(Connection, Reply)> {
     let mut link = shared.connect(feed)?;
     link.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+    // Servers before Redis 7 reject this option, and send all keys.
+    link.call(&[b"REPLCONF", b"rdb-filter-only", b""])?;
     // Valkey sends no expiring fields to an older replica, and fails instead. Redis rejects this option.
     let info = link.call(&[b"INFO", b"server"])?;
     let info = String::from_utf8_lossy(info.bytes());
@@ -111,6 +116,8 @@ struct Stream<'a> {
     commands: Commands,
     /// The database that the stream has selected.
     database: u32,
+    /// Whether the master has asked for an acknowledgement, as it does before a shutdown.
+    may_shut_down: bool,
 }
 
 impl Stream<'_> {
@@ -119,7 +126,8 @@ impl Stream<'_> {
         let mut acknowledged = None;
         loop {
             if acknowledged.is_none_or(|at: Instant| at.elapsed() >= ACK_INTERVAL) {
-                link.queue(&[b"REPLCONF", b"ACK", self.feed.copied().to_string().as_bytes()]);
+                let offset = self.feed.copied().saturating_sub((!self.is_shutting_down()?).into());
+                link.queue(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]);
                 link.flush()?;
                 acknowledged = Some(Instant::now());
             }
@@ -133,6 +141,15 @@ impl Stream<'_> {
         }
     }
 
+    fn is_shutting_down(&mut self) -> Result<bool> {
+        if self.may_shut_down {
+            let info = self.commands.connection.call(&[b"INFO", b"server"])?;
+            self.may_shut_down =
+                String::from_utf8_lossy(info.bytes()).contains("shutdown_in_milliseconds:");
+        }
+        Ok(self.may_shut_down)
+    }
+
     fn apply(&mut self, words: &[&[u8]]) -> Result<()> {
         let malformed = || Error::failed("the source's replication stream is malformed");
         let database = |word: &[u8]| {
@@ -140,10 +157,15 @@ impl Stream<'_> {
         };
         let name = words.first().ok_or_else(malformed)?.to_ascii_lowercase();
         match (&name[..], &words[1..]) {
-            (
-                b"ping" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" | b"replconf",
-                _,
-            ) => {}
+            (b"ping" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script", _) => {}
+            (b"replconf", _) => self.may_shut_down = true,
+            // The source writes the last destination, and `COMMAND GETKEYS` names the first.
+            (b"georadius", [_, _, _, _, _, options @ ..])
+            | (b"georadiusbymember", [_, _, _, _, options @ ..]) => {
+                if let Some(key) = last_destination(options) {
+                    self.shared.add_key(self.database, key, false)?;
+                }
+            }
             (b"select", [number]) => self.database = database(number)?,
             (b"function", _) => self.shared.add_libraries(),
             // Redis 6 can replicate a script instead of its effects, and a script can write any key.
@@ -172,6 +194,17 @@ impl Stream<'_> {
         }
         Ok(())
     }
+}
+
+/// The key after the last `STORE` or `STOREDIST` among the options of a command.
+fn last_destination<'a>(options: &[&'a [u8]]) -> Option<&'a [u8]> {
+    let (mut words, mut key) = (options.iter(), None);
+    while let Some(word) = words.next() {
+        if word.eq_ignore_ascii_case(b"store") || word.eq_ignore_ascii_case(b"storedist") {
+            key = words.next().copied();
+        }
+    }
+    key
 }
 
 /// Asks the source where the keys of its commands are.

@@ -35,6 +35,8 @@ pub(super) struct Source {
     slots: BTreeMap<i64, String>,
     /// Whether the source has `PEXPIRETIME`. Before Redis 7, deadlines are computed from `PTTL`, and vary a little.
     pub(super) has_exact_deadlines: bool,
+    /// Whether a replica without a link to its master is accepted.
+    pub(super) allows_stale: bool,
     pipeline_keys: usize,
 }
 
@@ -46,8 +48,10 @@ impl Source {
             connections: BTreeMap::new(),
             slots: BTreeMap::new(),
             has_exact_deadlines: true,
+            allows_stale: false,
             pipeline_keys: 1,
         };
+        source.reject_sentinel(&access.url.address)?;
         source.discover(&access.url.address)?;
         Ok(source)
     }
@@ -123,7 +127,11 @@ impl Source {
         })
     }
 
-    fn info(&mut self, address: &str, section: &str) -> Result<BTreeMap<String, String>> {
+    pub(super) fn info(
+        &mut self,
+        address: &str,
+        section: &str,
+    ) -> Result<BTreeMap<String, String>> {
         let reply = self.connection(address)?.expect(&[b"INFO", section.as_bytes()])?;
         let text = String::from_utf8_lossy(reply.bytes());
         let fields = text.lines().filter_map(|line| line.split_once(':'));

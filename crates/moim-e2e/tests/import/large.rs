@@ -1,0 +1,191 @@
+//! Large collections in imports and restores that are killed, repeated or slowed down.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use moim_e2e::process::Background;
+use moim_e2e::{Cluster, Connection, Reply, Server, needs, step, wait_until_within};
+
+use crate::redis::Redis;
+use crate::sources::while_repeating;
+use crate::{await_following, import, start_import};
+
+const PATIENCE: Duration = Duration::from_mins(20);
+
+fn write_list(cluster: &Cluster, items: i64) -> Result<()> {
+    let mut row = r#"{"key": "jobs", "type": "list", "value": ["0""#.to_owned();
+    (1..items).try_for_each(|item| write!(row, ",\"{item}\""))?;
+    cluster.write_file("list.jsonl", row + "]}\n").map(drop)
+}
+
+/// Checks that `jobs` has the numbers from 0 in order.
+fn ensure_list(connection: &mut Connection, items: i64) -> Result<()> {
+    let length = connection.expect(&["LLEN", "jobs"])?;
+    ensure!(length == Reply::Integer(items), "the list has {length} items");
+    for first in (0..items).step_by(50_000) {
+        let end = items.min(first + 50_000);
+        let found =
+            connection.expect(&["LRANGE", "jobs", &first.to_string(), &(end - 1).to_string()])?;
+        let expected = (first..end).map(|item| Reply::from(&*item.to_string())).collect();
+        ensure!(found == Reply::Array(expected), "the items from {first} differ");
+    }
+    Ok(())
+}
+
+/// Kills a command as soon as it has stored the first part of a key.
+fn kill_after_first_part(cluster: &Cluster, mut command: Background) -> Result<()> {
+    wait_until_within(PATIENCE, "a part is stored", || {
+        Ok(cluster.call(1, &["DBSIZE"])? != Reply::Integer(0) || !command.is_running()?)
+    })
+}
+
+#[test]
+fn a_killed_import_of_a_large_list_is_repeated_at_once_and_no_reader_sees_a_part() -> Result<()> {
+    const ITEMS: i64 = 100_000;
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    write_list(&cluster, ITEMS)?;
+    kill_after_first_part(&cluster, start_import(&cluster, "list.jsonl", "")?)?;
+    let mut again = start_import(&cluster, "list.jsonl", "")?;
+    wait_until_within(PATIENCE, "the import ends", || {
+        let length = cluster.call(1, &["LLEN", "jobs"])?;
+        ensure!(matches!(length, Reply::Integer(0 | ITEMS)), "a reader saw {length} items");
+        Ok(!again.is_running()?)
+    })?;
+    again.wait(PATIENCE)?.successful()?;
+    ensure_list(&mut cluster.redis(1)?, ITEMS)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_killed_import_of_a_large_list_is_repeated_beside_release_3() -> Result<()> {
+    let (old, cluster) = (needs::release(3)?, Cluster::new(3)?);
+    cluster.configure_all(Server::long_timeouts);
+    cluster.configure(3, |server| server.program.clone_from(&old));
+    cluster.start_founders()?;
+    write_list(&cluster, 200_000)?;
+    kill_after_first_part(&cluster, start_import(&cluster, "list.jsonl", "")?)?;
+    start_import(&cluster, "list.jsonl", "")?.wait(PATIENCE)?.successful()?;
+    ensure_list(&mut cluster.redis(3)?, 200_000)
+}
+
+#[test]
+#[ignore = "long"]
+fn readers_always_see_a_whole_sorted_set_while_its_source_changes() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let source = Redis::start(&cluster, 10, "")?;
+    let script = "for member = 1, 140000 do redis.call('ZADD', 'board', member, member) end";
+    source.connect()?.expect(&["EVAL", script, "0"])?;
+    let mut following = start_import(&cluster, &source.url(), "--follow")?;
+    await_following(&mut following)?;
+    while_repeating(&source, "ZINCRBY board 1 7", || {
+        let mut scores = std::collections::BTreeSet::new();
+        wait_until_within(PATIENCE, "three changes have arrived", || {
+            let members = cluster.call(2, &["ZCARD", "board"])?;
+            ensure!(members == Reply::Integer(140_000), "a reader saw {members} members");
+            scores.insert(cluster.call(2, &["ZSCORE", "board", "7"])?.to_string());
+            Ok(scores.len() > 3)
+        })
+    })?;
+    crate::cut_over(following)?;
+    import(&cluster, &source.url(), "--verify")?.successful().map(drop)
+}
+
+/// Fills a stream until it is rejected, and then makes all its entries pending.
+fn fill_stream(connection: &mut Connection) -> Result<()> {
+    connection.expect(&["XGROUP", "CREATE", "events", "group", "0", "MKSTREAM"])?;
+    let add = "for _ = 1, tonumber(ARGV[2]) do redis.call('XADD', KEYS[1], '*', 'f', ARGV[1]) end";
+    let value = "x".repeat(1_000);
+    for count in ["2000", "100", "1"] {
+        loop {
+            let reply = connection.call(&["EVAL", add, "1", "events", &value, count])?;
+            match reply.error_code() {
+                None => {}
+                Some("OOM") => break,
+                Some(_) => anyhow::bail!("{reply}"),
+            }
+        }
+    }
+    let read =
+        ["XREADGROUP", "GROUP", "group", "reader", "COUNT", "2000", "STREAMS", "events", ">"];
+    while connection.expect(&read)? != Reply::Nil {}
+    Ok(())
+}
+
+/// The counters, the groups and the pending entries of the stream.
+fn describe_stream(connection: &mut Connection) -> Result<[Reply; 3]> {
+    Ok([
+        connection.expect(&["XINFO", "STREAM", "events"])?,
+        connection.expect(&["XINFO", "GROUPS", "events"])?,
+        connection.expect(&["XPENDING", "events", "group"])?,
+    ])
+}
+
+#[test]
+#[ignore = "long"]
+fn a_stream_above_the_memory_limit_is_restored() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 64 << 20);
+    })?;
+    let mut connection = cluster.redis(1)?;
+    fill_stream(&mut connection)?;
+    let before = describe_stream(&mut connection)?;
+    cluster
+        .spawn_moim(1, &["backup", "create", "--to", "backups"])?
+        .wait(PATIENCE)?
+        .successful()?;
+    connection.expect(&["DEL", "events"])?;
+    let restore = ["backup", "restore", "--from", "backups"];
+    cluster.spawn_moim(1, &restore)?.wait(PATIENCE)?.successful()?;
+    ensure!(describe_stream(&mut connection)? == before);
+    Ok(())
+}
+
+/// The list is in a consistent namespace, and the stream in an available one. Each server is a data centre.
+#[test]
+#[ignore = "long"]
+fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills() -> Result<()> {
+    const ITEMS: i64 = 1_000_000;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 800 << 20);
+        server.set("node.dc", format!("dc-{}", server.number));
+        server.set("node.far_delay_ms", 75);
+    })?;
+    cluster.moim(&["namespace", "set", "1", "mode=consistent", "slots=one"])?.successful()?;
+    let select = |database: &str| {
+        let mut connection = cluster.redis(1)?;
+        connection.expect(&["SELECT", database])?;
+        anyhow::Ok(connection)
+    };
+    let run = |words: &[&str]| cluster.spawn_moim(1, words)?.wait(PATIENCE)?.successful();
+    step!("the list is imported, and the stream is filled");
+    write_list(&cluster, ITEMS)?;
+    start_import(&cluster, "list.jsonl", "-n 1")?.wait(PATIENCE)?.successful()?;
+    fill_stream(&mut select("0")?)?;
+    let before = describe_stream(&mut select("0")?)?;
+    step!(
+        "the stream has {} entries; both are backed up",
+        select("0")?.expect(&["XLEN", "events"])?
+    );
+    run(&["backup", "create", "--to", "backups"])?;
+    select("0")?.expect(&["DEL", "events"])?;
+    select("1")?.expect(&["DEL", "jobs"])?;
+
+    let restore = ["backup", "restore", "--from", "backups"];
+    for namespace in ["0", "1"] {
+        step!("the restore is killed while it writes the namespace {namespace}");
+        let mut running = cluster.spawn_moim(1, &restore)?;
+        wait_until_within(PATIENCE, "a part is stored", || {
+            running.ensure_running()?;
+            let summary = cluster.get(1, &format!("/v1/fingerprints/{namespace}"))?;
+            Ok(summary.status == 200 && summary.json()?["values"] != 0)
+        })?;
+    }
+    step!("the restore finishes");
+    run(&restore)?;
+    step!("the keys are compared");
+    ensure!(describe_stream(&mut select("0")?)? == before);
+    ensure_list(&mut select("1")?, ITEMS)
+}
