@@ -8,9 +8,12 @@ use moim_e2e::{Cluster, Runbook, Server, Workload, Writer, eventually, needs};
 
 const PASSWORD: &str = "a password that is long";
 
-/// Three servers with a password, each in its own zone.
+/// Three servers with a password and a secret, each in its own zone.
 fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
-    Cluster::start_with(3, |server| {
+    let cluster = Cluster::new(3)?;
+    let secret = cluster.write_file("secret", "the secret between the nodes")?;
+    cluster.configure_all(|server| {
+        server.env("MOIM_NODE_PEER_SECRET_FILE", secret.display());
         server.password = Some(PASSWORD.to_owned());
         server.set("node.zone", format!("zone-{}", server.number));
         // With these limits, the disk and the file limit of the test machine give no findings.
@@ -19,7 +22,9 @@ fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
         server.set("node.http_connections_max", 50);
         server.long_timeouts();
         configure(server);
-    })
+    });
+    cluster.start_founders()?;
+    Ok(cluster)
 }
 
 /// Waits until the doctor reports exactly these findings, each as `SEVERITY CHECK` followed by the

@@ -1,4 +1,4 @@
-//! Rolling upgrades from earlier releases under load. The variables `RELEASE_1` and `RELEASE_2`
+//! Rolling upgrades from earlier releases under load. The variables `RELEASE_1` to `RELEASE_3`
 //! name the binaries of those releases.
 
 use std::path::Path;
@@ -39,11 +39,60 @@ fn upgrade_in_turn(old: &Path) -> Result<()> {
 fn release_2_can_return_until_the_upgrade_is_finished() -> Result<()> {
     let old = needs::release(2)?;
     let cluster = Cluster::start_with(3, |server| server.program.clone_from(&old))?;
+    under_load(&cluster, |load| upgrade(&cluster, &old, load))
+}
+
+#[test]
+#[ignore = "long"]
+fn release_3_can_return_until_the_upgrade_is_finished() -> Result<()> {
+    let (old, new) = (needs::release(3)?, moim_binary()?);
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.program.clone_from(&old);
+        server.password = Some("a password that is long".to_owned());
+    })?;
+    let handshakes = |server| cluster.metric(server, "moim_tls_handshakes_total");
+    under_load(&cluster, |load| {
+        let replace = |server, program| replace(&cluster, load, server, program);
+        replace(1, &new)?;
+        ensure!(handshakes(1)? == 0.0, "release 3 has no throwaway certificates");
+        replace(2, &new)?;
+        ensure!(handshakes(1)? > 0.0, "two upgraded servers use TLS at once");
+        replace(3, &new)?;
+        ALL.into_iter().try_for_each(|server| replace(server, &old))?;
+        ensure_disk_format(&cluster, 3)?;
+        ALL.into_iter().try_for_each(|server| replace(server, &new))?;
+        cluster.moim(&["upgrade", "finish"])?.successful()?;
+        eventually("all servers have the new format", || ensure_disk_format(&cluster, 4))?;
+        replace(1, &new)?;
+        ensure!(handshakes(1)? >= 2.0, "both links use TLS");
+
+        step!("a server joins with only the password, and release 3 cannot");
+        cluster.configure(4, |server| server.program.clone_from(&new));
+        cluster.join(&[4])?;
+        cluster.configure(5, |server| server.program.clone_from(&old));
+        cluster.launch(5)?;
+        wait_until("a member rejects it", || Ok(cluster.log(1).contains("which needs 0x0107")))?;
+        load.await_progress()
+    })
+}
+
+/// Restarts a server with another program, and waits until the clients have used it.
+fn replace(cluster: &Cluster, load: &Load, server: u16, program: &Path) -> Result<()> {
+    cluster.stop(server)?;
+    cluster.configure(server, |it| it.program = program.into());
+    cluster.restart(&[server])?;
+    cluster.await_all_up(&ALL)?;
+    load.await_progress()
+}
+
+/// Runs an upgrade while clients write, and then verifies their writes.
+fn under_load(cluster: &Cluster, upgrade: impl FnOnce(&Load) -> Result<()>) -> Result<()> {
     let load = Load::default();
     let clients = thread::scope(|scope| {
-        let (cluster, load) = (&cluster, &load);
+        let load = &load;
         let clients = ALL.map(|home| scope.spawn(move || Client::new(cluster, home).run(load)));
-        let upgraded = upgrade(cluster, &old, load);
+        let upgraded = upgrade(load);
         load.is_over.store(true, SeqCst);
         let clients = clients.into_iter().map(|it| it.join().expect("clients do not panic"));
         let clients = clients.collect::<Result<Vec<_>>>()?;
@@ -54,13 +103,7 @@ fn release_2_can_return_until_the_upgrade_is_finished() -> Result<()> {
 
 fn upgrade(cluster: &Cluster, old: &Path, load: &Load) -> Result<()> {
     let new = moim_binary()?;
-    let replace = |server, program: &Path| {
-        cluster.stop(server)?;
-        cluster.configure(server, |it| it.program = program.into());
-        cluster.restart(&[server])?;
-        cluster.await_all_up(&ALL)?;
-        load.await_progress()
-    };
+    let replace = |server, program: &Path| replace(cluster, load, server, program);
     let ensure_refused = |words: &[&str], fact: &str| {
         let finished = cluster.moim(words)?;
         ensure!(!finished.status.success() && finished.stderr.contains(fact), "{finished:?}");

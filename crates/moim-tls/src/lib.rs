@@ -9,6 +9,8 @@
 //! | `client` | [`client_config`], for the command line |
 //! | `foreign` | [`foreign_client_config`], for the source of an import |
 //! | [`issue`] | creates an authority, and certificates for nodes and clients |
+//! | `throwaway` | [`ThrowawayTls`]: the configurations for peers that have no certificate |
+//! | `published` | [`rejection`]: checks one server's certificate against another's authorities |
 //! | `verifier` | checks the certificate of a node |
 //! | `explain` | describes a failed handshake |
 //! | `identity` | a certificate chain with its key |
@@ -21,9 +23,11 @@ mod file;
 mod foreign;
 mod identity;
 pub mod issue;
+mod published;
 mod server;
 #[cfg(test)]
 mod tests;
+mod throwaway;
 mod verifier;
 mod x509;
 
@@ -35,7 +39,9 @@ use rustls::crypto::CryptoProvider;
 pub use self::client::{client_config, server_name};
 pub use self::explain::{explain, explain_io, tls_error};
 pub use self::foreign::{Expected, foreign_client_config};
+pub use self::published::rejection;
 pub use self::server::{Mode, ServerFiles, ServerPaths, ServerTls};
+pub use self::throwaway::ThrowawayTls;
 pub use self::x509::{Validity, format_time, now_s};
 
 /// Returns the implementation of the ciphers.

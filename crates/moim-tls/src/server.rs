@@ -16,7 +16,7 @@ use crate::file::{File, Role};
 use crate::identity::identity;
 use crate::verifier::{Names, NodeVerifier};
 use crate::x509::Fields;
-use crate::{Validity, client, now_s, provider};
+use crate::{Validity, client, now_s, provider, published};
 
 /// Whether the other side must use something, such as TLS or a client certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +72,10 @@ pub struct ServerTls {
     pub validity: Validity,
     /// The reason why clients or other nodes will probably reject the certificate.
     pub warning: Option<String>,
+    /// The certificate and its intermediates, in the form that [`crate::rejection`] takes.
+    pub chain: Vec<String>,
+    /// The trusted authorities, in the same form.
+    pub authorities: Vec<String>,
 }
 
 impl ServerPaths {
@@ -104,9 +108,12 @@ impl ServerTls {
         let clients = clients.map_err(|_no_roots| "client certificates require a CA file")?;
         let validity = validity(&own.cert, &nodes.authorities);
         let warning = warning(files, &own, &nodes, validity);
-        let mut dialing_peers = client::build(&[&TLS13], Arc::clone(&nodes), Some(own.clone()));
+        let mut dialing_peers =
+            client::build(&[&TLS13], Arc::clone(&nodes), Some(own.clone()));
         dialing_peers.enable_sni = false;
         Ok(Self {
+            chain: published::encode(&own.cert),
+            authorities: published::encode(&nodes.authorities),
             clients: accepting(rustls::ALL_VERSIONS, clients, own.clone()),
             accepting_peers: accepting(&[&TLS13], nodes, own),
             dialing_peers: Arc::new(dialing_peers),
@@ -116,7 +123,7 @@ impl ServerTls {
     }
 }
 
-fn accepting(
+pub(crate) fn accepting(
     versions: &[&'static SupportedProtocolVersion],
     verifier: Arc<dyn ClientCertVerifier>,
     own: CertifiedKey,

@@ -17,8 +17,8 @@ use base64::engine::general_purpose::STANDARD;
 use moim_tls::rustls::ClientConfig;
 use ureq::Agent;
 pub use ureq::Error;
+use ureq::http::Request;
 pub use ureq::http::{HeaderMap, Method};
-use ureq::http::{HeaderValue, Request};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
@@ -46,7 +46,6 @@ pub struct Client {
     address: String,
     user: Option<String>,
     password: Option<String>,
-    authorization: Option<HeaderValue>,
     reply_bytes_max: u64,
 }
 
@@ -97,27 +96,13 @@ impl Client {
             .max_response_header_size(REPLY_HEAD_BYTES_MAX)
             .build()
             .new_agent();
-        Self {
-            agent,
-            tls: None,
-            address,
-            user: None,
-            password,
-            authorization: None,
-            reply_bytes_max: REPLY_BYTES_MAX,
-        }
+        Self { agent, tls: None, address, user: None, password, reply_bytes_max: REPLY_BYTES_MAX }
     }
 
     /// Logs in as this user. With `None`, the user is `default`.
     #[must_use]
     pub fn with_user(self, user: Option<String>) -> Self {
         Self { user, ..self }
-    }
-
-    /// Sends this `Authorization` header, for a client that has no user and no password of its own.
-    #[must_use]
-    pub fn with_authorization(self, authorization: Option<HeaderValue>) -> Self {
-        Self { authorization, ..self }
     }
 
     /// Rejects responses whose body has more bytes than this.
@@ -164,9 +149,6 @@ impl Client {
             .uri(format!("{scheme}://{}{}", self.address, call.path));
         if self.user.is_some() || self.password.is_some() {
             request = request.header("Authorization", login(self.user(), self.password()));
-        }
-        if let Some(authorization) = &self.authorization {
-            request = request.header("Authorization", authorization);
         }
         if let Some(token) = call.token {
             request = request.header("Authorization", format!("Bearer {token}"));

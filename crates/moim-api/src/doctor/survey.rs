@@ -71,6 +71,10 @@ pub enum Silence {
     /// The server requires a password, which was not sent because nothing proves that the server is a
     /// member.
     PasswordWithheld,
+    /// A request over a peer link failed with this error.
+    NoReport(String),
+    /// The server requires a password, and its version sends no reports over peer links.
+    OlderVersion,
     /// Another node, with this id, answers at the server's address.
     Stranger(String),
 }

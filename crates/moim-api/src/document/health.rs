@@ -72,6 +72,21 @@ pub struct Server {
     pub tls: Option<Tls>,
     /// The weak points of its passwords and users.
     pub access: Access,
+    /// The nodes that have proven the cluster's secret to this server, but are not known to it as members.
+    pub outsiders: Vec<Outsider>,
+}
+
+/// A node that has proven the cluster's secret to a server, but is not known to that server as a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Outsider {
+    /// Its id.
+    pub node: String,
+    /// Its advertised peer address. No member has connected with that address since.
+    pub peer_address: String,
+    /// Whether it belongs to a cluster, and has closed a connection while the server had no cluster.
+    pub has_rejected: bool,
 }
 
 /// The weak points of a server's passwords and users.
@@ -81,6 +96,8 @@ pub struct Server {
 pub struct Access {
     /// The settings whose password or secret has fewer than 16 bytes.
     pub short_secrets: Vec<String>,
+    /// Whether the password of `default` also serves as the secret between nodes.
+    pub password_is_secret: bool,
     /// Whether no user of the cluster can log in and change users.
     pub lacks_administrator: bool,
     /// The setting `node.recover_access`.
@@ -102,4 +119,8 @@ pub struct Tls {
     pub expires_s: i64,
     /// Why the files on disk are not in use, if they have changed and cannot be loaded.
     pub reload_error: Option<String>,
+    /// The certificate in use and its intermediates, each as base64 of its DER form.
+    pub chain: Vec<String>,
+    /// The authorities that the server trusts, in the same form. The list is empty if they exceed 32 KiB.
+    pub authorities: Vec<String>,
 }

@@ -32,7 +32,7 @@ pub struct Overview {
 pub struct Member {
     /// The answering node's view of the member.
     pub seen: Node,
-    /// Whether the member's server answered at its HTTP address, even if only with a refusal.
+    /// Whether the member's server answered, even if only with a refusal.
     pub answers: bool,
     /// The member's own report, if there is one.
     pub report: Option<MemberReport>,

@@ -119,5 +119,15 @@ def crowd(port: str, idle: str, half_open: str, slow: str) -> None:
         assert read_to_end(reader) == b"$%d\r\n%s\r\n" % (len(value), value) * replies + b"+OK\r\n"
 
 
-MODES: list[Callable[..., None]] = [load, ping, metrics, peer, crowd]
+def stranger(port: str, name: str) -> None:
+    """Serves HTTPS with the certificate NAME.pem, and prints the head of the first request."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(f"{name}.pem", f"{name}.key")
+    with socket.create_server(("127.0.0.1", int(port))) as listener:
+        listener.settimeout(TIMEOUT_S)
+        with tls.wrap_socket(listener.accept()[0], server_side=True) as connection:
+            print(b"".join(iter(connection.makefile("rb").readline, b"\r\n")).decode(), flush=True)
+
+
+MODES: list[Callable[..., None]] = [load, ping, metrics, peer, crowd, stranger]
 {mode.__name__: mode for mode in MODES}[sys.argv[1]](*sys.argv[3:])

@@ -71,7 +71,7 @@ fn one_server_reports_all_shards_of_a_cluster_with_a_password() -> Result<()> {
 fn the_totals_include_servers_of_release_2() -> Result<()> {
     let old = needs::release(2)?;
     let cluster = Cluster::start_with(3, |server| {
-        with_password(server);
+        server.long_timeouts();
         if server.number > 1 {
             server.program.clone_from(&old);
         }
@@ -90,7 +90,24 @@ fn the_totals_include_servers_of_release_2() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn servers_ask_each_other_over_tls_with_their_certificates() -> Result<()> {
+fn a_server_of_release_3_is_not_sent_the_password() -> Result<()> {
+    let old = needs::release(3)?;
+    let cluster = Cluster::start_with(3, |server| {
+        with_password(server);
+        if server.number == 2 {
+            server.program.clone_from(&old);
+        }
+    })?;
+    let writer = Writer::start(&cluster, &[3], Workload::default());
+    let overview = await_totals(&cluster, 2)?;
+    ensure!(overview["findings"].to_string().contains("sends no reports"), "{overview}");
+    ensure!(problems(&overview).iter().all(|check| *check == "versions"), "{overview}");
+    writer.stop().map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_overview_is_complete_when_clients_need_certificates() -> Result<()> {
     needs::program("curl")?;
     let cluster = Cluster::new(3)?;
     cluster.shell(1, "moim certificate --dir tls --host 127.0.0.1 --client app")?.successful()?;

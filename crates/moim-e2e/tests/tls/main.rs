@@ -2,6 +2,7 @@
 //!
 //! The clients are Python's OpenSSL (`clients/tls/raw.py`), `moim` itself, and four client libraries.
 
+mod credentials;
 mod libraries;
 
 use std::fs;

@@ -9,23 +9,39 @@ use crate::membership::Hello;
 /// The first frame of the accepting side.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Greeting {
-    /// The hello of a node that has TLS off.
-    Plain(Box<Hello>),
-    /// A hello with one more byte, which older versions ignore.
-    TlsOffered(Box<Hello>),
-    /// The node sends its hello only inside TLS.
+    /// A hello, followed by an offer that older versions ignore.
+    Hello(Box<Hello>, TlsOffer),
+    /// The node sends its hello only inside TLS, with its configured certificate.
     TlsRequired,
+}
+
+/// The kinds of TLS that the accepting side supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TlsOffer {
+    /// Whether it has a configured certificate.
+    pub has_certificate: bool,
+    /// Its use of a throwaway certificate.
+    pub throwaway: Throwaway,
+}
+
+/// A node's use of TLS with a throwaway certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Throwaway {
+    /// The node runs a version without it.
+    Unsupported = 0,
+    /// The node uses it only if the other side wants it.
+    Available = 1,
+    /// The node wants it.
+    Wanted = 2,
 }
 
 /// Appends a whole frame.
 pub fn encode_greeting(greeting: &Greeting, frame: &mut Vec<u8>) {
     framed(frame, hello_checksum, |out| match greeting {
-        Greeting::Plain(hello) | Greeting::TlsOffered(hello) => {
+        Greeting::Hello(hello, offer) => {
             out.put_u8(kind::HELLO);
             cluster::put_hello(out, hello);
-            if matches!(greeting, Greeting::TlsOffered(_)) {
-                out.put_u8(1);
-            }
+            out.put_slice(&[offer.has_certificate.into(), offer.throwaway as u8]);
         }
         Greeting::TlsRequired => out.put_u8(kind::TLS_REQUIRED),
     });
@@ -38,8 +54,14 @@ pub fn decode_greeting(body: &Bytes) -> Result<Greeting, DecodeError> {
     match reader.u8("kind")? {
         kind::HELLO => {
             let hello = Box::new(cluster::hello(&mut reader)?);
-            let offers_tls = reader.remaining() > 0 && reader.u8("TLS")? != 0;
-            Ok(if offers_tls { Greeting::TlsOffered(hello) } else { Greeting::Plain(hello) })
+            let mut next = || if reader.remaining() > 0 { reader.u8("TLS") } else { Ok(0) };
+            let has_certificate = next()? != 0;
+            let throwaway = match next()? {
+                0 => Throwaway::Unsupported,
+                1 => Throwaway::Available,
+                _ => Throwaway::Wanted,
+            };
+            Ok(Greeting::Hello(hello, TlsOffer { has_certificate, throwaway }))
         }
         kind::TLS_REQUIRED => Ok(Greeting::TlsRequired),
         _ => Err(DecodeError::Invalid("first frame (not a hello)")),

@@ -31,6 +31,7 @@ mod objects;
 mod outcome;
 mod recovery;
 mod relay;
+pub mod report;
 mod request;
 pub(crate) mod submission;
 mod vote;
@@ -48,7 +49,7 @@ pub(crate) use vote::StoredVotes;
 
 use message::{operation, put_head, put_message, put_target};
 
-pub use self::greeting::{Greeting, decode_greeting, encode_greeting};
+pub use self::greeting::{Greeting, Throwaway, TlsOffer, decode_greeting, encode_greeting};
 use crate::membership::{Hello, Proof};
 use crate::message::{Message, OpId, ReadResult, WriteResult};
 
@@ -112,6 +113,7 @@ mod kind {
     pub(super) const WRITE_BACK: u8 = 0x20;
     pub(super) const HELLO: u8 = 0x80;
     pub(super) const TLS_REQUIRED: u8 = 0xe7;
+    pub(super) const REPORT: u8 = 0xe8;
     pub(super) const PING: u8 = 0x81;
     pub(super) const PONG: u8 = 0x82;
     pub(super) const FOUNDING: u8 = 0x83;

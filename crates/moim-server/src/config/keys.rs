@@ -208,6 +208,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         "A file with a second secret that this node accepts, for changing the secret one node at a time. First set the new secret here on all nodes, then swap the two secrets on all nodes, then remove this setting."
     ),
     key!(
+        node.encrypt_peer_links,
+        "Whether links to other servers use TLS even without a configured certificate. Turn it off only on a trusted network, to save CPU time. A link is unencrypted only if both of its servers have it off."
+    ),
+    key!(
         node.recover_access,
         "Gives the user default all rights on this server, even if the cluster has restricted it or turned it off. Set it only to regain access after the last administrator was lost."
     ),
@@ -217,7 +221,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.tls,
-        "Whether clients and other nodes use TLS, on all ports. 'off': never. 'optional': if they choose to, for moving a running cluster to TLS. 'required': always, except for /healthz and /readyz. 'auto' means 'required' if there is a certificate, and 'off' otherwise."
+        "Whether clients and other nodes use TLS with the configured certificate, on all ports. 'off': never. 'optional': if they choose to, for moving a running cluster to TLS. 'required': always, except for /healthz and /readyz. 'auto' means 'required' if there is a certificate, and 'off' otherwise."
     ),
     key!(
         node.tls_cert_file,

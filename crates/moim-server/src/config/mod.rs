@@ -128,6 +128,7 @@ pub struct NodeConfig {
     /// What these files say.
     pub(crate) peer_secret: String,
     pub(crate) peer_secret_also: String,
+    pub encrypt_peer_links: bool,
     pub allow_insecure: bool,
     pub recover_access: bool,
     pub tls: TlsSetting,
@@ -212,6 +213,7 @@ impl Default for NodeConfig {
             peer_secret_also_file: PathBuf::new(),
             peer_secret: String::new(),
             peer_secret_also: String::new(),
+            encrypt_peer_links: true,
             allow_insecure: false,
             recover_access: false,
             tls: TlsSetting::Auto,

@@ -101,8 +101,10 @@ async fn server(site: &Site) -> Result<document::Server, Refusal> {
         files_max: settings.files_max,
         connections_reduced: settings.connections_reduced,
         tls: site.context.transport.status(),
+        outsiders: site.context.links.outsiders(),
         access: document::Access {
             short_secrets: settings.short_secrets.clone(),
+            password_is_secret: settings.password.is_some() && !settings.has_peer_secret,
             lacks_administrator: !handle
                 .view(|node| site.identity.has_administrator(node.record())),
             recover_access: settings.recovers_access,

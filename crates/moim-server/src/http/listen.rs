@@ -14,6 +14,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::dispatch;
 use super::neighbours;
+use super::overview;
 use super::patience::Patient;
 use super::plain::Plain;
 use super::site::{Context, Site};
@@ -69,6 +70,7 @@ pub(crate) async fn serve(
         () = stop => {}
         () = accept => {}
         () = neighbours::run(&site, tasks) => {}
+        () = overview::serve_peers(&site) => {}
     }
     sampler.abort();
     site.ends_streams.send_replace(true);

@@ -19,7 +19,7 @@ use super::settings::Settings;
 use super::watch::Watchers;
 use crate::handle::NodeHandle;
 use crate::identity::Identity;
-use crate::links::Cut;
+use crate::links::{Cut, Links};
 use crate::metrics::{Histogram, Metric, RecentTotals, Totals};
 use crate::net::{ConnectionLimit, Transport};
 use crate::shards::Shard;
@@ -50,6 +50,8 @@ pub struct Context {
     pub(crate) shard: Shard,
     /// This node's use of TLS.
     pub(crate) transport: Rc<Transport>,
+    /// This node's connections to its peers.
+    pub(crate) links: Rc<Links>,
 }
 
 /// What goes wrong on request.

@@ -8,7 +8,7 @@ use moim_core::NodeId;
 use moim_core::codec::DecodeError;
 use moim_node::Input;
 use moim_node::message::Message;
-use moim_node::wire::{self, FRAME_FRONT_BYTES, LENGTH_BYTES, bundle};
+use moim_node::wire::{self, FRAME_FRONT_BYTES, LENGTH_BYTES, bundle, report};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::buffer_pool;
@@ -35,6 +35,8 @@ pub(super) struct FrameBuffer {
     /// Of which nothing is kept beyond a turn: these share allocations.
     passing: BytesMut,
     copies: Vec<ObjectCopy>,
+    /// The frames that are for the server instead of the node. The caller removes them.
+    pub(super) reports: Vec<report::Frame>,
 }
 
 /// An object that is about to be copied.
@@ -77,6 +79,7 @@ impl FrameBuffer {
             frame_bytes_max,
             passing: BytesMut::new(),
             copies: Vec::new(),
+            reports: Vec::new(),
         }
     }
 
@@ -130,6 +133,8 @@ impl FrameBuffer {
             let from = end - write.object.len()..end;
             self.copies.push(ObjectCopy { input: inputs.len(), from, room });
             inputs.push(Input::Peer(peer, write.message(key, Bytes::new())));
+        } else if report::is_report(said) {
+            self.reports.push(report::decode(said).map_err(BadFrame::Malformed)?);
         } else {
             let message = message(said, &mut self.passing).map_err(BadFrame::Malformed)?;
             inputs.push(Input::Peer(peer, message));

@@ -2,7 +2,7 @@
 //! are limited.
 
 use std::fmt;
-use std::io::IoSlice;
+use std::io::{ErrorKind, IoSlice};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use moim_node::membership::{FeatureLevel, Hello, HelloRejection, Proof};
 use moim_node::wire::{self, Greeting, HELLO_BYTES_MAX, LENGTH_BYTES};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::guesses::{IN_TOTAL, PER_SOURCE};
 use crate::net::{HandshakeError, Stream};
 
 /// How long the other side may take to say hello, and to give a proof behind it.
@@ -35,6 +36,8 @@ pub(super) enum HelloError {
     /// The other side has no secret to prove.
     NoSecretThere,
     OtherSecret,
+    /// The proof was not checked, because a limit on wrong proofs is reached.
+    TooManyGuesses,
     /// No member, of a version that proves nothing.
     OldStranger(NodeId),
     /// It has given a proof before, and is of a version now that gives none.
@@ -81,6 +84,12 @@ impl fmt::Display for HelloError {
             Self::OtherSecret => {
                 write!(f, "it has a different secret from this node: {SAME_SECRET}")
             }
+            Self::TooManyGuesses => write!(
+                f,
+                "its proof of the secret was not checked, because too many proofs were wrong. The limits are {} a \
+                 second for one address and {} for all",
+                PER_SOURCE.per_second, IN_TOTAL.per_second
+            ),
             Self::OldStranger(node) => write!(
                 f,
                 "it runs an older version that cannot prove the cluster's secret, and {node} is not a known member: \
@@ -159,7 +168,7 @@ pub(super) async fn hear_proof(stream: &mut (impl AsyncRead + Unpin)) -> Result<
 pub(super) fn say_at_once(stream: &mut Stream, frames: &[u8]) -> Result<(), HelloError> {
     match stream.try_write_vectored(&[IoSlice::new(frames)]) {
         Ok(written) if written == frames.len() => Ok(()),
-        Ok(_part) => Err(HelloError::Io(std::io::ErrorKind::WriteZero.into())),
+        Ok(_part) => Err(HelloError::Io(ErrorKind::WriteZero.into())),
         Err(error) => Err(HelloError::Io(error)),
     }
 }
@@ -183,13 +192,14 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, HelloError
     Ok(frame.into())
 }
 
-fn ended(error: std::io::Error) -> HelloError {
+/// Classifies a failed read or write.
+pub(super) fn ended(error: std::io::Error) -> HelloError {
     // In TLS 1.3, the dialing side learns only at its first read that its certificate was rejected.
     if let Some(error) = moim_tls::tls_error(&error) {
         return HelloError::Tls(error.clone().into());
     }
     match error.kind() {
-        std::io::ErrorKind::UnexpectedEof | std::io::ErrorKind::ConnectionReset => {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
             HelloError::Closed
         }
         _ => HelloError::Io(error),

@@ -10,8 +10,8 @@ use moim_core::NodeId;
 use moim_node::Input;
 use moim_node::membership::Hello;
 use moim_node::message::Message;
-use moim_node::wire;
 use moim_node::wire::bundle::Bundling;
+use moim_node::wire::{self, report};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -193,15 +193,28 @@ impl Link {
     /// Appends a message to a link that stands. Says whether it is the first to wait for the end of the pass; fails when
     /// the peer lets too much pile up.
     pub(super) fn push(&self, message: Message, last: &mut LastWrite) -> Result<bool, String> {
+        self.append(|out, bundling| {
+            if !bundling.push(&message, out.own()) {
+                bundling.finish(out.own());
+                last.push(message, out);
+            }
+        })
+    }
+
+    /// Like [`Self::push`], for a report or a request for one.
+    pub(super) fn push_report(&self, frame: &report::Frame) -> Result<bool, String> {
+        self.append(|out, bundling| {
+            bundling.finish(out.own());
+            report::encode(frame, out.own());
+        })
+    }
+
+    fn append(&self, put: impl FnOnce(&mut Out, &mut Bundling)) -> Result<bool, String> {
         assert!(self.stands(), "nothing is sent over a link that is coming about");
         if self.waiting_bytes() > OUT_BYTES_MAX {
             self.bear_with_it()?;
         }
-        let (mut out, mut bundling) = (self.out.borrow_mut(), self.bundling.borrow_mut());
-        if !bundling.push(&message, out.own()) {
-            bundling.finish(out.own());
-            last.push(message, &mut out);
-        }
+        put(&mut self.out.borrow_mut(), &mut self.bundling.borrow_mut());
         let first = self.state.get() == OutState::Empty;
         if first {
             self.state.set(OutState::Dirty);
@@ -304,6 +317,9 @@ impl Link {
             match &way {
                 Some(way) => far::send(way, delay, &mut inputs).await,
                 None => links.inbox.append(&mut inputs),
+            }
+            for frame in frames.reports.drain(..) {
+                links.on_report(self.peer, frame);
             }
             if let Some(why) = malformed {
                 return why.to_string();

@@ -23,10 +23,12 @@
 //! if a hello was delayed for as long as a link may be silent. Messages in flight are then lost,
 //! and the node receives `PeerDown` before the new `PeerUp`.
 //!
-//! **Admission.** If both nodes have TLS on, all of this happens inside TLS (`encryption`). After
-//! the hellos, both sides prove that they know the cluster's secret, if there
-//! is one (`trust`, `secret`). A process with the id of a live peer is rejected (`duplicates`). The
-//! node never learns of a connection that fails these checks.
+//! **Admission.** All of this happens inside TLS, with a few exceptions (`encryption`). After the
+//! hellos, both sides prove that they know the cluster's secret, if there is one (`trust`, `secret`,
+//! `guesses`). A process with the id of a live peer is rejected (`duplicates`). The node never learns
+//! of a connection that fails these checks.
+//!
+//! Links also carry the servers' requests for each other's status (`reports`).
 //!
 //! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
 //! write. Links have no priorities.
@@ -37,12 +39,15 @@ mod duplicates;
 mod encryption;
 mod far;
 mod frames;
+mod guesses;
 mod hello;
 mod introduction;
 mod last_write;
 mod link;
 mod local;
+mod outsiders;
 mod problems;
+mod reports;
 mod secret;
 mod trust;
 mod welcome;
@@ -67,10 +72,13 @@ use tracing::warn;
 
 use self::duplicates::Runs;
 pub use self::far::Cut;
+use self::guesses::Guesses;
 use self::introduction::PendingProof;
 use self::last_write::LastWrite;
 use self::link::{Link, LinkId};
 use self::local::Local;
+use self::outsiders::Outsiders;
+use self::reports::Reports;
 pub(crate) use self::trust::{PROVEN_MAX, ProofHistory, Trust};
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;
@@ -137,6 +145,9 @@ pub(crate) struct Links {
     is_checking_move: Cell<bool>,
     /// The earlier process with this node's id, if one was found.
     duplicate: RefCell<Option<Duplicate>>,
+    guesses: RefCell<Guesses>,
+    outsiders: RefCell<Outsiders>,
+    reports: RefCell<Reports>,
 }
 
 impl std::fmt::Debug for Links {
@@ -198,6 +209,9 @@ impl Links {
             tried: RefCell::default(),
             is_checking_move: Cell::new(false),
             duplicate: RefCell::default(),
+            guesses: RefCell::default(),
+            outsiders: RefCell::default(),
+            reports: RefCell::default(),
         })
     }
 
@@ -450,6 +464,7 @@ impl Links {
         self.connects.set(self.connects.get() + 1);
         self.distrust.replace(None);
         self.runs.borrow_mut().note(link.peer, link.run);
+        self.note_peer(link);
         self.log_connected(link);
         self.inbox.push(Input::PeerUp(Box::new(hello)));
     }

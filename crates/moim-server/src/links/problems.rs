@@ -77,6 +77,7 @@ impl Links {
         if !link.has_cluster || own.cluster.is_some() {
             return;
         }
+        self.note_rejection(link);
         let peer = format!("the member at {}", link.advertised);
         if own.joins && link.protocol < RING_CHANGES_SINCE {
             self.refuse(link.peer);

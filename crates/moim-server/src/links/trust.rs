@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use moim_core::NodeId;
 use moim_node::membership::{FeatureLevel, Hello, KEY_EXCHANGE_SINCE, PROOFS_SINCE, Proof};
+use moim_node::wire::Throwaway;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -38,6 +39,8 @@ pub(crate) struct ProofHistory {
 pub(crate) struct Trust {
     /// The TLS settings, which decide whether peers also need a certificate.
     pub(super) transport: Rc<Transport>,
+    /// This node's use of TLS on links without configured certificates.
+    pub(super) throwaway: Throwaway,
     /// This node proves the first and accepts any. Empty if there is no secret.
     secrets: Vec<Secret>,
     /// The cluster's feature level, as far as this node knows it.
@@ -67,6 +70,7 @@ impl Trust {
     pub(crate) fn in_anybody() -> Self {
         Self {
             transport: Transport::plain(),
+            throwaway: Throwaway::Wanted,
             secrets: Vec::new(),
             level: Cell::new(FeatureLevel::BASE),
             proven: RefCell::default(),
@@ -89,6 +93,11 @@ impl Trust {
     /// Uses these TLS settings for links.
     pub(crate) fn over(self, transport: Rc<Transport>) -> Self {
         Self { transport, ..self }
+    }
+
+    /// Applies the setting `node.encrypt_peer_links`.
+    pub(crate) fn encrypting(self, is_wanted: bool) -> Self {
+        Self { throwaway: if is_wanted { Throwaway::Wanted } else { Throwaway::Available }, ..self }
     }
 
     /// Records the cluster's feature level, which never goes down.

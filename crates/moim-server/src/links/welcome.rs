@@ -6,9 +6,10 @@ use std::rc::Rc;
 use moim_node::membership::{Hello, Proof};
 use moim_node::wire;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tracing::warn;
 
-use super::hello::{self, HelloError};
+use super::hello::{self, HelloError, SentHello};
 use super::secret::{Hellos, Speaker};
 use super::trust::Method;
 use super::{Dialed, Links, duplicate_id};
@@ -40,7 +41,11 @@ impl Links {
     /// Returns the peer's hello if the peer may have a link, and logs the reason if it may not.
     async fn identify(&self, stream: &mut Stream) -> Option<Hello> {
         let from = stream.socket().peer_addr().ok();
-        let (theirs, has_proven) = match hello::in_time(self.greet(stream)).await {
+        let greeted = match hello::in_time(self.send_first_hello(stream)).await {
+            Ok(own) => hello::in_time(self.greet(stream, &own)).await,
+            Err(why) => Err(why),
+        };
+        let (theirs, has_proven) = match greeted {
             Ok(greeted) => greeted,
             // A dialer that already has a link sends nothing, and neither does a port scanner.
             Err(HelloError::Closed) => return None,
@@ -76,10 +81,14 @@ impl Links {
         Some(theirs)
     }
 
-    /// Exchanges hellos and proofs. This side proves the secret only after the peer has. Returns the
-    /// peer's hello, and whether the peer gave a proof.
-    async fn greet(&self, stream: &mut Stream) -> Result<(Hello, bool), HelloError> {
-        let own = self.send_first_hello(stream).await?;
+    /// Receives the peer's hello, and exchanges proofs. This side proves the secret only after the
+    /// peer has. Returns the peer's hello, and whether the peer gave a proof.
+    async fn greet(
+        &self,
+        stream: &mut Stream,
+        own: &SentHello,
+    ) -> Result<(Hello, bool), HelloError> {
+        let from = stream.socket().peer_addr().map_err(|_gone| HelloError::Closed)?.ip();
         let theirs = hello::hear(stream).await?;
         let binding = stream.channel_binding().map_err(HelloError::Io)?;
         let hellos = Hellos { accepting: &own.frame, dialing: &theirs.frame, binding: &binding };
@@ -100,7 +109,10 @@ impl Links {
                 proofs
             }
         };
-        let checked = expected.check(&hello::hear_proof(stream).await?);
+        let given = hello::hear_proof(stream).await?;
+        let checked =
+            self.guesses.borrow_mut().check(from, Instant::now(), || expected.check(&given));
+        let checked = checked.ok_or(HelloError::TooManyGuesses)?;
         match &checked {
             Ok(()) if is_asked => hello::say_proof(stream, &proof)?,
             Err(HelloError::OtherSecret) if is_asked => {

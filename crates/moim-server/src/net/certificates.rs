@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use moim_api::document;
-use moim_tls::{Mode, ServerFiles, ServerPaths, ServerTls, format_time, now_s};
+use moim_tls::{Mode, ServerFiles, ServerPaths, ServerTls, format_time, now_s, rejection};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -70,6 +70,8 @@ impl Certificates {
             valid_from_s: state.tls.validity.from_s,
             expires_s: state.tls.validity.until_s,
             reload_error: state.reload_error.clone(),
+            chain: state.tls.chain.clone(),
+            authorities: state.tls.authorities.clone(),
         }
     }
 
@@ -115,6 +117,12 @@ impl Certificates {
             return Err(format!("the new certificate in {path}, or its authority, {problem}"));
         }
         info!(expires = format_time(tls.validity.until_s), "reloaded the TLS files");
+        if let Some(problem) = rejection(&tls.chain, &self.current().authorities, now_s) {
+            warn!(
+                "servers that still have the previous CA file will reject new connections with this server, because \
+                 its new certificate {problem}. Add the new authority to the CA file of every server, and run `moim doctor`"
+            );
+        }
         tls.warning.iter().for_each(|warning| warn!("{warning}"));
         *self.state.lock() = State { files, tls: Arc::new(tls), reload_error: None };
         Ok(())

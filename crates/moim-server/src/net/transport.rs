@@ -1,14 +1,14 @@
 //! [`Transport`]: one node's use of TLS on all its ports, with the counters and the log about it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use moim_api::document;
-use moim_tls::Mode;
 use moim_tls::rustls::{self, ClientConnection, Connection, ServerConnection};
+use moim_tls::{Mode, ThrowawayTls};
 use tracing::{info, warn};
 
 use super::certificates::Certificates;
@@ -32,6 +32,8 @@ const PEER_HANDSHAKES_MAX: usize = 128;
 pub(crate) struct Transport {
     /// `None` if TLS is off.
     certificates: Option<Arc<Certificates>>,
+    /// For peer links without configured certificates. It is generated at its first use.
+    throwaway: OnceCell<ThrowawayTls>,
     /// The three groups have separate limits, so that a flood on one port cannot cut a node off.
     clients: Handshakes,
     accepted_peers: Handshakes,
@@ -57,6 +59,7 @@ impl Transport {
         let threads = (cores / 2).clamp(1, CLIENT_THREADS_MAX);
         Rc::new(Self {
             certificates,
+            throwaway: OnceCell::new(),
             clients: Handshakes::new(slots.max(CLIENT_HANDSHAKES_MIN), threads),
             accepted_peers: Handshakes::new(PEER_HANDSHAKES_MAX, 1),
             dialed_peers: Handshakes::unlimited(),
@@ -99,19 +102,41 @@ impl Transport {
             .await
     }
 
-    /// Runs the dialing side of a handshake with another node. TLS must be on.
-    pub(crate) async fn dial(&self, stream: &mut Stream) -> Result<(), HandshakeError> {
-        let name = stream.socket().peer_addr()?.ip().into();
-        let config = Arc::clone(&self.current().dialing_peers);
-        Box::pin(self.run(
-            &self.dialed_peers,
-            stream,
-            ClientConnection::new(config, name).map(Connection::from),
-        ))
-        .await
+    /// Runs the accepting side of a handshake with another node, with a throwaway certificate.
+    pub(crate) async fn accept_throwaway(&self, stream: &mut Stream) -> Result<(), HandshakeError> {
+        let connection = ServerConnection::new(Arc::clone(&self.throwaway()?.accepting));
+        Box::pin(self.run(&self.accepted_peers, stream, connection.map(Connection::from))).await
     }
 
-    /// The configuration with which this node connects to other nodes, if TLS is on.
+    /// Runs the dialing side of a handshake with another node. TLS must be on.
+    pub(crate) async fn dial(&self, stream: &mut Stream) -> Result<(), HandshakeError> {
+        self.dial_with(Arc::clone(&self.current().dialing_peers), stream).await
+    }
+
+    /// Runs the dialing side of a handshake that accepts any certificate. It only encrypts.
+    pub(crate) async fn dial_throwaway(&self, stream: &mut Stream) -> Result<(), HandshakeError> {
+        self.dial_with(Arc::clone(&self.throwaway()?.dialing), stream).await
+    }
+
+    async fn dial_with(
+        &self,
+        config: Arc<rustls::ClientConfig>,
+        stream: &mut Stream,
+    ) -> Result<(), HandshakeError> {
+        let connection = ClientConnection::new(config, stream.socket().peer_addr()?.ip().into());
+        Box::pin(self.run(&self.dialed_peers, stream, connection.map(Connection::from))).await
+    }
+
+    fn throwaway(&self) -> Result<&ThrowawayTls, rustls::Error> {
+        if let Some(tls) = self.throwaway.get() {
+            return Ok(tls);
+        }
+        let tls = ThrowawayTls::generate()?;
+        Ok(self.throwaway.get_or_init(|| tls))
+    }
+
+    /// The configuration with which this node connects to other nodes, if TLS is on. It does not
+    /// check names, so credentials must never be sent with it.
     pub(crate) fn dialing_config(&self) -> Option<Arc<rustls::ClientConfig>> {
         Some(Arc::clone(&self.certificates.as_ref()?.current().dialing_peers))
     }

@@ -319,6 +319,7 @@ fn http_context(
         experiments: node.experiments.then_some(experiments),
         shard: session.shard.clone(),
         transport: Rc::clone(&session.transport),
+        links: Rc::clone(&session.links),
     }
 }
 

@@ -207,7 +207,8 @@ impl NodeSession {
         let limits = moim_script::Limits::with_steps(config.node.script_steps_max.into());
         let scripts = crate::resp::script_runner(limits);
         let handle = NodeHandle::new(node, clock, Rc::clone(&inbox), scripts);
-        let links = handle.links(trust(&config.node)?.over(Rc::clone(&transport)));
+        let trust = trust(&config.node)?.over(Rc::clone(&transport));
+        let links = handle.links(trust.encrypting(config.node.encrypt_peer_links));
         if config.node.experiments {
             links.delay_far(Duration::from_millis(config.node.far_delay_ms.into()));
         }
@@ -524,7 +525,7 @@ impl NodeSession {
     }
 }
 
-/// Whom a node takes for one of its cluster.
+/// Returns the rules for authenticating peers.
 fn trust(node: &NodeConfig) -> Result<Trust, ServerError> {
     let secrets = node.peer_secrets();
     if secrets.is_empty() {

@@ -46,10 +46,13 @@ fn examine(client: &Node, nodes: &[document::Node], first: &Answer, timeout: Dur
     {
         // This is the first node, which has answered at the address that the user gave.
         let error = match silence {
-            Silence::Failed(error) | Silence::Tls(error) => error.clone(),
-            Silence::Unauthorized | Silence::PasswordWithheld | Silence::Stranger(_) => {
-                "another server answers there".to_owned()
+            Silence::Failed(error) | Silence::Tls(error) | Silence::NoReport(error) => {
+                error.clone()
             }
+            Silence::Unauthorized
+            | Silence::PasswordWithheld
+            | Silence::OlderVersion
+            | Silence::Stranger(_) => "another server answers there".to_owned(),
         };
         closed.push(ClosedAddress { port: "http", address: address.clone(), error });
         answer = Ok(first.clone());

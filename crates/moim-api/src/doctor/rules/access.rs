@@ -6,7 +6,7 @@ use super::list;
 use crate::doctor::survey::Survey;
 use crate::document::{Check, Finding, SECRET_BYTES_MIN};
 
-/// Reports short secrets, a cluster without an administrator, and servers that ignore the rules of `default`.
+/// Reports weak secrets, a cluster without an administrator, and servers that ignore the rules of `default`.
 pub(super) fn access(survey: &Survey) -> Vec<Finding> {
     let (mut findings, mut short) = (Vec::new(), BTreeSet::new());
     for (server, answer) in survey.answers() {
@@ -28,7 +28,15 @@ pub(super) fn access(survey: &Survey) -> Vec<Finding> {
             "Replace it with 32 random characters (docs/operations/passwords.md).",
         ));
     }
-    if survey.best.status.server.as_ref().is_some_and(|it| it.access.lacks_administrator) {
+    let Some(best) = &survey.best.status.server else { return findings };
+    if best.access.password_is_secret && survey.servers.len() > 1 {
+        findings.push(Finding::note(
+            Check::Password,
+            "The password is also the secret between the servers, so a client that knows it can join as a server.",
+            "Give all servers a random node.peer_secret_file (docs/operations/passwords.md).",
+        ));
+    }
+    if best.access.lacks_administrator {
         findings.push(Finding::warning(
             Check::Password,
             "No user can log in and run ACL SETUSER, so nobody can manage users.",

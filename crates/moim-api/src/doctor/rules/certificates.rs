@@ -1,10 +1,12 @@
 //! Rules about the servers' TLS certificates.
 
-use crate::document::Tls;
-use moim_tls::{Validity, format_time};
+use std::collections::BTreeMap;
 
+use moim_tls::{Validity, format_time, rejection};
+
+use super::list;
 use crate::doctor::survey::Survey;
-use crate::document::{Check, Finding};
+use crate::document::{Check, Finding, Tls};
 
 const DAY_S: i64 = 24 * 60 * 60;
 
@@ -48,8 +50,50 @@ pub(super) fn certificates(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
+/// Reports certificates that another server would reject on a new connection. Open connections hide
+/// this fault. The secret and the TLS mode need no such check, because only a restart changes them.
+pub(super) fn mutual_trust(survey: &Survey) -> Vec<Finding> {
+    let with_tls = || {
+        survey.answers().filter_map(|(server, answer)| {
+            let process = answer.status.server.as_ref()?;
+            Some((&server.address, process.tls.as_ref()?, (process.time_ms / 1_000).cast_signed()))
+        })
+    };
+    // Most servers have the same authorities, so each certificate is verified only a few times.
+    let mut by_authorities = BTreeMap::<_, Vec<_>>::new();
+    for (address, tls, _) in with_tls() {
+        by_authorities.entry(&tls.authorities).or_default().push(address);
+    }
+    let mut findings = Vec::new();
+    // The rule above reports a certificate that has expired.
+    let valid = with_tls().filter(|(_, tls, now_s)| validity(tls).problem(*now_s).is_none());
+    for (address, tls, now_s) in valid {
+        let mut by_reason = BTreeMap::<_, Vec<&String>>::new();
+        for (authorities, servers) in &by_authorities {
+            if let Some(reason) = rejection(&tls.chain, authorities, now_s) {
+                let others = servers.iter().copied().filter(|other| *other != address);
+                by_reason.entry(reason).or_default().extend(others);
+            }
+        }
+        for (reason, others) in by_reason.into_iter().filter(|(_, others)| !others.is_empty()) {
+            let problem = format!(
+                "A new peer connection to {} would fail, because this server's certificate {reason}.",
+                list(others)
+            );
+            let remedy = "Before any server restarts, add the authorities of all servers' certificates to the CA \
+                 file of every server (docs/operations/tls.md).";
+            findings.push(Finding::critical(Check::Certificate, problem, remedy).at(address));
+        }
+    }
+    findings
+}
+
+fn validity(tls: &Tls) -> Validity {
+    Validity { from_s: tls.valid_from_s, until_s: tls.expires_s }
+}
+
 fn expiry(tls: &Tls, now_s: i64) -> Option<Finding> {
-    let validity = Validity { from_s: tls.valid_from_s, until_s: tls.expires_s };
+    let validity = validity(tls);
     if let Some(problem) = validity.problem(now_s) {
         let problem = format!(
             "The server's certificate, or its authority, {problem}. New TLS connections of clients and nodes fail."

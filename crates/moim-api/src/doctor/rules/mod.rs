@@ -35,6 +35,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::peer_addresses,
     access::access,
     certificates::certificates,
+    certificates::mutual_trust,
     machines::disks,
     machines::clocks,
     machines::open_files,

@@ -14,20 +14,21 @@ const GIVE_PASSWORD: &str = "Give the cluster's password with --password-file or
 pub fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
     let finding = |(address, silence): &(String, Silence)| {
         let finding = match silence {
-            Silence::Failed(error) => Finding::critical(
+            Silence::Failed(error) | Silence::NoReport(error) => Finding::critical(
                 Check::NodeDown,
                 format!("The server does not answer: {error}."),
                 "Start the server, or restart it if it hangs. To check the rest of the cluster, \
                  name the HTTP address of another node with --addr.",
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
-            Silence::Unauthorized | Silence::PasswordWithheld | Silence::Stranger(_) => {
-                Finding::critical(
-                    Check::Password,
-                    "The password is missing or wrong.",
-                    GIVE_PASSWORD,
-                )
-            }
+            Silence::Unauthorized
+            | Silence::PasswordWithheld
+            | Silence::OlderVersion
+            | Silence::Stranger(_) => Finding::critical(
+                Check::Password,
+                "The password is missing or wrong.",
+                GIVE_PASSWORD,
+            ),
         };
         finding.at(address)
     };
@@ -61,6 +62,20 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 address_remedy("peer"),
             ),
             Silence::Tls(error) => super::certificates::failed_handshake(error),
+            Silence::OlderVersion => Finding::note(
+                Check::Versions,
+                format!(
+                    "Node {id} runs an older version, which sends no reports to other servers. It was not checked."
+                ),
+                "Upgrade it. Until then, `moim doctor` can check it.",
+            ),
+            Silence::NoReport(error) if is_up => Finding::warning(
+                Check::NotReady,
+                format!(
+                    "Node {id} is connected to its peers, but sent no report: {error}. It was not checked."
+                ),
+                "If this lasts, run `moim doctor` and read that server's log.",
+            ),
             Silence::Failed(error) if is_up => Finding::warning(
                 Check::Address,
                 format!(
@@ -74,7 +89,7 @@ pub(super) fn silent(survey: &Survey) -> Vec<Finding> {
                 format!("Node {other} answers at the HTTP address that node {id} advertises."),
                 address_remedy("http"),
             ),
-            Silence::Failed(error) => down(id, error, survey),
+            Silence::Failed(error) | Silence::NoReport(error) => down(id, error, survey),
             Silence::Stranger(other) => {
                 down(id, &format!("node {other} has taken its address"), survey)
             }

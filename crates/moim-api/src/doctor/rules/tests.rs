@@ -269,6 +269,35 @@ fn servers_that_were_not_sent_the_password_count_as_running() {
 }
 
 #[test]
+fn a_connected_server_without_a_report_is_not_reported_as_down() {
+    let mut survey = healthy(3);
+    survey.servers[1].answer = Err(Silence::OlderVersion);
+    survey.servers[2].answer = Err(Silence::NoReport("the request timed out".to_owned()));
+    assert_findings(
+        &survey,
+        &[(Warning, Check::NotReady, "sent no report"), (Note, Check::Versions, "older version")],
+    );
+}
+
+#[test]
+fn weak_secrets_and_a_missing_administrator_are_reported() {
+    let mut survey = healthy(3);
+    process(&mut survey, 1).access.short_secrets = vec!["node.password_file".to_owned()];
+    process(&mut survey, 2).access.recover_access = true;
+    let best = &mut survey.best.status.server.as_mut().unwrap().access;
+    (best.password_is_secret, best.lacks_administrator) = (true, true);
+    assert_findings(
+        &survey,
+        &[
+            (Warning, Check::Password, "node.recover_access"),
+            (Warning, Check::Password, "fewer than 16 bytes"),
+            (Warning, Check::Password, "locked-out.md"),
+            (Note, Check::Password, "node.peer_secret_file"),
+        ],
+    );
+}
+
+#[test]
 fn a_halted_server_is_not_reported_as_a_network_fault() {
     let mut survey = healthy(3);
     disconnect(&mut survey, 1);

@@ -1,17 +1,19 @@
 //! `/v1/cluster`, `/v1/cluster/history` and `/v1/cluster/live`: the state of all servers.
 //!
-//! This server asks the others through their public HTTP API, as `moim doctor` does. It therefore
-//! also gets the figures of older releases. It asks only while a client is waiting for the result.
+//! This server asks the others for the same documents as `moim doctor` does. It asks only while a
+//! client is waiting for the result.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `servers` | requests to the other servers |
+//! | `peers` | responses to their requests |
 //! | `summary` | builds the overview from their answers |
 //! | `cache` | shares one result among all clients |
 //! | `live` | the stream of server-sent events |
 
 mod cache;
 mod live;
+mod peers;
 mod servers;
 mod summary;
 
@@ -24,7 +26,8 @@ use moim_api::doctor::{Answer, ClockOffset, Server, Source as _, Survey};
 
 use self::cache::{Cache, Cached};
 pub(super) use self::live::{Streams, stream};
-use self::servers::Access;
+pub(super) use self::peers::serve as serve_peers;
+use self::servers::{Access, is_encrypted};
 use super::document::{self, History, Overview};
 use super::problem::Refusal;
 use super::query::Query;
@@ -60,16 +63,17 @@ pub(super) async fn show(site: &Rc<Site>, request: &Parts) -> HttpResult {
 /// Answers `/v1/cluster/history`.
 pub(super) async fn show_history(site: &Rc<Site>, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    let gather = gather_history(Rc::clone(site), Access::of(site, request));
+    let gather = gather_history(Rc::clone(site), is_encrypted(request));
     let cached = site.results.history.get_or(gather).await?;
     Ok(reply::body(StatusCode::OK, "application/json", cached.json))
 }
 
 async fn latest(site: &Rc<Site>, request: &Parts) -> Result<Cached, Refusal> {
-    site.results.overview.get_or(gather(Rc::clone(site), Access::of(site, request))).await
+    site.results.overview.get_or(gather(Rc::clone(site), is_encrypted(request))).await
 }
 
-async fn gather(site: Rc<Site>, access: Access) -> Result<Cached, Refusal> {
+async fn gather(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusal> {
+    let access = Access::new(&site, uses_tls);
     let own = own_answer(&site).await?;
     let time_ms = site.context.handle.now().wall_ms;
     let since_ms = time_ms.saturating_sub(RECENT_MS);
@@ -105,7 +109,8 @@ async fn gather(site: Rc<Site>, access: Access) -> Result<Cached, Refusal> {
     .await
 }
 
-async fn gather_history(site: Rc<Site>, access: Access) -> Result<Cached, Refusal> {
+async fn gather_history(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusal> {
+    let access = Access::new(&site, uses_tls);
     let until_ms = site.context.handle.now().wall_ms.saturating_sub(POINT_DELAY_MS);
     let own = history::of_server(&site, 0).await;
     let listed = Server::group(&cluster::describe_nodes(&site));
@@ -115,7 +120,7 @@ async fn gather_history(site: Rc<Site>, access: Access) -> Result<Cached, Refusa
             // Another server may have taken the address of a member that is down.
             let status: document::Status = client.get("/v1/status").ok()?;
             let is_expected = nodes.iter().any(|node| node.node == status.node);
-            is_expected.then(|| client.get("/v1/history").ok())?
+            is_expected.then(|| client.get("/v1/history?since=0").ok())?
         });
         let merged = history::merge(own, histories.into_iter().flatten(), until_ms);
         Cached::new(&merged, interval(listed.len()))

@@ -1,24 +1,30 @@
-//! Sends requests to the other servers on behalf of a client.
+//! Requests the reports of the other servers. No request carries a client's credentials.
 //!
-//! A request carries the client's own credentials, so the other server applies that user's rules.
-//! It uses TLS if the client did. Without TLS, nothing proves who listens at the address of a member
-//! that is away, so credentials are sent only to members that have a peer connection to this node.
+//! A server is asked over a peer link, whose other end has proven the cluster's secret. A server
+//! without such a link is asked at its HTTP address, where anybody may be listening. If it needs a
+//! login, its refusal shows only that it runs.
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::header::{self, HeaderValue};
+use bytes::Bytes;
 use hyper::http::request::Parts;
 use moim_api::client::{Call, Client, Error, parallel};
 use moim_api::doctor::{Silence, Source};
 use moim_api::document::{self, Problem};
+use moim_core::NodeId;
+use moim_node::wire::report;
 use moim_tls::rustls::ClientConfig;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_local;
 
 use crate::http::plain::Unencrypted;
 use crate::http::problem::{Kind, Refusal};
 use crate::http::site::Site;
+use crate::links::Links;
 
 /// The timeout for each request.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,58 +32,102 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of servers that are asked at the same time.
 const PARALLEL_MAX: usize = 32;
 
-/// The limit on each response. A list of 1,000 members takes about 600 KB.
-const RESPONSE_BYTES_MAX: u64 = 8 << 20;
-
-/// The credentials and the TLS configuration for the requests of one client.
+/// The ways to reach the other servers, for use on other threads.
 pub(super) struct Access {
-    authorization: Option<HeaderValue>,
+    /// The id and the protocol version of each linked member, by its id as text.
+    linked: BTreeMap<String, (NodeId, u16)>,
+    /// Passes requests to the thread that owns the links.
+    relay: mpsc::Sender<LinkRequest>,
     tls: Option<Arc<ClientConfig>>,
-    timeout: Duration,
+    needs_login: bool,
 }
 
+/// A peer, a path, and the channel for the response.
+type LinkRequest = (NodeId, String, oneshot::Sender<Result<Bytes, String>>);
+
 /// A client of one other server.
-pub(super) struct ServerClient {
-    client: Client,
-    is_password_withheld: bool,
+pub(super) enum ServerClient<'a> {
+    Link(&'a Access, NodeId),
+    Http(Client),
+    /// The server's version sends no reports over links, and its HTTP port needs a login.
+    OlderVersion,
+}
+
+/// Whether a request came over TLS. Requests over HTTP for that client then use TLS too.
+pub(super) fn is_encrypted(request: &Parts) -> bool {
+    request.extensions.get::<Unencrypted>().is_none()
 }
 
 impl Access {
-    pub(super) fn of(site: &Site, request: &Parts) -> Self {
-        let is_encrypted = request.extensions.get::<Unencrypted>().is_none();
-        Self {
-            authorization: request.headers.get(header::AUTHORIZATION).cloned(),
-            tls: site.context.transport.dialing_config().filter(|_| is_encrypted),
-            timeout: TIMEOUT,
-        }
+    pub(super) fn new(site: &Site, uses_tls: bool) -> Self {
+        let (links, handle) = (&site.context.links, &site.context.handle);
+        let (relay, requests) = mpsc::channel(PARALLEL_MAX);
+        spawn_local(relay_requests(Rc::clone(links), requests));
+        handle.view(|node| {
+            let peers = node.peers().into_iter().map(|peer| peer.info.member.node);
+            let linked = |id: NodeId| Some((id.to_string(), (id, links.protocol_of(id)?)));
+            Self {
+                linked: peers.filter_map(linked).collect(),
+                relay,
+                tls: site.context.transport.dialing_config().filter(|_| uses_tls),
+                needs_login: !site.identity.default_user(node.record()).is_open(),
+            }
+        })
     }
 
     /// Returns a client of the server at `address`, which runs `nodes`.
-    pub(super) fn client(&self, address: &str, nodes: &[document::Node]) -> ServerClient {
-        let is_trusted = self.tls.is_some() || nodes.iter().any(|node| node.state != "unreachable");
-        let client = Client::new(address.to_owned(), None, self.timeout)
-            .with_tls(self.tls.clone())
-            .with_authorization(self.authorization.clone().filter(|_| is_trusted))
-            .with_reply_limit(RESPONSE_BYTES_MAX);
-        ServerClient { client, is_password_withheld: !is_trusted }
+    pub(super) fn client(&self, address: &str, nodes: &[document::Node]) -> ServerClient<'_> {
+        match nodes.iter().find_map(|node| self.linked.get(&node.node)) {
+            Some(&(peer, report::SINCE..)) => ServerClient::Link(self, peer),
+            Some(_) if self.needs_login => ServerClient::OlderVersion,
+            _ => {
+                let client = Client::new(address.to_owned(), None, TIMEOUT);
+                let client = client.with_reply_limit(report::BYTES_MAX as u64);
+                ServerClient::Http(client.with_tls(self.tls.clone()))
+            }
+        }
+    }
+
+    fn over_link(&self, peer: NodeId, path: &str) -> Result<Bytes, Silence> {
+        let (sender, response) = oneshot::channel();
+        // If this fails, the channel for the response is closed too.
+        drop(self.relay.blocking_send((peer, path.to_owned(), sender)));
+        let response = response.blocking_recv().unwrap_or_else(|error| Err(error.to_string()));
+        response.map_err(Silence::NoReport)
     }
 }
 
-impl Source for ServerClient {
+/// Sends the requests of other threads over the links, until their [`Access`] is dropped.
+async fn relay_requests(links: Rc<Links>, mut requests: mpsc::Receiver<LinkRequest>) {
+    while let Some((peer, path, response)) = requests.recv().await {
+        let links = Rc::clone(&links);
+        spawn_local(async move { response.send(links.request_report(peer, path, TIMEOUT).await) });
+    }
+}
+
+impl Source for ServerClient<'_> {
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Silence> {
-        let call = Call { path: path.to_owned(), ..Call::default() };
-        let reply = self.client.call(call).map_err(|error| silence(&error))?;
-        let problem = || serde_json::from_slice::<Problem>(&reply.body).unwrap_or_default();
-        match reply.status {
-            200 => serde_json::from_slice(&reply.body)
-                .map_err(|_invalid| Silence::Failed("its answer is not valid".to_owned())),
-            401 if self.is_password_withheld => Err(Silence::PasswordWithheld),
-            401 => Err(Silence::Unauthorized),
-            400 if problem().kind.ends_with(":tls-required") => {
-                Err(Silence::Tls("it requires TLS; use https://".to_owned()))
-            }
-            status => Err(Silence::Failed(format!("it answered with status {status}"))),
+        let json = match self {
+            Self::Link(access, peer) => access.over_link(*peer, path)?,
+            Self::Http(client) => over_http(client, path)?,
+            Self::OlderVersion => return Err(Silence::OlderVersion),
+        };
+        serde_json::from_slice(&json)
+            .map_err(|_invalid| Silence::Failed("its answer is not valid".to_owned()))
+    }
+}
+
+fn over_http(client: &Client, path: &str) -> Result<Bytes, Silence> {
+    let call = Call { path: path.to_owned(), ..Call::default() };
+    let reply = client.call(call).map_err(|error| silence(&error))?;
+    let problem = || serde_json::from_slice::<Problem>(&reply.body).unwrap_or_default();
+    match reply.status {
+        200 => Ok(reply.body.into()),
+        401 | 403 => Err(Silence::PasswordWithheld),
+        400 if problem().kind.ends_with(":tls-required") => {
+            Err(Silence::Tls("it requires TLS; use https://".to_owned()))
         }
+        status => Err(Silence::Failed(format!("it answered with status {status}"))),
     }
 }
 
@@ -110,37 +160,4 @@ pub(super) async fn off_thread<T: Send + 'static>(
     let thread = std::thread::Builder::new().name("overview".to_owned());
     thread.spawn(move || drop(done.send(work()))).map_err(|error| failed(error.to_string()))?;
     result.await.map_err(|error| failed(error.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::{BufRead as _, BufReader, Write as _};
-    use std::net::TcpListener;
-
-    use super::*;
-
-    /// Asks a server that rejects every password. Returns the result and whether the server
-    /// received the credentials.
-    fn ask_member(state: &str) -> (Result<(), Silence>, bool) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let server = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-            let head: String = lines.take_while(|line| !line.is_empty()).collect();
-            stream.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").unwrap();
-            head.contains("Bearer s3cret")
-        });
-        let authorization = Some(HeaderValue::from_static("Bearer s3cret"));
-        let node = document::Node { state: state.to_owned(), ..document::Node::default() };
-        let access = Access { authorization, tls: None, timeout: Duration::from_mins(3) };
-        let client = access.client(&address, &[node]);
-        (client.get("/v1/status"), server.join().unwrap())
-    }
-
-    #[test]
-    fn without_tls_only_connected_members_get_the_credentials() {
-        assert_eq!(ask_member("up"), (Err(Silence::Unauthorized), true));
-        assert_eq!(ask_member("unreachable"), (Err(Silence::PasswordWithheld), false));
-    }
 }

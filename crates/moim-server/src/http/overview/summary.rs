@@ -22,7 +22,9 @@ fn member(seen: Node, survey: &Survey) -> Member {
             let report = report(&answer.status, &seen.node);
             (report.is_some(), report)
         }
-        Some(Err(Silence::Unauthorized | Silence::PasswordWithheld)) => (true, None),
+        Some(Err(Silence::Unauthorized | Silence::PasswordWithheld | Silence::OlderVersion)) => {
+            (true, None)
+        }
         _ => (false, None),
     };
     Member { seen, answers, report }

@@ -100,6 +100,7 @@ impl Server {
             experiments: setup.faults.then_some(experiments),
             shard: Shard::alone(),
             transport: crate::net::Transport::plain(),
+            links: handle.links(crate::links::Trust::in_anybody()),
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

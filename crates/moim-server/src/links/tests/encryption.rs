@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use moim_tls::Mode;
+use moim_node::wire::{self, Greeting, Throwaway, TlsOffer};
 
+use super::super::encryption::THROWAWAY_BYTE;
 use super::*;
 use crate::config::{NodeConfig, TlsSetting};
 use crate::net::tests::{directory, settings, transport};
@@ -15,6 +16,50 @@ async fn end(id: u64, secret: &str, node: &NodeConfig) -> Rc<End> {
     End::with(trust.over(transport(node)), (id, id), "127.0.0.1:0").await
 }
 
+/// A node without a certificate.
+async fn end_with(id: u64, throwaway: Throwaway) -> Rc<End> {
+    let mut trust =
+        Trust::in_secrets(&["s"], Proven::read(tempfile::tempdir().unwrap().path()).unwrap());
+    trust.throwaway = throwaway;
+    End::with(trust, (id, id), "127.0.0.1:0").await
+}
+
+/// Makes `a` dial a relay to `b`. The relay gets both connections after it has read the greeting of `b`.
+async fn dial_through_relay(
+    a: &End,
+    b: &End,
+    prepare: impl AsyncFn(&mut Stream, &mut Stream, Greeting) -> Option<()> + 'static,
+) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
+    let target = b.address.clone();
+    tokio::task::spawn_local(async move {
+        loop {
+            let mut near = Stream::from(listener.accept().await.unwrap().0);
+            let mut far = Stream::from(TcpStream::connect(&target).await.unwrap());
+            let Ok((greeting, _)) = hello::hear_greeting(&mut far).await else { continue };
+            if prepare(&mut near, &mut far, greeting).await.is_some() {
+                drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
+            }
+        }
+    });
+}
+
+async fn send_greeting(stream: &mut Stream, greeting: &Greeting) -> Option<()> {
+    let mut frame = Vec::new();
+    wire::encode_greeting(greeting, &mut frame);
+    stream.write_all(&frame).await.ok()
+}
+
+async fn assert_proof_is_rejected(a: &End, b: &End) {
+    until("the proof is rejected", || has_logged(b, "different secret")).await;
+    assert_eq!((a.count(2), b.count(1)), ((0, 0, 0), (0, 0, 0)));
+}
+
+fn is_encrypted(end: &End, peer: u64) -> bool {
+    end.links.peers.borrow()[&NodeId(peer)].plain.is_none()
+}
+
 fn required(directory: &Path, name: &str) -> NodeConfig {
     settings(directory, name, TlsSetting::Required)
 }
@@ -24,11 +69,12 @@ fn has_logged(end: &End, part: &str) -> bool {
 }
 
 #[test]
-fn a_link_uses_tls_if_both_nodes_have_it_on() {
+fn a_link_uses_tls_with_every_pair_of_modes_that_can_connect() {
     use TlsSetting::{Off, Optional, Required};
     run(async {
         let files = directory();
         for (dialing, accepting) in [
+            (Off, Off),
             (Off, Optional),
             (Optional, Off),
             (Optional, Optional),
@@ -40,8 +86,7 @@ fn a_link_uses_tls_if_both_nodes_have_it_on() {
             let b = end(2, "s", &settings(files.path(), "node", accepting)).await;
             a.dial(&[&b]);
             until("they are linked", || a.linked(2) && b.linked(1)).await;
-            let is_plain = [&a, &b].iter().any(|end| end.links.trust.transport.mode() == Mode::Off);
-            assert_eq!(a.links.peers.borrow()[&NodeId(2)].plain.is_some(), is_plain);
+            assert!(is_encrypted(&a, 2) && is_encrypted(&b, 1));
             assert_talking(&a, &b).await;
             // More than the socket takes at once.
             (0..4).for_each(|op| a.say(2, &object(op, 3 << 20)));
@@ -93,23 +138,65 @@ fn a_proof_cannot_be_relayed_from_one_tls_connection_to_another() {
         let files = directory();
         let node = required(files.path(), "node");
         let (a, b, relay) = (end(1, "s", &node).await, end(2, "s", &node).await, transport(&node));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        a.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
-        let target = b.address.clone();
-        tokio::task::spawn_local(async move {
-            loop {
-                let mut near = Stream::from(listener.accept().await.unwrap().0);
-                let mut far = Stream::from(TcpStream::connect(&target).await.unwrap());
-                let Ok((_, frame)) = hello::hear_greeting(&mut far).await else { continue };
-                if near.write_all(&frame).await.is_ok()
-                    && relay.accept(&mut near, Protocol::Peer).await.is_ok()
-                    && relay.dial(&mut far).await.is_ok()
-                {
-                    drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
-                }
-            }
-        });
-        until("the proof is rejected", || has_logged(&b, "different secret")).await;
-        assert_eq!((a.count(2), b.count(1)), ((0, 0, 0), (0, 0, 0)));
+        dial_through_relay(&a, &b, async move |near, far, greeting| {
+            send_greeting(near, &greeting).await?;
+            relay.accept(near, Protocol::Peer).await.ok()?;
+            relay.dial(far).await.ok()
+        })
+        .await;
+        assert_proof_is_rejected(&a, &b).await;
+    });
+}
+
+#[test]
+fn a_relay_with_its_own_throwaway_certificate_gets_no_link() {
+    run(async {
+        let (a, b) = (end_with(1, Throwaway::Wanted).await, end_with(2, Throwaway::Wanted).await);
+        let relay = crate::net::Transport::plain();
+        dial_through_relay(&a, &b, async move |near, far, greeting| {
+            send_greeting(near, &greeting).await?;
+            assert_eq!(near.read_u8().await.ok()?, THROWAWAY_BYTE);
+            relay.accept_throwaway(near).await.ok()?;
+            far.write_u8(THROWAWAY_BYTE).await.ok()?;
+            relay.dial_throwaway(far).await.ok()
+        })
+        .await;
+        assert_proof_is_rejected(&a, &b).await;
+    });
+}
+
+#[test]
+fn a_relay_that_removes_the_offer_of_tls_gets_no_link() {
+    run(async {
+        let (a, b) = (end_with(1, Throwaway::Wanted).await, end_with(2, Throwaway::Wanted).await);
+        dial_through_relay(&a, &b, async |near, _far, greeting| {
+            let Greeting::Hello(hello, _) = greeting else { panic!("{greeting:?}") };
+            let offer = TlsOffer { has_certificate: false, throwaway: Throwaway::Unsupported };
+            send_greeting(near, &Greeting::Hello(hello, offer)).await
+        })
+        .await;
+        assert_proof_is_rejected(&a, &b).await;
+    });
+}
+
+#[test]
+fn a_link_is_plain_only_with_an_older_version_or_if_both_nodes_decline() {
+    use Throwaway::{Available, Unsupported, Wanted};
+    run(async {
+        for (dialing, accepting, expected) in [
+            (Wanted, Wanted, true),
+            (Wanted, Available, true),
+            (Available, Wanted, true),
+            (Available, Available, false),
+            (Wanted, Unsupported, false),
+            (Unsupported, Wanted, false),
+        ] {
+            let (a, b) = (end_with(1, dialing).await, end_with(2, accepting).await);
+            a.dial(&[&b]);
+            until("they are linked", || a.linked(2) && b.linked(1)).await;
+            assert_eq!(is_encrypted(&a, 2), expected, "{dialing:?} dials {accepting:?}");
+            assert_talking(&a, &b).await;
+            a.stop();
+        }
     });
 }

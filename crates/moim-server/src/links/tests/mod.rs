@@ -4,6 +4,7 @@ mod far;
 mod halfway;
 mod names;
 mod proofs;
+mod reports;
 
 use std::time::Duration;
 

@@ -266,3 +266,21 @@ fn an_older_peer_that_is_dialed_is_linked_if_it_is_a_member() {
         }
     });
 }
+
+#[test]
+fn a_stranger_who_guesses_fast_gets_no_more_answers_and_the_node_still_dials_out() {
+    run(async {
+        let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
+        let stranger = Hello { protocol: PROOFS_SINCE, challenge: Some([1; 32]), ..hello(9, 9) };
+        let guess =
+            [&SentHello::new(stranger).frame[..], &proof_frame(&Proof::Code([0; 32]))].concat();
+        let mut answers = 0;
+        while answer_to(&a, |_| guess.clone()).await == proof_frame(&Proof::OtherSecret) {
+            answers += 1;
+            assert!(answers < 1_000, "there is no limit");
+        }
+        assert!(answers >= 20 && a.links.log.borrow().has_said("too many proofs were wrong"));
+        a.dial(&[&b]);
+        until("they are linked", || a.linked(2) && b.linked(1)).await;
+    });
+}
