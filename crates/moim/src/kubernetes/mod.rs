@@ -20,6 +20,7 @@ mod termination;
 mod upkeep;
 
 use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +84,7 @@ struct Context {
     pod: Pod,
     api: Api,
     connection: Connection,
-    http_port: u16,
+    listen_http: SocketAddr,
     mode: watch::Sender<Mode>,
     /// Whether the server has opened its data.
     is_open: AtomicBool,
@@ -93,10 +94,18 @@ struct Context {
 
 impl Context {
     /// A client of a pod's server. Each call reads the certificates again, because they get renewed.
+    ///
+    /// A pod's name can lead to an IP address that another pod has taken over. So the clients of other
+    /// pods have no password, and this pod's name is used only with TLS, which verifies it.
     fn server(&self, ordinal: u32) -> Result<Node, Trouble> {
-        let address = format!("{}:{}", self.pod.host(ordinal), self.http_port);
-        let connection = Connection { addr: Some(address.clone()), ..self.connection.clone() };
-        Ok(Node::choose(&connection)?.beside(address, REQUEST_TIMEOUT))
+        let name = format!("{}:{}", self.pod.host(ordinal), self.listen_http.port());
+        let connection = Connection { addr: Some(name.clone()), ..self.connection.clone() };
+        let node = Node::choose(&connection)?;
+        Ok(match node.client().tls().cloned() {
+            tls if ordinal != self.pod.ordinal => Node::at(name, REQUEST_TIMEOUT).with_tls(tls),
+            Some(_) => node.beside(name, REQUEST_TIMEOUT),
+            None => node.beside(on_this_machine(self.listen_http).to_string(), REQUEST_TIMEOUT),
+        })
     }
 
     /// Makes a founder join instead. Returns whether the server was a founder.
@@ -124,7 +133,7 @@ impl Arguments {
             pod,
             api,
             connection: Connection { password, password_file: None, ..self.connection.clone() },
-            http_port: settings.listen_http.port(),
+            listen_http: settings.listen_http,
             is_open: AtomicBool::new(false),
             is_terminating: AtomicBool::new(false),
         });
@@ -202,6 +211,15 @@ impl Arguments {
             warn!("keeping the zone that the cluster has recorded: {reason}");
             return Ok(None);
         }
+    }
+}
+
+/// Returns the address at which this machine reaches one of its own listeners.
+fn on_this_machine(listen: SocketAddr) -> SocketAddr {
+    match listen.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listen.port()).into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => (Ipv6Addr::LOCALHOST, listen.port()).into(),
+        _ => listen,
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
-use moim_api::document::{self, Nodes, RingChange, RingPlan, Status};
+use moim_api::document::{self, Nodes, Outsider, RingChange, RingPlan, Status};
 use tracing::info;
 
 use super::api::ApiError;
@@ -22,7 +22,7 @@ use crate::client::node::Node;
 use crate::client::path;
 use crate::ending::Trouble;
 
-/// The pause between two checks. While all members are up, a check asks only the pod's own server.
+/// The pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The number of replicas of a `StatefulSet` whose manifest sets none.
@@ -53,8 +53,12 @@ fn check(context: &Context, remove_after_ms: u64) -> Result<(), Trouble> {
     let pod = &context.pod;
     let server = context.server(pod.ordinal)?;
     let status: Status = server.get("/v1/status")?;
+    let outsiders = status.server.map(|it| it.outsiders).unwrap_or_default();
     if status.cluster.is_none() {
-        join_existing_cluster(context, &status.node);
+        // A member sends its record to a founder that the cluster knows, and disconnects any other.
+        if outsiders.iter().any(|it| it.has_rejected) && context.switch_to_joining() {
+            info!("the cluster exists already: restarting this server to join it");
+        }
         return raise_default_replicas(context, pod.founders);
     }
     if status.nodes_up == status.nodes {
@@ -66,27 +70,11 @@ fn check(context: &Context, remove_after_ms: u64) -> Result<(), Trouble> {
         if pod.is_surplus(ordinal, context.api.replicas(&pod.set).map_err(ApiError::into_trouble)?)
         {
             remove(&server, member, "its pod was scaled away")?;
-        } else if has_new_volume(context, ordinal, member, &members) {
+        } else if has_new_volume(pod, member, &members, &outsiders) {
             remove(&server, member, "its pod has a new volume")?;
         }
     }
     Ok(())
-}
-
-/// Makes this server join if another founder belongs to a cluster of which it is no member.
-fn join_existing_cluster(context: &Context, own_id: &str) {
-    let excludes_this_server = |ordinal| -> Result<bool, Trouble> {
-        let other = context.server(ordinal)?;
-        Ok(other.get::<Status>("/v1/status")?.cluster.is_some()
-            && other.get::<Nodes>("/v1/nodes")?.nodes.iter().all(|it| it.node != own_id))
-    };
-    let mut others = (0..context.pod.founders).filter(|&ordinal| ordinal != context.pod.ordinal);
-    // A founder that does not answer may not have started yet.
-    if others.any(|ordinal| excludes_this_server(ordinal) == Ok(true))
-        && context.switch_to_joining()
-    {
-        info!("the cluster exists already: restarting this server to join it");
-    }
 }
 
 fn raise_default_replicas(context: &Context, wanted: u32) -> Result<(), Trouble> {
@@ -116,16 +104,18 @@ fn absent<'a>(pod: &Pod, members: &'a Nodes, for_ms: u64) -> Vec<(u32, &'a docum
     absent.filter_map(|it| Some((pod.ordinal_of(&it.addresses.http)?, it))).collect()
 }
 
-/// Whether the member's pod now runs another server. All nodes of a server share its machine id.
+/// Whether the member's pod now runs another server, which has proven the cluster's secret. All nodes
+/// of a server share its machine id.
 fn has_new_volume(
-    context: &Context,
-    ordinal: u32,
+    pod: &Pod,
     member: &document::Node,
     members: &Nodes,
+    outsiders: &[Outsider],
 ) -> bool {
-    let status = context.server(ordinal).and_then(|server| server.get::<Status>("/v1/status"));
-    let mut same_server = members.nodes.iter().filter(|it| it.machine == member.machine);
-    status.is_ok_and(|status| same_server.all(|it| it.node != status.node))
+    let others = members.nodes.iter().filter(|it| it.machine != member.machine && it.state == "up");
+    let mut addresses =
+        others.map(|it| &it.addresses.http).chain(outsiders.iter().map(|it| &it.peer_address));
+    addresses.any(|address| pod.ordinal_of(address) == pod.ordinal_of(&member.addresses.http))
 }
 
 fn remove(server: &Node, member: &document::Node, reason: &str) -> Result<(), Trouble> {
@@ -157,6 +147,23 @@ mod tests {
             node
         };
         Nodes { nodes: rows.iter().map(member).collect() }
+    }
+
+    #[test]
+    fn a_pod_has_a_new_volume_if_another_server_has_its_name() {
+        let pod = Pod::new("moim-0", "shop", 3).unwrap();
+        let (first, second) = ("moim-1.moim.shop.svc", "moim-2.moim.shop.svc");
+        let mut members =
+            members(&[(first, "unreachable", 9_000), (first, "up", 0), (second, "up", 0)]);
+        members.nodes[2].machine = "second".to_owned();
+        let is_new = |members: &Nodes, host: &str| {
+            let outsider = Outsider { peer_address: format!("{host}:8379"), ..Outsider::default() };
+            has_new_volume(&pod, &members.nodes[0], members, &[outsider])
+        };
+        assert!(is_new(&members, first));
+        assert!(!is_new(&members, second), "another shard of the same server does not count");
+        members.nodes[1].machine = "new".to_owned();
+        assert!(is_new(&members, second));
     }
 
     #[test]
