@@ -87,3 +87,14 @@ fn gossip_traffic_and_ring_memory_stay_bounded_at_a_thousand_nodes() -> Result<(
     step!("{}", run(cargo.current_dir(checkout()), RUN_TIMEOUT)?.successful()?.stdout);
     Ok(())
 }
+
+/// `make test` runs the same scenario with 108 nodes.
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_192_nodes_repairs_forgets_and_changes_its_ring() -> Result<()> {
+    let mut cargo = Command::new("cargo");
+    cargo.args(["test", "--locked", "-p", "moim-sim", "--lib", "--", "--ignored", "of_192_nodes"]);
+    let output = run(cargo.current_dir(checkout()), RUN_TIMEOUT)?.successful()?.stdout;
+    ensure!(output.contains(" 1 passed"), "{output}");
+    Ok(())
+}

@@ -37,6 +37,8 @@ pub struct Boot {
     pub stored_votes: Option<Bytes>,
     /// The value of [`crate::keyspace::META_LEFTOVERS`] on disk.
     pub stored_leftovers: Option<Bytes>,
+    /// The value of [`crate::keyspace::META_BOOKMARKS`] on disk.
+    pub stored_bookmarks: Option<Bytes>,
     /// The value of [`crate::keyspace::META_FORMER_RECORD`] on disk.
     pub stored_former_record: Option<Bytes>,
     /// Without a stored record, the number of founders including this node, or 0 to join an
@@ -72,6 +74,7 @@ impl Boot {
             stored_batch: None,
             stored_votes: None,
             stored_leftovers: None,
+            stored_bookmarks: None,
             stored_former_record: None,
             founding_members: 1,
             partitions: PartitionCount::DEFAULT,

@@ -91,6 +91,10 @@ pub(crate) const RUN_PARTITIONS: u16 = 256;
 
 const _: () = assert!(RUN_PARTITIONS == 4 * 64, "`BulkPage::empty` has a bit for each of a run");
 
+/// A bulk page includes the values that expire within this many milliseconds after its horizon, because they may leave
+/// the trees before those are compared.
+pub(crate) const SOON_MS: u64 = 60_000;
+
 /// A refilling node's request for one page of a bulk transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkPage {
@@ -108,6 +112,12 @@ impl BulkPage {
         let Some(before) = self.last.get().checked_sub(partition.get()) else { return false };
         let word = self.empty.get(usize::from(before / 64));
         word.is_some_and(|word| word & (1 << (before % 64)) != 0)
+    }
+
+    /// Requests all of a partition.
+    pub(crate) fn set_empty(&mut self, partition: Partition) {
+        let before = self.last.get() - partition.get();
+        self.empty[usize::from(before / 64)] |= 1 << (before % 64);
     }
 }
 

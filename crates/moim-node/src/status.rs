@@ -356,12 +356,36 @@ pub struct ExchangeView {
     pub keys: u64,
     /// The approximate number of bytes sent and received so far.
     pub bytes: u64,
+    /// The part of those bytes that did not repeat the work of an earlier exchange.
+    pub new_bytes: u64,
+}
+
+/// The periodic comparisons that this node starts with one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ComparisonView {
+    /// The other node.
+    pub peer: NodeId,
+    /// The milliseconds since all shared partitions were last equal, or since this node began to compare them.
+    pub age_ms: u64,
+    /// The fewest partitions that an exchange has left unequal since then, or `None` if none has run.
+    pub left: Option<u64>,
+    /// The bytes of new work since then.
+    pub new_bytes: u64,
 }
 
 impl ExchangeView {
     pub(crate) fn new(reason: ExchangeReason, began_mono_ms: u64) -> Self {
-        let (peer, partitions, partitions_done) = (NodeId(0), 0, 0);
-        Self { peer, reason, began_mono_ms, partitions, partitions_done, keys: 0, bytes: 0 }
+        let (peer, partitions, partitions_done, keys) = (NodeId(0), 0, 0, 0);
+        Self {
+            peer,
+            reason,
+            began_mono_ms,
+            partitions,
+            partitions_done,
+            keys,
+            bytes: 0,
+            new_bytes: 0,
+        }
     }
 }
 
@@ -388,6 +412,8 @@ pub struct RepairView {
     pub keys: u64,
     /// The approximate number of bytes sent and received so far.
     pub bytes: u64,
+    /// The part of those bytes that did not repeat earlier work.
+    pub new_bytes: u64,
     /// The number of exchanges that failed. They are retried.
     pub attempts_failed: u64,
     /// The peer and the reason of the latest failure.
@@ -407,6 +433,10 @@ pub enum TransferReason {
     Groups,
     /// This node is loading large collections from its disk, or fetching them from other nodes.
     Collections,
+    /// The periodic comparison with a peer is overdue.
+    Comparison,
+    /// The sweep for deleted and expired keys cannot read some partitions.
+    Sweep,
 }
 
 impl TransferReason {
@@ -418,6 +448,8 @@ impl TransferReason {
             Self::Hints => "hint",
             Self::Groups => "group",
             Self::Collections => "collection",
+            Self::Comparison => "comparison",
+            Self::Sweep => "sweep",
         }
     }
 }
@@ -427,7 +459,7 @@ impl TransferReason {
 pub struct TransferView {
     /// Why the data is being transferred.
     pub reason: TransferReason,
-    /// The receiver, if it is another node.
+    /// The other node, for hints and comparisons.
     pub peer: Option<NodeId>,
     /// When the transfer was first observed, in milliseconds on the monotonic clock of
     /// [`crate::Now`].
@@ -438,7 +470,8 @@ pub struct TransferView {
     pub left: u64,
     /// The highest such number during the transfer.
     pub total: u64,
-    /// The approximate number of bytes sent and received so far. It is 0 for hints.
+    /// The approximate number of bytes sent and received so far, without repeated work. It is 0 for
+    /// hints.
     pub bytes: u64,
 }
 

@@ -223,6 +223,7 @@ impl World {
             stored_generation: stored(moim_node::keyspace::META_GENERATION),
             stored_batch: stored(moim_node::keyspace::META_BATCH),
             stored_votes: stored(moim_node::keyspace::META_VOTES),
+            stored_bookmarks: stored(moim_node::keyspace::META_BOOKMARKS),
             stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
             founding_members,

@@ -108,8 +108,7 @@ impl ServerTls {
         let clients = clients.map_err(|_no_roots| "client certificates require a CA file")?;
         let validity = validity(&own.cert, &nodes.authorities);
         let warning = warning(files, &own, &nodes, validity);
-        let mut dialing_peers =
-            client::build(&[&TLS13], Arc::clone(&nodes), Some(own.clone()));
+        let mut dialing_peers = client::build(&[&TLS13], Arc::clone(&nodes), Some(own.clone()));
         dialing_peers.enable_sni = false;
         Ok(Self {
             chain: published::encode(&own.cert),

@@ -249,20 +249,21 @@ pub struct Local {
     pub groups: Groups,
 }
 
-/// A running refill, repair or handoff of hints.
+/// A long job in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Transfer {
-    /// `refill` (of this node), `repair`, `hint`, `group` (copies of consistent groups) or `collection` (loads and fetches).
+    /// `refill` (of this node), `repair`, `hint`, `group` (copies of consistent groups), `collection` (loads and fetches),
+    /// `comparison` (only when overdue) or `sweep` (only when it cannot read).
     pub reason: String,
-    /// The receiver, if it is another node.
+    /// The other node, if the job has only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
     /// The partitions, hints or collections that are left.
     pub left: u64,
     /// The highest value that `left` has had.
     pub total: u64,
-    /// Approximate bytes sent and received so far; 0 for hints.
+    /// Approximate bytes sent and received so far, without repeated work; 0 for hints.
     pub bytes: u64,
     /// The time since the transfer started.
     pub running_ms: u64,

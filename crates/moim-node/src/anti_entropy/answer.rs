@@ -38,7 +38,7 @@ impl AntiEntropy {
         let answer = match ask {
             ExchangeQuestion::Object { .. } => unreachable!("the replica handles objects"),
             ExchangeQuestion::Begin => {
-                turn.note_clock_lead(asker.node, terms.since);
+                turn.hear_time(asker.node, terms.since);
                 Answer::Begun(Self::comparison_start(turn))
             }
             _ if terms.horizon_ms < passed_ms => Answer::Passed(passed_ms),
@@ -210,7 +210,11 @@ impl AntiEntropy {
         let Comparison { peer, is_filled, terms } = with;
         if terms.namespace.is_none() {
             turn.copies.comparisons.note(*peer, partition, since, terms.horizon_ms);
-            Self::filled_from((*peer, *is_filled), partition, turn);
+            turn.copies.compared(
+                (*peer, *is_filled),
+                (partition, terms.horizon_ms),
+                &turn.placement,
+            );
         }
     }
 }

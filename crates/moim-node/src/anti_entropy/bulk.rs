@@ -13,6 +13,8 @@
 //! tree comparison, so that only differences are sent. If it has none, they are sent in the peer's disk order, one page
 //! per question, and the trees then differ only by the writes made in the meantime. Objects with siblings are always
 //! sent whole, including their live values, because a context without the values that it covers would delete them.
+//!
+//! The position of a transfer is in [`crate::copies`], so a failed exchange loses at most one page.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,28 +22,20 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::merkle::Slice;
 use moim_core::object::Object;
-use moim_core::ring::Partition;
 
 use super::entries::ObjectTransfer;
 use super::{AntiEntropy, OBJECTS_IN_FLIGHT_FILL_MAX, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, PageRead};
 use crate::api::{ListedPage, ReplicaError};
-use crate::copies::Copies;
-use crate::exchange::{Answer, BulkPage, ExchangeQuestion, RUN_PARTITIONS, Terms};
+use crate::copies::ScanNeed;
+use crate::exchange::{Answer, BulkPage, ExchangeQuestion, SOON_MS, Terms};
 use crate::keyspace;
 use crate::rate_limiter::{Grant, Reason};
 use crate::target::Asker;
 use crate::turn::Turn;
 use crate::turn::{NOTHING, Timer};
 
-/// Bounds on the entries read for one answer when most of them will be sent. Within these bounds, the node reads enough
-/// entries of average size to fill a page.
+/// The fewest entries that are read for one answer.
 const WHOLE_ENTRIES_MIN: usize = 16;
-const WHOLE_ENTRIES_MAX: usize = 256;
-
-const _: () =
-    assert!(WHOLE_ENTRIES_MIN <= WHOLE_ENTRIES_MAX, "the minimum page size exceeds the maximum");
-const _: () =
-    assert!(WHOLE_ENTRIES_MAX <= PAGE_ENTRIES_MAX, "pages of whole objects must not be longer");
 
 /// The most bulk questions that may wait for this node's rate limiter. Further ones are rejected.
 const DEFERRED_MAX: usize = 16;
@@ -55,43 +49,73 @@ pub(super) struct BulkAnswers {
     unpaid_bytes: u64,
     deferred: BTreeMap<u64, (Asker, Box<(Terms, BulkPage)>)>,
     next: u64,
+    /// The average size of the entries in the last page that was read, in bytes.
+    entry_bytes: Option<usize>,
 }
 
-/// The progress of a bulk transfer from one peer.
-#[derive(Debug)]
+impl BulkAnswers {
+    /// Estimates the number of entries that fill an answer when all of them are sent.
+    fn whole_entries(&self) -> usize {
+        let entries = self.entry_bytes.map_or(0, |bytes| PAGE_BYTES_MAX / bytes.max(1));
+        entries.clamp(WHOLE_ENTRIES_MIN, PAGE_ENTRIES_MAX)
+    }
+}
+
+/// The state of the page that is being received from one peer.
+#[derive(Debug, Default)]
 pub(super) struct BulkTransfer {
-    /// The next page to request, or `None` once all have been requested.
-    next: Option<BulkPage>,
+    /// Whether the cursor has been positioned for this exchange.
+    pub(super) is_prepared: bool,
+    /// The start of the page after this one, or `None` if this is the last.
+    next: Option<Bytes>,
     todo: VecDeque<(ObjectTransfer, Bytes)>,
     in_flight: usize,
 }
 
 impl BulkTransfer {
-    /// Starts a transfer of a range of partitions. `empty` marks those in which this node has no data.
-    pub(super) fn new(first: Partition, last: Partition, empty: [u64; 4]) -> Self {
-        let is_one_run = last.get() - first.get() < RUN_PARTITIONS;
-        assert!(is_one_run, "the page covers more partitions than its bitmap can describe");
-        let (from, _) = keyspace::partitions_range(first, last);
-        let next = Some(BulkPage { from, last, empty });
-        Self { next, todo: VecDeque::new(), in_flight: 0 }
+    /// Abandons the current page, so that it is requested again.
+    pub(super) fn drop_page(&mut self) {
+        *self = Self { is_prepared: self.is_prepared, ..Self::default() };
     }
 }
 
 impl AntiEntropy {
+    /// Resumes or starts the scan, once the peer has said whether it has all its data.
+    pub(super) fn prepare_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
+        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
+        let (first, last) = exchange.span;
+        let (Some(bulk), Some(end)) = (&mut exchange.bulk, keyspace::partition(last)) else {
+            return;
+        };
+        bulk.is_prepared = true;
+        let shared = (first..=last).filter(|&at| turn.placement.shares(peer, at));
+        let wanted =
+            shared.filter_map(keyspace::partition).filter(|&at| turn.copies.is_receiving(at));
+        let is_empty = |at| turn.store.trees().places(at..=at).next().is_none();
+        let need = ScanNeed {
+            peer,
+            is_peer_filled: exchange.peer_filled,
+            wanted: wanted.map(|at| (at, is_empty(at))).collect(),
+            last: end,
+            horizon_ms: exchange.terms.horizon_ms,
+            wall_ms: turn.now.wall_ms,
+        };
+        turn.copies.bulk.prepare(&need);
+        self.go_on(peer, turn);
+    }
+
     /// Requests the next page from a peer. After the last page, starts comparing trees.
     pub(super) fn ask_bulk(&mut self, peer: NodeId, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let Some(bulk) = &mut exchange.bulk else { return };
-        if let Some(page) = bulk.next.clone() {
-            return self.question(peer, ExchangeQuestion::Bulk(page), turn);
-        }
-        exchange.bulk = None;
-        let ((first, _), lacking) = (exchange.span, exchange.lacking.clone());
-        let Copies { refill, moving, .. } = &mut turn.copies;
-        for refill in [refill, moving].into_iter().flatten() {
-            refill.took_bulk(peer, first, &lacking);
-        }
-        self.go_on(peer, turn);
+        let first = keyspace::partition(exchange.span.0);
+        let Some((page, horizon_ms)) = first.and_then(|at| turn.copies.bulk.next_page(peer, at))
+        else {
+            exchange.bulk = None;
+            return self.go_on(peer, turn);
+        };
+        let terms =
+            Terms { horizon_ms: horizon_ms.max(exchange.terms.horizon_ms), ..exchange.terms };
+        self.put_question_on((peer, terms), ExchangeQuestion::Bulk(page), None, turn);
     }
 
     /// Handles a received page by joining its objects into the local replica.
@@ -104,7 +128,7 @@ impl AntiEntropy {
     ) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         let Some(bulk) = &mut exchange.bulk else { return };
-        bulk.next = bulk.next.take().zip(next).map(|(page, from)| BulkPage { from, ..page });
+        bulk.next = next;
         for (persisted, object) in objects {
             if let Some((namespace, _, key)) = keyspace::split_data_key(&persisted) {
                 bulk.todo.push_back((ObjectTransfer::here(namespace, key), object));
@@ -141,8 +165,18 @@ impl AntiEntropy {
             );
         }
         if self.bulk(peer).is_some_and(|bulk| bulk.in_flight == 0) {
-            self.begin_page(peer, turn);
+            self.end_bulk_page(peer, turn);
         }
+    }
+
+    fn end_bulk_page(&mut self, peer: NodeId, turn: &mut Turn) {
+        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
+        let Some(first) = keyspace::partition(exchange.span.0) else { return };
+        let next = exchange.bulk.as_mut().and_then(|bulk| bulk.next.take());
+        let from = (peer, exchange.peer_filled);
+        exchange.note_page(turn.copies.bulk.advance(from, first, next, turn.now.wall_ms));
+        turn.bookmarks.is_changed = true;
+        self.go_on(peer, turn);
     }
 
     /// Handles a refilling peer's request for a page, either now or when the rate limiter allows.
@@ -193,7 +227,8 @@ impl AntiEntropy {
         let (_, to) = keyspace::partitions_range(page.last, page.last);
         let from = page.from.clone();
         // Whole objects fill an answer quickly, so read fewer entries to avoid wasted reads.
-        let limit = if page.empty == [0; 4] { PAGE_ENTRIES_MAX } else { Self::whole_entries(turn) };
+        let whole_entries = self.exchanges.bulk_answers.whole_entries();
+        let limit = if page.empty == [0; 4] { PAGE_ENTRIES_MAX } else { whole_entries };
         if from >= to {
             let answer = Answer::Bulk { objects: Vec::new(), next: None };
             return Self::answer_exchange(asker, Ok(answer), turn.store.last_batch(), turn);
@@ -205,13 +240,6 @@ impl AntiEntropy {
         self.pages.insert(id, PageRead::Bulk(asker, Box::new((*terms, page))));
     }
 
-    /// Estimates the number of entries that fill a page, from the average size of cached objects.
-    fn whole_entries(turn: &Turn) -> usize {
-        let each = turn.store.bytes().checked_div(turn.store.objects()).unwrap_or(0);
-        let each = usize::try_from(each).unwrap_or(usize::MAX).max(1);
-        (PAGE_BYTES_MAX / each).clamp(WHOLE_ENTRIES_MIN, WHOLE_ENTRIES_MAX)
-    }
-
     /// Answers a bulk question once its page has been read.
     pub(crate) fn on_asked_bulk(
         &mut self,
@@ -221,7 +249,12 @@ impl AntiEntropy {
         turn: &mut Turn,
     ) {
         let result = match page {
-            Ok(page) => Ok(Self::bulk_of(asker.node, question, page, turn)),
+            Ok(page) => {
+                let bytes: usize = page.entries.iter().map(|(key, it)| key.len() + it.len()).sum();
+                let known = &mut self.exchanges.bulk_answers.entry_bytes;
+                *known = bytes.checked_div(page.entries.len()).or(*known);
+                Ok(Self::bulk_of(asker.node, question, page, turn))
+            }
             Err(_) => Err(ReplicaError::Disk),
         };
         self.exchanges.bulk_answers.unpaid_bytes += result.as_ref().map_or(0, Answer::bytes);
@@ -258,9 +291,6 @@ impl AntiEntropy {
         Answer::Bulk { objects, next }
     }
 }
-
-/// Values that expire within this time are sent too, because they may leave the trees before those are compared.
-const SOON_MS: u64 = 60_000;
 
 /// Whether the trees miss some of an object's state, or soon will. An expired value that has not been reclaimed is in
 /// no comparison, but still supersedes an older version without expiry. An object that cannot be decoded is treated as

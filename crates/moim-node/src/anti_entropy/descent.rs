@@ -1,7 +1,7 @@
 //! The asking side of an anti-entropy exchange. It descends the Merkle trees, from the sums of large ranges of
 //! partitions to the leaves that differ.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use moim_core::clock::Hlc;
 use moim_core::merkle::{GROUPS, Place, Slice};
@@ -10,12 +10,13 @@ use moim_core::{NamespaceId, NodeId};
 
 use super::bulk::BulkTransfer;
 use super::entries::{HashRange, ObjectTransfer, Page};
+use super::retry::is_passing;
 use super::{
     AntiEntropy, Comparison, PARTITIONS_AT_ONCE, Question, SLICES_MAX, SMALL_TREE_ENTRIES,
     SPAN_PARTS, SPANS_MAX,
 };
 use crate::api::ReplicaError;
-use crate::exchange::{Answer, ExchangeQuestion, SliceGroups, SliceSum, Span, Terms};
+use crate::exchange::{Answer, ExchangeQuestion, SliceGroups, SliceSum, Span, Step, Terms};
 use crate::keyspace;
 use crate::message::{Message, OpId};
 use crate::status::{ExchangeReason, ExchangeView};
@@ -41,12 +42,15 @@ pub(crate) struct Exchange {
     pub(super) peer_filled: bool,
     /// Whether the peer's disk is too full to accept values.
     pub(super) peer_full: bool,
-    /// Partitions in which an object of the bulk transfer was rejected. This peer does not count as having refilled
-    /// them.
-    pub(super) lacking: BTreeSet<Partition>,
+    /// Differing partitions up to this one are repaired after the others, because an earlier exchange failed in it.
+    pub(super) repair_last: Option<Partition>,
+    /// The retries since the last finished page.
+    pub(super) retries: u8,
     pub(super) view: ExchangeView,
     /// The bytes of this exchange that the rate limiter has granted.
     pub(super) paid_bytes: u64,
+    /// The bytes of this exchange when its last page ended.
+    paged_bytes: u64,
 }
 
 /// The state of the partition that is being repaired.
@@ -111,12 +115,14 @@ impl Exchange {
             asked: Vec::new(),
             differing: VecDeque::new(),
             work: None,
-            bulk: None,
+            bulk: (reason == ExchangeReason::Fill).then(BulkTransfer::default),
             peer_filled: false,
             peer_full: false,
-            lacking: BTreeSet::new(),
+            repair_last: None,
+            retries: 0,
             view: ExchangeView::new(reason, mono_ms),
             paid_bytes: 0,
+            paged_bytes: 0,
         }
     }
 
@@ -128,6 +134,40 @@ impl Exchange {
     pub(super) fn shown(&self, peer: NodeId) -> ExchangeView {
         ExchangeView { peer, ..self.view }
     }
+
+    pub(super) fn partition_in_work(&self) -> Option<Partition> {
+        self.work.as_ref().map(|work| work.partition)
+    }
+
+    /// Records the end of a page. Its bytes count as progress if no earlier attempt had finished it.
+    pub(super) fn note_page(&mut self, is_new: bool) {
+        let bytes = self.view.bytes - std::mem::replace(&mut self.paged_bytes, self.view.bytes);
+        self.view.new_bytes += if is_new { bytes } else { 0 };
+        self.retries = 0;
+    }
+
+    /// Returns to the state before a failed step, so that the step runs again.
+    pub(super) fn undo(&mut self, step: Step) {
+        if let Some(bulk) = &mut self.bulk {
+            return bulk.drop_page();
+        }
+        for span in self.asked.drain(..).rev() {
+            self.frontier.push_front(span);
+        }
+        if let Some(work) = self.work.take_if(|_| matches!(step, Step::Slices | Step::Leaves)) {
+            self.differing.push_front(work.partition);
+        }
+        if let Some(work) = &mut self.work {
+            (work.page, work.reading_since) = (None, None);
+        }
+    }
+
+    fn next_differing(&mut self) -> Option<Partition> {
+        if let Some(last) = self.repair_last.take() {
+            self.differing.make_contiguous().sort_by_key(|&at| (at <= last, at));
+        }
+        self.differing.pop_front()
+    }
 }
 
 /// Splits a range of partitions into ranges of at most `width` partitions.
@@ -138,6 +178,7 @@ fn parts((first, last): (u16, u16), width: u16) -> impl Iterator<Item = (u16, u1
 
 /// The next step of an exchange.
 enum ExchangeStep {
+    Probe,
     Bulk,
     Spans,
     Slices(Partition),
@@ -151,8 +192,8 @@ enum ExchangeStep {
 
 impl Exchange {
     fn next_step(&mut self) -> ExchangeStep {
-        if self.bulk.is_some() {
-            return ExchangeStep::Bulk;
+        if let Some(bulk) = &self.bulk {
+            return if bulk.is_prepared { ExchangeStep::Bulk } else { ExchangeStep::Probe };
         }
         match &mut self.work {
             Some(work) => match work.leaves.keys().next() {
@@ -173,7 +214,7 @@ impl Exchange {
                 None => ExchangeStep::Done(work.partition),
             },
             None if !self.frontier.is_empty() => ExchangeStep::Spans,
-            None => self.differing.pop_front().map_or(ExchangeStep::End, ExchangeStep::Slices),
+            None => self.next_differing().map_or(ExchangeStep::End, ExchangeStep::Slices),
         }
     }
 }
@@ -185,6 +226,7 @@ impl AntiEntropy {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.terms.horizon_ms = horizon_ms;
         match exchange.next_step() {
+            ExchangeStep::Probe => self.ask_whether_filled(peer, turn),
             ExchangeStep::Bulk | ExchangeStep::Range => self.begin_page(peer, turn),
             ExchangeStep::Spans => self.ask_spans(peer, turn),
             ExchangeStep::Slices(partition) => self.ask_slices(peer, partition, turn),
@@ -219,7 +261,7 @@ impl AntiEntropy {
     }
 
     /// Sends a question with terms that differ from those of the exchange as a whole.
-    fn put_question_on(
+    pub(super) fn put_question_on(
         &mut self,
         (peer, terms): (NodeId, Terms),
         ask: ExchangeQuestion,
@@ -266,6 +308,14 @@ impl AntiEntropy {
         self.question(peer, ExchangeQuestion::Spans(spans), turn);
     }
 
+    /// Asks about the first partition of a refill's run, only to learn whether the peer has all data of that run.
+    fn ask_whether_filled(&mut self, peer: NodeId, turn: &mut Turn) {
+        let Some(exchange) = self.exchanges.get_mut(peer) else { return };
+        let Some(first) = keyspace::partition(exchange.span.0) else { return };
+        let sum = Self::span_sum(peer, &exchange.terms, (first, first), turn);
+        self.question(peer, ExchangeQuestion::Spans(vec![Span { first, last: first, sum }]), turn);
+    }
+
     /// Records how far the peer is complete in the partitions that it was asked about.
     fn inherit(&mut self, peer: NodeId, complete: &[Hlc], turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
@@ -279,6 +329,9 @@ impl AntiEntropy {
     fn on_spans(&mut self, peer: NodeId, differ: &[u16], filled: bool, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
         exchange.peer_filled = filled;
+        if exchange.bulk.is_some() {
+            return self.prepare_bulk(peer, turn);
+        }
         let terms = exchange.terms;
         let mut equal = Vec::new();
         for (at, (first, last)) in (0_u16..).zip(std::mem::take(&mut exchange.asked)) {
@@ -303,10 +356,10 @@ impl AntiEntropy {
     /// Records that both nodes now have everything that either had in a partition when the comparison began.
     fn found_equal(&mut self, with: &Comparison, partition: Partition, turn: &mut Turn) {
         let peer = with.peer;
-        let lacks = |exchange: &mut Exchange| exchange.lacking.contains(&partition);
         if turn.placement.shares(peer, partition.get())
-            && !self.exchanges.get_mut(peer).is_some_and(lacks)
+            && !turn.copies.bulk.is_lacking(peer, partition)
         {
+            self.reached.finish(peer, partition);
             self.progress(peer, |view| view.partitions_done += 1);
             Self::note_equal(with, partition, with.terms.since, turn);
         }
@@ -320,8 +373,7 @@ impl AntiEntropy {
         if slices.len() <= SLICES_MAX || terms.namespace.is_some() {
             return self.ask_these_slices((peer, terms), partition, slices, turn);
         }
-        // The slices do not fit in one message, and the peer would treat unlisted ones as missing
-        // here. Compare each namespace separately instead.
+        // Compare each namespace separately, to keep the messages small.
         let all = turn.placement.namespaces().every().collect();
         if let Some(work) = self.exchanges.get_mut(peer).and_then(|exchange| exchange.work.as_mut())
         {
@@ -348,13 +400,11 @@ impl AntiEntropy {
         &mut self,
         (peer, terms): (NodeId, Terms),
         partition: Partition,
-        mut slices: Vec<SliceSum>,
+        slices: Vec<SliceSum>,
         turn: &mut Turn,
     ) {
-        if slices.len() > SLICES_MAX {
-            slices.truncate(SLICES_MAX);
-            self.is_partial(peer);
-        }
+        // The question lists all slices, because the peer treats the others as missing here. Slices widen with the
+        // lifetime of their values, so a tree has at most a few thousand.
         self.put_question_on(
             (peer, terms),
             ExchangeQuestion::Slices(partition, slices),
@@ -464,6 +514,7 @@ impl AntiEntropy {
         let Some(work) = &mut exchange.work else { return };
         work.done = true;
         let partition = work.partition;
+        exchange.retries = 0;
         self.found_equal(&with, partition, turn);
         self.go_on(peer, turn);
     }
@@ -492,6 +543,9 @@ impl AntiEntropy {
         match (result, question.transfer) {
             (Err(why), Some(transfer)) if self.goes_on_without((peer, &transfer), &why, turn) => {
                 self.skip(peer, transfer, &why, turn);
+            }
+            (Err(why), _) if is_passing(&why) => {
+                self.retry(peer, question.step, &why.to_string(), turn);
             }
             (Err(why), _) => self.end_exchange(peer, Some(&why.to_string()), turn),
             (Ok(Answer::Begun(at)), None) => {

@@ -290,10 +290,13 @@ impl AntiEntropy {
         let Some(work) = &mut exchange.work else { return };
         work.reading_since = None;
         let end = work.page.take().and_then(|page| page.end);
+        let range = work.ranges.front();
+        let is_new = range.is_some_and(|it| self.reached.note(peer, it.place, it.from_hash));
         match (end, work.ranges.front_mut()) {
             (Some(end), Some(range)) => range.from_hash = end,
             _ => drop(work.ranges.pop_front()),
         }
+        exchange.note_page(is_new);
         self.go_on(peer, turn);
     }
 }

@@ -11,8 +11,8 @@
 //! 4. Compare the entries of the leaves that differ, page by page.
 //! 5. Transfer the objects, which both sides join like any other write.
 //!
-//! The traffic is therefore proportional to the differences. A lost answer ends the exchange, and the next exchange
-//! finds whatever still differs.
+//! The traffic is therefore proportional to the differences. A step without an answer is retried. If the exchange
+//! fails, the next one finds the differences that remain.
 //!
 //! Invariants:
 //!
@@ -26,10 +26,13 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `schedule` | when to compare with which peer, and repairs on demand |
+//! | `schedule` | when to compare with which peer |
+//! | `demands` | repairs on demand |
 //! | `descent` | the asking side: from the root to the leaves that differ |
 //! | `entries` | the asking side: comparing entries and transferring objects |
 //! | `skipped` | the asking side: objects that a replica rejects |
+//! | `retry` | the asking side: steps that failed |
+//! | `reached` | the asking side: telling progress from repeated work |
 //! | `answer` | the answering side |
 //! | `refill` | which partitions a refilling node fetches next, and from which peer |
 //! | `bulk` | the transfer that a refilling node needs before it compares |
@@ -39,9 +42,12 @@
 
 mod answer;
 mod bulk;
+mod demands;
 mod descent;
 mod entries;
+mod reached;
 mod refill;
+mod retry;
 mod schedule;
 mod skipped;
 
@@ -58,14 +64,18 @@ use crate::message::OpId;
 use crate::target::Asker;
 use crate::turn::Timer;
 use crate::turn::Turn;
+use demands::Demands;
 use descent::Exchange;
 use entries::ObjectTransfer;
+use reached::Reached;
 use schedule::Exchanges;
 
 /// The state of this node's comparisons with other owners.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
     exchanges: Exchanges,
+    demands: Demands,
+    reached: Reached,
     /// Questions that are waiting for an answer.
     questions: BTreeMap<OpId, Question>,
     /// Outstanding disk reads, and the purpose of each.
@@ -94,7 +104,7 @@ const PARTITIONS_AT_ONCE: u16 = 512;
 /// The number of parts into which a differing span is split.
 const SPAN_PARTS: u16 = 16;
 
-/// The most slices of one partition in a message. The rest are left to the next exchange.
+/// The most differing slices of one partition in an answer. The rest are left to the next exchange.
 const SLICES_MAX: usize = 512;
 
 /// The most local entries that a node reads for one page.
@@ -182,17 +192,15 @@ impl AntiEntropy {
     pub(crate) fn question_failed(&mut self, id: OpId, turn: &mut Turn) -> bool {
         let Some(question) = self.questions.remove(&id) else { return false };
         if self.is_asked(&question) {
-            self.end_exchange(question.peer, Some("no answer"), turn);
+            self.retry(question.peer, question.step, "no answer", turn);
         }
         true
     }
 
-    /// Fails all questions of the exchange with `node`, which will send no more answers.
+    /// Ends the exchange with `node`, which will send no more answers.
     pub(crate) fn give_up_on(&mut self, node: NodeId, turn: &mut Turn) {
-        let given_up = self.questions.iter().filter(|(_, question)| question.peer == node);
-        for id in given_up.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.question_failed(id, turn);
-        }
+        self.questions.retain(|_, question| question.peer != node);
+        self.end_exchange(node, Some("no answer"), turn);
     }
 
     /// Handles a page read from disk, if anti-entropy requested it.
@@ -214,10 +222,11 @@ impl AntiEntropy {
         }
     }
 
-    /// Fails all outstanding questions after a disk failure.
+    /// Ends all exchanges after a disk failure.
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
-        for id in self.questions.keys().copied().collect::<Vec<_>>() {
-            self.question_failed(id, turn);
+        self.questions.clear();
+        for view in self.exchanges.views() {
+            self.end_exchange(view.peer, Some("no answer"), turn);
         }
     }
 

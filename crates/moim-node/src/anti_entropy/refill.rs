@@ -2,7 +2,6 @@
 //! partitions are missing.
 
 use moim_core::NodeId;
-use moim_core::merkle::Trees;
 use moim_core::ring::Partition;
 
 use super::{AntiEntropy, Exchange};
@@ -16,15 +15,6 @@ use crate::turn::Turn;
 const RETRY_MS: u64 = 1_000;
 
 impl AntiEntropy {
-    /// Records that this node has received another owner's data for a partition.
-    pub(super) fn filled_from(
-        (peer, peer_filled): (NodeId, bool),
-        partition: Partition,
-        turn: &mut Turn,
-    ) {
-        turn.copies.compared((peer, peer_filled), partition, &turn.placement);
-    }
-
     /// Returns the next run of partitions to refill and the peer to ask: the first unfilled run, and an owner that has
     /// not supplied it yet.
     ///
@@ -42,7 +32,7 @@ impl AntiEntropy {
                 && turn.can_ask(peer)
                 && !refill.is_paused(peer, turn.now.mono_ms)
         };
-        let peers = turn.placement.co_owners().into_iter().filter(may_ask);
+        let peers = turn.placement.co_owners().iter().copied().filter(may_ask);
         let next = peers.filter_map(|peer| Some((self.next_to_take(refill, peer, turn)?, peer)));
         let (partition, peer) = next.min()?;
         let first = partition - partition % RUN_PARTITIONS;
@@ -61,21 +51,6 @@ impl AntiEntropy {
         refill.next_from(peer, is_free).map(Partition::get)
     }
 
-    /// Returns the partitions of a run in which this node has no data, encoded as in
-    /// [`crate::exchange::BulkPage::empty`].
-    pub(super) fn empty_of((first, last): (u16, u16), trees: &Trees) -> [u64; 4] {
-        let is_empty = |at: &u16| {
-            keyspace::partition(*at).is_some_and(|at| trees.places(at..=at).next().is_none())
-        };
-        let mut bits = [0; 4];
-        for before in (first..=last).filter(is_empty).map(|at| last - at) {
-            if let Some(word) = bits.get_mut(usize::from(before / 64)) {
-                *word |= 1 << (before % 64);
-            }
-        }
-        bits
-    }
-
     /// Updates the refill state after a refill exchange has ended.
     pub(super) fn fill_ended(peer: NodeId, exchange: &Exchange, turn: &mut Turn) {
         let (first, last) = exchange.span;
@@ -85,7 +60,7 @@ impl AntiEntropy {
         let Copies { refill, moving, .. } = &mut turn.copies;
         for refill in [refill, moving].into_iter().flatten() {
             let is_shared = |at: Partition| turn.placement.shares(peer, at.get());
-            refill.exchange_ended((peer, exchange.view.bytes), first..=last, until, is_shared);
+            refill.exchange_ended((peer, exchange.view.new_bytes), first..=last, until, is_shared);
         }
     }
 }

@@ -2,27 +2,31 @@
 //!
 //! For periodic exchanges, one node of each pair always asks. For a repair on demand or a refill, the node that needs
 //! it asks.
+//!
+//! A node runs few exchanges at a time. The peer that has waited longest goes first, and the next exchange starts when
+//! one ends, so no peer is left out however many there are.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
+use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 
-use super::bulk::{BulkAnswers, BulkTransfer};
+use super::bulk::BulkAnswers;
 use super::{AntiEntropy, EXCHANGES_MAX, Exchange, FILLS_MAX, Question};
 use crate::api::DiskRoom;
 use crate::copies::Refill;
 use crate::exchange::{ExchangeQuestion, RUN_PARTITIONS, Repair, Terms};
-use crate::keyspace;
 use crate::membership::FeatureLevel;
 use crate::options::Mutation;
-use crate::status::{ExchangeReason, ExchangeView, RepairView};
+use crate::status::{ComparisonView, ExchangeReason, ExchangeView};
 use crate::turn::Timer;
 use crate::turn::Turn;
 
-/// The most repairs on demand that are remembered, including finished ones. It also limits how many can run at once.
-const REPAIRS_KEPT_MAX: usize = 16;
+/// The number of members with which a node without co-owners starts exchanges. They have no data in common, but the
+/// node learns their clocks.
+const CLOCK_PEERS: usize = 8;
 
 /// The interval between checks of the schedule.
 const TICK_MS: u64 = 500;
@@ -30,40 +34,33 @@ const TICK_MS: u64 = 500;
 /// The shorter interval during a refill, so that the next exchange starts soon after the last one ends.
 const TICK_FILL_MS: u64 = 50;
 
-/// A repair on demand.
+/// The schedule and the results of the exchanges with one peer.
 #[derive(Debug)]
-struct Demand {
-    id: u64,
-    repair: Repair,
-    /// The peers that remain to be compared with.
-    waiting: BTreeSet<NodeId>,
-    view: RepairView,
+struct Partner {
+    /// When the next periodic exchange is due.
+    due_mono_ms: u64,
+    /// When the last exchange ended.
+    ended_mono_ms: u64,
+    /// The partition in which the last exchange failed. The next exchange repairs it last.
+    failed_at: Option<Partition>,
+    /// When an exchange last found or made all shared partitions equal, or when the peer became a partner.
+    equal_mono_ms: u64,
+    /// The fewest partitions that an exchange has left unequal since then.
+    left: Option<u64>,
+    /// The bytes of new work in the exchanges since then.
+    new_bytes: u64,
 }
 
-/// The exchanges that this node has started, and the schedule and repair requests that trigger them.
+/// The exchanges that this node has started, and the schedule that triggers them.
 #[derive(Debug, Default)]
 pub(crate) struct Exchanges {
     running: BTreeMap<NodeId, Exchange>,
-    due_mono_ms: BTreeMap<NodeId, u64>,
+    partners: BTreeMap<NodeId, Partner>,
     /// For each peer whose clock is ahead, the time up to which it has dropped slices, in Unix milliseconds.
     passed_there_ms: BTreeMap<NodeId, u64>,
-    demands: VecDeque<Demand>,
     /// The state of this node's answers to refilling peers.
     pub(super) bulk_answers: BulkAnswers,
     drawn: u64,
-}
-
-impl Demand {
-    /// Stops waiting for nodes that are no longer among `peers`.
-    fn wait_only_for(&mut self, peers: &[NodeId], mono_ms: u64) {
-        let before = self.waiting.len();
-        self.waiting.retain(|peer| peers.contains(peer));
-        self.view.peers -= (before - self.waiting.len()) as u64;
-        if self.waiting.is_empty() && self.view.ended_mono_ms.is_none() {
-            self.view.ended_mono_ms = Some(mono_ms);
-            self.view.partitions = self.view.partitions_done;
-        }
-    }
 }
 
 impl Exchanges {
@@ -82,7 +79,7 @@ impl Exchanges {
 
     /// Returns a new number, which serves as an exchange id or, combined with the run's seed, as a source of
     /// randomness.
-    fn draw(&mut self) -> u64 {
+    pub(super) fn draw(&mut self) -> u64 {
         self.drawn += 1;
         self.drawn
     }
@@ -98,22 +95,9 @@ impl Exchanges {
         fills.map(|exchange| exchange.span.0 / RUN_PARTITIONS).collect()
     }
 
-    /// Adds a repair. If the list is full, drops the oldest finished one first.
-    fn remember(&mut self, demand: Demand) {
-        if self.demands.len() >= REPAIRS_KEPT_MAX {
-            let ended = self.demands.iter().position(|demand| demand.view.ended_mono_ms.is_some());
-            if let Some(oldest) = ended {
-                self.demands.remove(oldest);
-            }
-        }
-        self.demands.push_back(demand);
-        assert!(self.demands.len() <= REPAIRS_KEPT_MAX, "too many repairs are running");
-    }
-
-    /// Returns the first repair on demand that is still waiting for this peer.
-    fn demanded(&self, peer: NodeId) -> Option<(u64, Repair)> {
-        let demand = self.demands.iter().find(|demand| demand.waiting.contains(&peer))?;
-        Some((demand.id, demand.repair))
+    /// Returns the running exchanges.
+    pub(super) fn views(&self) -> Vec<ExchangeView> {
+        self.running.iter().map(|(&peer, exchange)| exchange.shown(peer)).collect()
     }
 }
 
@@ -128,7 +112,8 @@ impl AntiEntropy {
         }
         turn.copies.comparisons.pass(turn.store.trees().passed_ms().min(passed_ms));
         Self::skip_blocked_comparisons(turn);
-        self.consider_all(turn);
+        self.fill_next(turn);
+        self.start_due(turn);
         let fills = turn.copies.refill.is_some()
             || turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
         let wait_ms = if fills { TICK_FILL_MS } else { TICK_MS };
@@ -151,17 +136,6 @@ impl AntiEntropy {
         turn.stats.expired_values += counted.map(|(_, count)| count).sum::<u64>();
     }
 
-    /// Starts all exchanges that are due.
-    fn consider_all(&mut self, turn: &mut Turn) {
-        if turn.admission().is_err() {
-            return;
-        }
-        self.fill_next(turn);
-        for peer in turn.placement.co_owners() {
-            self.consider(peer, turn);
-        }
-    }
-
     /// Starts refilling the next runs of partitions, up to the concurrency limit.
     fn fill_next(&mut self, turn: &mut Turn) {
         if turn.admission().is_err() {
@@ -174,23 +148,89 @@ impl AntiEntropy {
         }
     }
 
-    fn consider(&mut self, peer: NodeId, turn: &mut Turn) {
-        let running = self.exchanges.running.len();
-        if self.exchanges.running.contains_key(&peer) || !turn.can_ask(peer) {
+    /// Starts the exchanges that have waited longest, up to the concurrency limit.
+    pub(super) fn start_due(&mut self, turn: &mut Turn) {
+        if turn.admission().is_err() {
             return;
         }
-        if running >= EXCHANGES_MAX {
-            return;
+        if self.exchanges.partners.is_empty() {
+            self.meet_partners(turn);
         }
-        let whole = (0, turn.placement.partition_count().saturating_sub(1));
-        if let Some((id, Repair { partition, namespace })) = self.exchanges.demanded(peer) {
+        while self.exchanges.running.len() < EXCHANGES_MAX
+            && let Some((peer, demand)) = self.most_overdue(turn)
+        {
+            let whole = (0, turn.placement.partition_count().saturating_sub(1));
+            let (reason, Repair { partition, namespace }) = match demand {
+                Some((id, repair)) => (ExchangeReason::Demand(id), repair),
+                None => (ExchangeReason::Schedule, Repair::default()),
+            };
             let span = partition.map_or(whole, |partition| (partition.get(), partition.get()));
-            return self.begin_exchange(peer, ExchangeReason::Demand(id), (span, namespace), turn);
+            self.begin_exchange(peer, reason, (span, namespace), turn);
         }
-        // Refill first. A periodic exchange would only find that the data is missing.
-        if turn.copies.has_all() && Self::asks_on_schedule(peer, turn) && self.is_due(peer, turn) {
-            self.begin_exchange(peer, ExchangeReason::Schedule, (whole, None), turn);
+    }
+
+    /// Returns the peer that has waited longest for an exchange, and the repair that the exchange serves, if any.
+    fn most_overdue(&self, turn: &Turn) -> Option<(NodeId, Option<(u64, Repair)>)> {
+        let waits = |(&peer, partner): (&NodeId, &Partner)| {
+            if self.exchanges.runs_with(peer) || !turn.can_ask(peer) {
+                return None;
+            }
+            if let Some(view) = self.demands.next_for(peer) {
+                let since_ms = view.began_mono_ms.max(partner.ended_mono_ms);
+                return Some((since_ms, peer, Some((view.id, view.repair))));
+            }
+            // Refill first. A periodic exchange would only find that the data is missing.
+            let is_due = partner.due_mono_ms <= turn.now.mono_ms && turn.copies.has_all();
+            (is_due && Self::asks_on_schedule(peer, turn)).then_some((
+                partner.due_mono_ms,
+                peer,
+                None,
+            ))
+        };
+        let waiting = self.exchanges.partners.iter().filter_map(waits);
+        let (_, peer, demand) = waiting.min_by_key(|&(since_ms, ..)| since_ms)?;
+        Some((peer, demand))
+    }
+
+    /// Updates the list of peers to compare with. The first exchange with a new one is due at a random point in the
+    /// interval.
+    fn meet_partners(&mut self, turn: &mut Turn) {
+        let mut peers = turn.placement.co_owners().to_vec();
+        if peers.is_empty() {
+            peers.extend(turn.placement.other_members().into_iter().take(CLOCK_PEERS));
         }
+        turn.keep_times_of(&peers);
+        self.exchanges.partners.retain(|peer, _| peers.contains(peer));
+        peers.retain(|peer| !self.exchanges.partners.contains_key(peer));
+        let mono_ms = turn.now.mono_ms;
+        for peer in peers {
+            let jitter_ms = self.jitter(u64::from(turn.options.exchange_interval_ms), turn);
+            let partner = Partner {
+                due_mono_ms: mono_ms + jitter_ms,
+                ended_mono_ms: 0,
+                failed_at: None,
+                equal_mono_ms: mono_ms,
+                left: None,
+                new_bytes: 0,
+            };
+            self.exchanges.partners.insert(peer, partner);
+        }
+    }
+
+    /// Returns the state of the periodic comparisons that this node starts, for the peers that it can reach.
+    pub(crate) fn comparisons(&self, turn: &Turn) -> Vec<ComparisonView> {
+        let view = |(&peer, partner): (&NodeId, &Partner)| {
+            let running = self.exchanges.running.get(&peer).map(|exchange| exchange.view);
+            let running_left = running.map(|it| it.partitions.saturating_sub(it.partitions_done));
+            ComparisonView {
+                peer,
+                age_ms: turn.now.mono_ms.saturating_sub(partner.equal_mono_ms),
+                left: partner.left.into_iter().chain(running_left).min(),
+                new_bytes: partner.new_bytes + running.map_or(0, |it| it.new_bytes),
+            }
+        };
+        let asks = |peer: NodeId| turn.can_ask(peer) && Self::asks_on_schedule(peer, turn);
+        self.exchanges.partners.iter().filter(|(peer, _)| asks(**peer)).map(view).collect()
     }
 
     /// Whether this node starts the periodic exchanges with the peer. A hash of both ids decides, so the two agree and
@@ -202,20 +242,8 @@ impl AntiEntropy {
         (coin == 0) == (own == low)
     }
 
-    /// Whether the periodic exchange with the peer is due. The first one is scheduled at a random point in the
-    /// interval.
-    fn is_due(&mut self, peer: NodeId, turn: &mut Turn) -> bool {
-        let interval_ms = u64::from(turn.options.exchange_interval_ms);
-        if let Some(&at) = self.exchanges.due_mono_ms.get(&peer) {
-            return at <= turn.now.mono_ms;
-        }
-        let jitter_ms = self.jitter(interval_ms, turn);
-        self.exchanges.due_mono_ms.insert(peer, turn.now.mono_ms + jitter_ms);
-        false
-    }
-
     /// Returns a random duration shorter than `of_ms`.
-    fn jitter(&mut self, of_ms: u64, turn: &mut Turn) -> u64 {
+    fn jitter(&mut self, of_ms: u64, turn: &Turn) -> u64 {
         let text = format!("{:x} {}", turn.run, self.exchanges.draw());
         moim_core::fingerprint(text.as_bytes()) % of_ms.max(1)
     }
@@ -246,12 +274,7 @@ impl AntiEntropy {
         let id = self.exchanges.draw();
         let partitions = (first..=last).filter(|&at| turn.placement.shares(peer, at)).count();
         let mut exchange = Exchange::new((id, reason), terms, (first, last), turn.now.mono_ms);
-        if reason == ExchangeReason::Fill
-            && let Some((from, to)) = keyspace::partition(first).zip(keyspace::partition(last))
-        {
-            let empty = Self::empty_of((first, last), turn.store.trees());
-            exchange.bulk = Some(BulkTransfer::new(from, to, empty));
-        }
+        exchange.repair_last = self.exchanges.partners.get(&peer).and_then(|it| it.failed_at);
         let replaced = self.exchanges.running.insert(peer, exchange);
         assert!(replaced.is_none(), "an exchange with this peer is already running");
         let running = self.exchanges.running.len();
@@ -289,118 +312,36 @@ impl AntiEntropy {
             turn.stats.exchanges_failed += 1;
             interval_ms / 4 + self.jitter(interval_ms / 2, turn)
         };
-        self.exchanges.due_mono_ms.insert(peer, turn.now.mono_ms + wait_ms);
+        let mono_ms = turn.now.mono_ms;
+        if let Some(partner) = self.exchanges.partners.get_mut(&peer) {
+            (partner.due_mono_ms, partner.ended_mono_ms) = (mono_ms + wait_ms, mono_ms);
+            partner.note_result(&exchange, turn);
+        }
         match exchange.reason {
-            ExchangeReason::Demand(id) => self.end_demand(id, &exchange.shown(peer), failed, turn),
+            ExchangeReason::Demand(id) => {
+                self.demands.end(id, &exchange.shown(peer), failed, mono_ms);
+            }
             ExchangeReason::Fill => {
                 Self::fill_ended(peer, &exchange, turn);
                 self.fill_next(turn);
             }
             ExchangeReason::Schedule => {}
         }
-    }
-
-    fn end_demand(&mut self, id: u64, done: &ExchangeView, failed: Option<&str>, turn: &mut Turn) {
-        let peer = done.peer;
-        let mono_ms = turn.now.mono_ms;
-        let demand = self.exchanges.demands.iter_mut().find(|demand| demand.id == id);
-        let Some(demand) = demand else { return };
-        let view = &mut demand.view;
-        view.keys += done.keys;
-        view.bytes += done.bytes;
-        if let Some(why) = failed {
-            view.attempts_failed += 1;
-            view.last_failure = Some((peer, why.to_owned()));
-            return;
+        // After a failure the next exchange waits for the tick, so that quick refusals cannot make a busy loop.
+        if failed.is_none() {
+            self.start_due(turn);
         }
-        demand.waiting.remove(&peer);
-        view.peers_done += 1;
-        view.partitions_done += done.partitions;
-        let peers = view.peers_done + demand.waiting.len() as u64;
-        debug_assert_eq!(peers, view.peers, "a peer is neither done nor pending");
-        if demand.waiting.is_empty() {
-            view.ended_mono_ms = Some(mono_ms);
-        }
-    }
-
-    /// Returns the limit on concurrent repairs if it has been reached, in which case no further repair starts.
-    pub(crate) fn repairs_exhausted(&self) -> Option<usize> {
-        let runs = |demand: &&Demand| demand.view.ended_mono_ms.is_none();
-        let running = self.exchanges.demands.iter().filter(runs).count();
-        (running >= REPAIRS_KEPT_MAX).then_some(REPAIRS_KEPT_MAX)
-    }
-
-    /// Starts a repair that compares all data, or one partition or namespace, with every other owner. The caller should
-    /// check `repairs_exhausted` first.
-    pub(crate) fn on_repair(&mut self, repair: Repair, turn: &mut Turn) {
-        if self.repairs_exhausted().is_some() {
-            return;
-        }
-        let peers: BTreeSet<_> = turn.placement.co_owners().into_iter().collect();
-        let shared = |peer: NodeId| match repair.partition {
-            Some(partition) => usize::from(turn.placement.shares(peer, partition.get())),
-            None => (0..turn.placement.partition_count())
-                .filter(|&at| turn.placement.shares(peer, at))
-                .count(),
-        };
-        let mut waiting = BTreeMap::new();
-        for peer in peers {
-            let partitions = shared(peer);
-            if partitions > 0 {
-                waiting.insert(peer, partitions as u64);
-            }
-        }
-        let id = self.exchanges.draw();
-        let view = RepairView {
-            id,
-            repair,
-            began_mono_ms: turn.now.mono_ms,
-            ended_mono_ms: waiting.is_empty().then_some(turn.now.mono_ms),
-            peers: waiting.len() as u64,
-            peers_done: 0,
-            partitions: waiting.values().sum(),
-            partitions_done: 0,
-            keys: 0,
-            bytes: 0,
-            attempts_failed: 0,
-            last_failure: None,
-        };
-        let waiting = waiting.into_keys().collect();
-        self.exchanges.remember(Demand { id, repair, waiting, view });
-        for peer in turn.placement.co_owners() {
-            self.consider(peer, turn);
-        }
-    }
-
-    /// Returns the running exchanges, and the running and recently finished repairs on demand.
-    pub(crate) fn repairs(&self) -> (Vec<ExchangeView>, Vec<RepairView>) {
-        let running = self.exchanges.running.iter();
-        let exchanges: Vec<_> = running.map(|(&peer, exchange)| exchange.shown(peer)).collect();
-        let demands = self.exchanges.demands.iter().map(|demand| {
-            let reason = ExchangeReason::Demand(demand.id);
-            let mut view = demand.view.clone();
-            for running in exchanges.iter().filter(|exchange| exchange.reason == reason) {
-                view.keys += running.keys;
-                view.bytes += running.bytes;
-                view.partitions_done += running.partitions_done;
-            }
-            view
-        });
-        let demands = demands.collect();
-        (exchanges, demands)
     }
 
     /// Abandons the exchanges that used the previous ring. If partitions are moving, schedules new exchanges at once.
-    pub(crate) fn ring_changed(&mut self, turn: &Turn) {
-        self.exchanges.running.clear();
-        self.questions.clear();
-        let (now, peers) = (turn.now.mono_ms, turn.placement.co_owners());
-        for demand in &mut self.exchanges.demands {
-            demand.wait_only_for(&peers, now);
-        }
+    pub(crate) fn ring_changed(&mut self, turn: &mut Turn) {
+        self.stop();
+        self.demands.wait_only_for(turn.placement.co_owners(), turn.now.mono_ms);
+        self.meet_partners(turn);
         if turn.copies.moving.is_some() {
-            let peers = peers.into_iter();
-            self.exchanges.due_mono_ms = peers.map(|peer| (peer, now)).collect();
+            for partner in self.exchanges.partners.values_mut() {
+                partner.due_mono_ms = partner.due_mono_ms.min(turn.now.mono_ms);
+            }
         }
     }
 
@@ -419,6 +360,22 @@ impl AntiEntropy {
     pub(super) fn progress(&mut self, peer: NodeId, change: impl FnOnce(&mut ExchangeView)) {
         if let Some(exchange) = self.exchanges.running.get_mut(&peer) {
             change(&mut exchange.view);
+        }
+    }
+}
+
+impl Partner {
+    fn note_result(&mut self, exchange: &Exchange, turn: &Turn) {
+        self.failed_at = exchange.partition_in_work().or(exchange.repair_last);
+        self.new_bytes += exchange.view.new_bytes;
+        let last = turn.placement.partition_count().saturating_sub(1);
+        if exchange.fills() || exchange.span != (0, last) || exchange.terms.namespace.is_some() {
+            return;
+        }
+        let left = exchange.view.partitions.saturating_sub(exchange.view.partitions_done);
+        self.left = Some(left.min(self.left.unwrap_or(left)));
+        if left == 0 {
+            (self.equal_mono_ms, self.left, self.new_bytes) = (turn.now.mono_ms, None, 0);
         }
     }
 }

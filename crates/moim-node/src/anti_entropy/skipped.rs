@@ -14,10 +14,11 @@ impl AntiEntropy {
     /// but does not make the two replicas equal.
     pub(super) fn has_taken(&mut self, peer: NodeId, partition: Partition, turn: &mut Turn) {
         let Some(exchange) = self.exchanges.get_mut(peer) else { return };
-        let filled = exchange.peer_filled;
+        let with = (peer, exchange.peer_filled);
+        let horizon_ms = exchange.terms.horizon_ms;
         if turn.placement.shares(peer, partition.get()) {
             self.progress(peer, |view| view.partitions_done += 1);
-            Self::filled_from((peer, filled), partition, turn);
+            turn.copies.compared(with, (partition, horizon_ms), &turn.placement);
         }
         self.go_on(peer, turn);
     }
@@ -72,11 +73,11 @@ impl AntiEntropy {
         self.is_partial(peer);
         let (namespace, key) = transfer.place();
         let partition = turn.placement.partition_of(namespace, &key);
-        if let Some(exchange) = self.exchanges.get_mut(peer)
-            && exchange.bulk.is_some()
+        if let Some(partition) = partition
+            && self.exchanges.get_mut(peer).is_some_and(|exchange| exchange.bulk.is_some())
             && *why != ReplicaError::Forgotten
         {
-            exchange.lacking.extend(partition);
+            turn.copies.bulk.reject(peer, partition);
         }
         self.on_object(peer, transfer, None, turn);
     }

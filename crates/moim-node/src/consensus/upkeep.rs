@@ -139,7 +139,7 @@ impl Consensus {
         let Some((before, since_ms)) = self.upkeep.starting else { return };
         let cannot_vote = |it: &Group| it.lag.is_some() || !it.has_keys() || it.hard.lost_until > 0;
         let late = self.groups.values().filter(|group| cannot_vote(group)).count();
-        let members = turn.placement.co_owners().into_iter();
+        let members = turn.placement.other_members().into_iter();
         let unheard = members.filter(|it| turn.can_ask(*it) && !self.upkeep.heard.contains(it));
         let is_unsure =
             unheard.count() > 0 || !self.shared.is_disk_named || turn.copies.is_rejoining();

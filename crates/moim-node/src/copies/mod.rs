@@ -6,6 +6,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `bulk_cursors` | how far the bulk transfers of a refill or a move have come |
 //! | `comparisons` | when each peer was last found equal |
 //! | `full_disks` | which comparisons a ring change can skip while disks are full |
 //! | `inherited` | the completeness of the owners that filled a partition |
@@ -14,6 +15,7 @@
 //! | `refill` | which partitions are missing after a disk was lost |
 //! | `rejoin` | the check at startup for an outdated disk |
 
+mod bulk_cursors;
 mod comparisons;
 mod full_disks;
 mod inherited;
@@ -24,11 +26,14 @@ mod rejoin;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
-use moim_core::ring::Partition;
+use moim_core::codec::{DecodeError, Put, Reader};
+use moim_core::merkle::Trees;
+use moim_core::ring::{Partition, SLOTS};
 
+pub(crate) use bulk_cursors::{BulkCursors, ScanNeed};
 pub(crate) use comparisons::Comparisons;
 use inherited::Inherited;
 pub(crate) use losses::RefillTerms;
@@ -36,6 +41,7 @@ pub(crate) use progress::{Progress, Track};
 pub(crate) use refill::Refill;
 pub(crate) use rejoin::RejoinCheck;
 
+use crate::exchange::RUN_PARTITIONS;
 use crate::keyspace;
 use crate::placement::Placement;
 
@@ -49,11 +55,28 @@ pub(crate) struct Copies {
     pub(crate) refill: Option<Refill>,
     /// The comparisons needed before this node has all partitions that are moving to it, or `None` if none are moving.
     pub(crate) moving: Option<Refill>,
+    /// The bulk transfers for `refill` and `moving`.
+    pub(crate) bulk: BulkCursors,
+    /// The partitions that the current ring change has brought to this node so far.
+    received: BTreeSet<Partition>,
+    /// Whether `received` has changed, or cursors were dropped, since the bookmarks were written.
+    is_transfer_changed: bool,
     /// The peers that have yet to confirm that this node's disk is current, or `None` once the check is over.
     pub(crate) rejoin_check: Option<RejoinCheck>,
 }
 
 impl Copies {
+    /// The state of a node that is starting.
+    pub(crate) fn new(
+        refill: Option<Refill>,
+        rejoin_check: Option<RejoinCheck>,
+        placement: &Placement,
+    ) -> Self {
+        let mut copies = Self { refill, rejoin_check, ..Self::default() };
+        copies.ring_changed(placement);
+        copies
+    }
+
     /// Whether this node has just started and is waiting for its peers to confirm that its disk is current.
     pub(crate) fn is_rejoining(&self) -> bool {
         self.rejoin_check.is_some()
@@ -70,21 +93,75 @@ impl Copies {
         self.refill.is_none() && !self.is_rejoining()
     }
 
-    /// Records that this node has received another owner's data for a partition.
+    /// Records that this node has received another owner's data for a partition, in a comparison with this horizon.
     pub(crate) fn compared(
         &mut self,
         with: (NodeId, bool),
-        partition: Partition,
+        (partition, horizon_ms): (Partition, u64),
         placement: &Placement,
     ) {
+        let was_receiving = self.is_receiving(partition);
+        let was_moving_in = self.is_moving_in(partition);
+        let scanned = self.bulk.supplied(with.0, partition, horizon_ms);
         for refill in [&mut self.refill, &mut self.moving].into_iter().flatten() {
-            refill.compared(with, partition, placement);
+            refill.compared(with, (partition, scanned), placement);
         }
+        if was_moving_in && !self.is_moving_in(partition) {
+            self.is_transfer_changed |= self.received.insert(partition);
+        }
+        let first = partition.get() - partition.get() % RUN_PARTITIONS;
+        let mut run = (first..first + RUN_PARTITIONS).rev().filter_map(keyspace::partition);
+        if was_receiving && !run.any(|at| self.is_receiving(at)) {
+            self.bulk.finish(partition);
+            self.is_transfer_changed = true;
+        }
+    }
+
+    /// Determines the partitions without data, once a refill or a move has begun.
+    pub(crate) fn note_blank(&mut self, trees: &Trees) {
+        if self.refill.is_some() || self.moving.is_some() {
+            let is_blank = |&at: &Partition| trees.places(at..=at).next().is_none();
+            let all = (0..SLOTS).filter_map(keyspace::partition);
+            self.bulk.note_blank(|| all.filter(is_blank).collect());
+        }
+    }
+
+    /// Whether a refill or a move has progress that is worth a bookmark.
+    pub(crate) fn has_transferred(&self) -> bool {
+        !self.bulk.is_empty() || !self.received.is_empty()
+    }
+
+    /// Returns whether that progress has changed since the last call.
+    pub(crate) fn take_transfer_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_transfer_changed)
+    }
+
+    pub(crate) fn encode_transfers(&self, out: &mut BytesMut) {
+        out.put_length_prefixed(&keyspace::encode_partitions(self.received.iter().copied()));
+        self.bulk.encode(out);
+    }
+
+    /// Restores the output of [`Self::encode_transfers`], which was written under the current record.
+    pub(crate) fn resume_transfers(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        let received = reader.slice("received partitions")?;
+        self.bulk = BulkCursors::decode(reader)?;
+        self.received = keyspace::decode_partitions(&received).collect();
+        if let Some(moving) = &mut self.moving {
+            moving.skip_received(|partition| self.received.contains(&partition));
+        }
+        Ok(())
+    }
+
+    /// Discards the progress of the move and of all bulk transfers.
+    fn restart_transfers(&mut self, placement: &Placement) {
+        self.moving = Refill::of_move(placement);
+        (self.bulk, self.received) = (BulkCursors::default(), BTreeSet::new());
+        self.is_transfer_changed = true;
     }
 
     /// Updates the refill state after ownership has changed.
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
-        self.moving = Refill::of_move(placement);
+        self.restart_transfers(placement);
         self.inherited.keep(|partition| placement.is_owner_of_any(partition));
         if let Some(refill) = &mut self.refill {
             let owned: BTreeSet<_> = refill.terms.partitions(placement).collect();
@@ -95,8 +172,11 @@ impl Copies {
 
     /// Whether a refill or a ring change has yet to bring a partition's data to this node.
     pub(crate) fn is_receiving(&self, partition: Partition) -> bool {
-        self.lacks(partition)
-            || self.moving.as_ref().is_some_and(|moving| moving.receives(partition))
+        self.lacks(partition) || self.is_moving_in(partition)
+    }
+
+    fn is_moving_in(&self, partition: Partition) -> bool {
+        self.moving.as_ref().is_some_and(|moving| moving.receives(partition))
     }
 
     fn lacks(&self, partition: Partition) -> bool {
@@ -152,6 +232,7 @@ impl Copies {
             refill.terms = terms;
             refill.block_unshared(placement);
         }
+        self.restart_transfers(placement);
         self.refill.is_some()
     }
 

@@ -23,7 +23,6 @@ use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 
 use super::RefillTerms;
-use crate::exchange::RUN_PARTITIONS;
 use crate::keyspace;
 use crate::namespace::{Namespace, SCRIPTS};
 use crate::owners::Owners;
@@ -35,15 +34,11 @@ use crate::status::RefillView;
 pub(crate) struct Refill {
     /// For each unfinished partition, the peers compared with so far, and whether each had all its data.
     pending: BTreeMap<Partition, BTreeMap<NodeId, bool>>,
-    /// The peers and runs of partitions whose bulk transfer has finished.
-    bulk_taken: BTreeSet<(NodeId, u16)>,
-    /// Partitions in those runs in which an object was rejected, such as a deletion with a timestamp in the future.
-    lacking: BTreeSet<(NodeId, Partition)>,
     partitions: u64,
     /// Whether the refill was loaded from disk. If the disk is an old copy, the partitions that it does not list were
     /// filled before the copy was made, and lack the writes since then.
     is_stored: bool,
-    /// The approximate number of bytes that finished exchanges have transferred.
+    /// The approximate bytes of new work in finished exchanges.
     bytes: u64,
     changed: bool,
     /// Peers that could not supply a whole run. Each is skipped until the given monotonic time and then resumes after
@@ -65,8 +60,6 @@ impl Refill {
         let partitions = pending.len() as u64;
         let refill = Self {
             pending,
-            bulk_taken: BTreeSet::new(),
-            lacking: BTreeSet::new(),
             partitions,
             is_stored: false,
             bytes: 0,
@@ -147,7 +140,7 @@ impl Refill {
         std::mem::take(&mut self.changed).then(|| self.pending.keys().copied().collect())
     }
 
-    /// Returns the approximate number of bytes that finished exchanges have transferred.
+    /// Returns the approximate bytes of new work in finished exchanges.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -158,28 +151,22 @@ impl Refill {
         RefillView { partitions: self.partitions, filled: self.partitions - left }
     }
 
-    /// Records that the bulk transfer from a peer has finished for the run that starts at `first`, apart from the
-    /// `lacking` partitions.
-    pub(crate) fn took_bulk(&mut self, peer: NodeId, first: u16, lacking: &BTreeSet<Partition>) {
-        let run = first / RUN_PARTITIONS;
-        self.bulk_taken.insert((peer, run));
-        self.lacking.retain(|&(of, at)| of != peer || at.get() / RUN_PARTITIONS != run);
-        self.lacking.extend(lacking.iter().map(|&at| (peer, at)));
+    /// Marks the new partitions that an earlier run has received as finished.
+    pub(super) fn skip_received(&mut self, is_received: impl Fn(Partition) -> bool) {
+        let Some(held) = &self.held else { return };
+        self.pending.retain(|partition, _| held.contains(partition) || !is_received(*partition));
     }
 
-    /// Records that this node has received another owner's data for a partition.
-    pub(crate) fn compared(
+    /// Records that this node has received another owner's data for a partition. `scanned` is the result of the bulk
+    /// transfer, as [`super::BulkCursors::supplied`] returns it.
+    pub(super) fn compared(
         &mut self,
         (peer, peer_filled): (NodeId, bool),
-        partition: Partition,
+        (partition, scanned): (Partition, Option<bool>),
         placement: &Placement,
     ) {
-        let run = partition.get() / RUN_PARTITIONS;
-        let has_bulk =
-            self.bulk_taken.contains(&(peer, run)) && !self.lacking.contains(&(peer, partition));
-        if !self.is_held(partition) && !has_bulk {
-            return;
-        }
+        let scanned = if self.is_held(partition) { Some(true) } else { scanned };
+        let Some(peer_filled) = scanned.map(|was_filled| was_filled && peer_filled) else { return };
         let Some(compared) = self.pending.get_mut(&partition) else { return };
         *compared.entry(peer).or_default() |= peer_filled;
         let is_move = self.held.is_some();
@@ -217,7 +204,7 @@ impl Refill {
         self.paused.get(&peer).is_some_and(|&(until, _)| until > mono_ms)
     }
 
-    /// Records the end of a refill exchange and the bytes that it transferred. If the peer did not supply every
+    /// Records the end of a refill exchange and the bytes of its new work. If the peer did not supply every
     /// partition of the run that it shares with this node, it is skipped until `until_mono_ms` so that other peers are
     /// tried.
     pub(crate) fn exchange_ended(

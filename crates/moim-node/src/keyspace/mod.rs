@@ -57,6 +57,9 @@ pub const META_VOTES: &[u8] = b"votes";
 /// other nodes.
 pub const META_LEFTOVERS: &[u8] = b"leftovers";
 
+/// The meta key of the positions at which long jobs resume after a restart.
+pub const META_BOOKMARKS: &[u8] = b"bookmarks";
+
 /// The meta key of the time up to which each partition is complete (see `stability`).
 pub const META_COMPLETE: &[u8] = b"complete";
 

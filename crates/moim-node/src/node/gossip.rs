@@ -133,6 +133,8 @@ impl Node {
         let value = Bytes::copy_from_slice(&generation.to_be_bytes());
         self.turn.generation_batch =
             self.turn.store.write(Write::Put { family: Family::Meta, key, value });
+        // Bookmarks are valid only for the generation that wrote them.
+        self.turn.bookmarks.is_changed = true;
     }
 
     /// The gossip state of all members, including this node.

@@ -7,7 +7,6 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::api::Effect;
-use crate::copies::Refill;
 use crate::keyspace;
 use crate::membership::{
     FoundingStep, Hello, HelloRejection, MemberInfo, PROTOCOL, Record, SETTINGS_SINCE,
@@ -230,7 +229,7 @@ impl Node {
         if was_member || (is_running && self.turn.placement.has_groups()) {
             self.forget_votes();
         }
-        self.turn.copies.moving = Refill::of_move(&self.turn.placement);
+        self.turn.copies.ring_changed(&self.turn.placement);
         self.know_members();
         self.refuse_older_peers();
         self.turn.when_kept(batch, KeptRecord::Current);

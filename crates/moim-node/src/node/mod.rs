@@ -168,6 +168,7 @@ impl Node {
         self.continue_changes();
         self.replica.drop_leftovers(&mut self.turn);
         self.turn.keep_refill();
+        self.turn.keep_bookmarks();
         if !self.turn.store.is_delayed(now.mono_ms) {
             self.turn.end_batch();
         }

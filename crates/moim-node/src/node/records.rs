@@ -92,7 +92,11 @@ impl Node {
         let mono_ms = self.turn.now.mono_ms;
         self.turn.peers.part_from_others(|node| record.member(node).is_some(), mono_ms);
         self.know_members();
-        self.turn.copies.ring_changed(&self.turn.placement);
+        // A new user or library must not restart a transfer that has run for hours.
+        if !previous.as_ref().is_some_and(|previous| has_same_owners(previous, &record)) {
+            self.turn.copies.ring_changed(&self.turn.placement);
+        }
+        self.turn.bookmarks.is_changed = true;
         if record.version > before + 1 {
             self.refill_skipped_moves(&gained);
         }
@@ -273,6 +277,18 @@ impl Node {
             self.compare_records(peer);
         }
     }
+}
+
+/// Whether `later` directly follows `previous`, and gives all data the same owners and quorums. A skipped version could
+/// have cancelled a move that `later` has begun again.
+fn has_same_owners(previous: &Record, later: &Record) -> bool {
+    later.version == previous.version + 1
+        && later.ring == previous.ring
+        && later.next == previous.next
+        && later.gone == previous.gone
+        && later.disks == previous.disks
+        && later.namespaces == previous.namespaces
+        && later.one_slot == previous.one_slot
 }
 
 /// Whether the answer to a message depends on the owners of a partition.

@@ -36,9 +36,6 @@ use crate::wire::StoredVotes;
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
-/// The meta key of the cursors of unfinished transfers. The data behind a cursor may be lost, so a repair deletes them.
-const META_BOOKMARKS: &[u8] = b"bookmarks";
-
 /// The result of [`Salvage::repair`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
@@ -177,7 +174,7 @@ fn refill_writes(
     let terms = terms(stored.as_deref().map(keyspace::decode_refill_terms));
     Ok(vec![
         keyspace::refill_write(lacking.into_iter().collect(), terms),
-        delete_meta(META_BOOKMARKS),
+        delete_meta(keyspace::META_BOOKMARKS),
     ])
 }
 

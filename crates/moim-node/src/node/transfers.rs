@@ -1,20 +1,24 @@
-//! Tracks the progress of data transfers: the refill after a lost disk, repairs on demand, and the
-//! handoff of hints. Each is checked twice a second. A transfer that makes no progress for
-//! [`STALLED_MS`] is reported as stalled. It is still retried indefinitely, but an operator should
-//! know.
+//! Tracks the progress of long jobs: the refill after a lost disk, repairs on demand, the handoff of
+//! hints, overdue comparisons, and a sweep that cannot read. Each is checked twice a second. A job
+//! that makes no progress for [`STALLED_MS`] is reported as stalled. It is still retried
+//! indefinitely, but an operator should know.
 //!
-//! Progress is observed from outside, so the transfers need no code for it. A transfer has made
-//! progress if less work is left or more bytes have moved. Hints for an unreachable owner are not
-//! listed, because they are not being sent. Periodic exchanges are not listed either, because
-//! nobody waits for them. There is at most one entry per remembered repair, one per member, and one
-//! for the refill.
+//! A job has made progress if less work is left than ever before, or if it has moved new bytes. An
+//! attempt that repeats earlier work is not progress. Jobs with an unreachable peer are not listed,
+//! because they are not running.
+//!
+//! [`STALLED_MS`]: crate::status::STALLED_MS
 
 use std::collections::BTreeMap;
 
 use moim_core::NodeId;
 
 use super::Node;
-use crate::status::{ExchangeReason, TransferReason, TransferView};
+use crate::copies::Refill;
+use crate::status::{ComparisonView, ExchangeReason, TransferReason, TransferView};
+
+/// A periodic comparison is listed once this many intervals have passed without a complete one.
+const OVERDUE_INTERVALS: u64 = 6;
 
 /// The transfers in progress.
 #[derive(Debug, Default)]
@@ -32,7 +36,14 @@ impl Node {
                 let moves = now.left < known.left || now.bytes > known.bytes;
                 let moved_mono_ms = if moves { now.moved_mono_ms } else { known.moved_mono_ms };
                 let (began_mono_ms, total) = (known.began_mono_ms, known.total.max(now.total));
-                TransferView { began_mono_ms, moved_mono_ms, total, ..now }
+                // A failed exchange makes its partitions count as left again. New hints really are left.
+                let left = if now.reason == TransferReason::Hints {
+                    now.left
+                } else {
+                    now.left.min(known.left)
+                };
+                let bytes = now.bytes.max(known.bytes);
+                TransferView { began_mono_ms, moved_mono_ms, left, total, bytes, ..now }
             });
             debug_assert!(view.left <= view.total, "the remaining work exceeds the total");
             self.transfers.by_name.insert(name, view);
@@ -51,21 +62,43 @@ impl Node {
         if let Some(refill) = &self.turn.copies.refill {
             let view = refill.view();
             let running = exchanges.iter().filter(|it| it.reason == ExchangeReason::Fill);
-            let bytes = refill.bytes() + running.map(|it| it.bytes).sum::<u64>();
+            let bytes = refill.bytes() + running.map(|it| it.new_bytes).sum::<u64>();
             let left = view.partitions - view.filled;
             all.push(fresh(TransferReason::Refill, (left, view.partitions), bytes));
         }
         for repair in repairs.iter().filter(|repair| repair.ended_mono_ms.is_none()) {
             let left = repair.partitions.saturating_sub(repair.partitions_done);
             let reason = TransferReason::Repair(repair.id);
-            all.push(fresh(reason, (left, repair.partitions), repair.bytes));
+            all.push(fresh(reason, (left, repair.partitions), repair.new_bytes));
         }
         let hinted = self.replica.hinted_owners().into_iter();
         for (owner, left) in hinted.filter(|&(owner, _)| self.turn.can_ask(owner)) {
             let view = fresh(TransferReason::Hints, (left, left), 0);
             all.push(TransferView { peer: Some(owner), ..view });
         }
+        let overdue_ms = OVERDUE_INTERVALS * u64::from(self.turn.options.exchange_interval_ms);
+        for overdue in self.comparisons().into_iter().filter(|it| it.age_ms >= overdue_ms) {
+            let placement = &self.turn.placement;
+            let shared = placement.owned().filter(|at| placement.shares(overdue.peer, at.get()));
+            let total = shared.count() as u64;
+            let left = overdue.left.unwrap_or(total).min(total);
+            let view = fresh(TransferReason::Comparison, (left, total), overdue.new_bytes);
+            all.push(TransferView { peer: Some(overdue.peer), ..view });
+        }
+        if let left @ 1.. = self.stability.unswept() {
+            all.push(fresh(TransferReason::Sweep, (left, left), 0));
+        }
         all
+    }
+
+    /// The periodic comparisons that this node starts, with the peers that it can reach. There are
+    /// none while the node receives partitions, because that transfer goes first.
+    pub fn comparisons(&self) -> Vec<ComparisonView> {
+        let is_receiving = self.turn.copies.moving.as_ref().is_some_and(Refill::is_receiving);
+        if self.turn.readiness().is_err() || is_receiving {
+            return Vec::new();
+        }
+        self.anti_entropy.comparisons(&self.turn)
     }
 
     /// The transfers in progress.

@@ -13,7 +13,7 @@ mod groups;
 mod moved;
 mod owner_table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::merkle::Place;
@@ -50,6 +50,8 @@ pub(crate) struct Placement {
     homes: BTreeMap<NamespaceId, Partition>,
     /// The consistent namespaces, sorted.
     consistent: Vec<NamespaceId>,
+    /// The other owners of this node's partitions, in both rings and all namespaces, sorted.
+    co_owners: Vec<NodeId>,
 }
 
 impl Placement {
@@ -65,6 +67,7 @@ impl Placement {
             since,
             homes,
             consistent: Vec::new(),
+            co_owners: Vec::new(),
         };
         if let Some(record) = record {
             placement.set_record(record);
@@ -101,6 +104,8 @@ impl Placement {
         let factors = self.namespaces.factors().into_iter();
         let tables = factors.map(|factors| OwnerTable::new(self.own, record, factors)).collect();
         let tables_before = std::mem::replace(&mut self.tables, tables);
+        let owners: BTreeSet<_> = self.owned().flat_map(|at| self.owners_in_any(at)).collect();
+        self.co_owners = owners.into_iter().filter(|&owner| owner != self.own).collect();
         let held = Ownership { namespaces: &namespaces_before, tables: &tables_before };
         let now = Ownership { namespaces: &self.namespaces, tables: &self.tables };
         debug_assert!(now.is_whole(), "a namespace has no owners");
@@ -479,8 +484,13 @@ impl Placement {
         })
     }
 
-    /// All other members, since any of them may share a partition with this node.
-    pub(crate) fn co_owners(&self) -> Vec<NodeId> {
+    /// The members that share a partition with this node. In a large cluster they are few.
+    pub(crate) fn co_owners(&self) -> &[NodeId] {
+        &self.co_owners
+    }
+
+    /// All members except this node.
+    pub(crate) fn other_members(&self) -> Vec<NodeId> {
         let members = self.record.iter().flat_map(|record| &record.members);
         let members = members.map(|info| info.member.node);
         members.filter(|&peer| peer != self.own).collect()

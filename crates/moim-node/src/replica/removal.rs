@@ -14,8 +14,8 @@
 //! forgotten deletions since the node went away, and old values would come back (INV-7). The
 //! objects travel as ordinary writes, so newer versions win.
 //!
-//! The node drops nothing while it hands over or keeps a tree. After a restart it sends everything
-//! again, which is harmless.
+//! The node drops nothing while it hands over or keeps a tree. After a restart it resumes at the
+//! last page that the owners acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +83,7 @@ impl Removal {
             former,
             judged: 0,
             lost: BTreeSet::new(),
-            from: Bytes::new(),
+            from: turn.bookmarks.removal.clone(),
             stage: Stage::Paused(0),
             view: RemovalView::default(),
         }
@@ -218,12 +218,14 @@ impl Removal {
         {
             self.view.handed_over += page.objects;
             (self.from, self.view.wait) = (page.next.clone(), None);
+            (turn.bookmarks.removal, turn.bookmarks.is_changed) = (self.from.clone(), true);
             self.read_page(turn);
         }
     }
 
     fn finish(&mut self, turn: &mut Turn) {
         (self.view.is_done, self.view.wait, self.stage) = (true, None, Stage::Paused(u64::MAX));
+        (turn.bookmarks.removal, turn.bookmarks.is_changed) = (Bytes::new(), true);
         if !self.view.keeps_data() {
             let key = Bytes::from_static(keyspace::META_FORMER_RECORD);
             turn.store.write(Write::Delete { family: Family::Meta, key });

@@ -251,7 +251,7 @@ impl Stability {
             self.kept_batch <= turn.store.last_batch(),
             "the complete time was not written"
         );
-        for node in turn.placement.co_owners() {
+        for node in turn.placement.co_owners().to_vec() {
             if turn.peers.is_connected(node) {
                 turn.send(node, self.kept_batch, Message::Complete { until });
             }
@@ -282,7 +282,7 @@ impl Stability {
         let completing = || {
             let said = |node: &NodeId| self.complete.get(node).map(Track::last);
             let nothing = |node: &NodeId| said(node).unwrap_or_default() == Hlc::ZERO;
-            turn.placement.co_owners().into_iter().find(nothing)
+            turn.placement.co_owners().iter().copied().find(nothing)
         };
         behind.map(|(_, node)| node).or_else(completing)
     }
@@ -294,7 +294,8 @@ fn members_low_watermark(pending: Hlc, turn: &Turn) -> Hlc {
     if turn.placement.ring().is_none() {
         return Hlc::ZERO;
     }
-    let others = turn.placement.co_owners();
+    // Any member can coordinate a write, so all of them count.
+    let others = turn.placement.other_members();
     let heard = if others.is_empty() { pending } else { turn.gossip.low_watermark(others) };
     let least = pending.min(heard);
     // A node that lost its disk has also lost its clock bound. Its timestamps restart at the wall

@@ -3,9 +3,11 @@
 //! It runs in the node instead of in the engine's compaction, so that the cache and the Merkle trees are updated too,
 //! and so that each key is judged by its newest state.
 //!
-//! The sweep adapts to how fast keys are created and deleted. While it finds much to forget, it speeds up, to at most a
-//! few keys per key written. It thus costs little when keys are long-lived, and otherwise costs in proportion to the
-//! writes.
+//! The sweep adapts to how fast keys are created and deleted. While it finds much to forget, it speeds up, to a few
+//! keys per key written or to a fixed rate for a backlog. It thus costs little when keys are long-lived, and otherwise
+//! costs in proportion to the deletions.
+//!
+//! A long pass resumes after a restart. A page that cannot be read is skipped with the rest of its partition.
 
 use bytes::Bytes;
 use moim_storage::Family;
@@ -21,8 +23,12 @@ use crate::turn::Turn;
 pub(super) struct Sweep {
     /// The outstanding read of a page, if any.
     reading: Option<ReadId>,
-    /// The persisted key at which to continue. It is empty at the start of a pass.
-    from: Bytes,
+    /// The persisted key at which to continue. It is empty at the start of a pass, and `None` before the first page.
+    from: Option<Bytes>,
+    /// When the position is next persisted, on the monotonic clock.
+    bookmark_mono_ms: u64,
+    /// The number of partitions that could not be read in this pass, and in the pass before.
+    skipped: (u64, u64),
     /// The number of pages that may still be read in this tick.
     pages_left: u64,
     /// The total number of objects written when this tick began. `forgotten` is the same for forgotten objects.
@@ -40,16 +46,23 @@ const END: &[u8] = &[0xff; 2];
 /// more values in vain.
 const KEYS_PER_FORGOTTEN: u64 = 3;
 
+/// The number of forgotten keys per tick that speed up the sweep even without writes, as after `FLUSHDB`.
+const BACKLOG_KEYS: u64 = 8_192;
+
+/// The interval at which a pass persists its position, in milliseconds. A shorter pass writes nothing.
+const BOOKMARK_MS: u64 = 10_000;
+
 impl Sweep {
     /// Continues the current pass, or starts a new one if it is due.
     pub(super) fn go_on(&mut self, turn: &mut Turn) {
         self.pages_left = self.pages_of_tick(turn);
-        let begins = self.from.is_empty();
+        let begins = self.from.get_or_insert_with(|| turn.bookmarks.sweep.clone()).is_empty();
         if begins && turn.now.mono_ms < self.next_pass_mono_ms {
             return;
         }
         if begins {
             self.next_pass_mono_ms = turn.now.mono_ms + u64::from(turn.options.sweep_period_ms);
+            self.bookmark_mono_ms = turn.now.mono_ms + BOOKMARK_MS;
         }
         self.read_page(turn);
     }
@@ -58,7 +71,7 @@ impl Sweep {
         let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
         let written = since(&mut self.written, turn.store.written());
         let forgotten = since(&mut self.forgotten, turn.stats.forgotten);
-        let more_keys = KEYS_PER_FORGOTTEN * forgotten.min(written);
+        let more_keys = KEYS_PER_FORGOTTEN * forgotten.min(written.max(BACKLOG_KEYS));
         let more_pages = more_keys / turn.options.sweep_page_keys as u64;
         u64::from(turn.options.sweep_pages_per_tick) + more_pages
     }
@@ -70,9 +83,22 @@ impl Sweep {
         self.pages_left -= 1;
         let id = turn.store.next_read();
         self.reading = Some(id);
-        let (from, to) = (self.from.clone(), Bytes::from_static(END));
+        let (from, to) = (self.from.clone().unwrap_or_default(), Bytes::from_static(END));
         let (family, limit) = (Family::Data, turn.options.sweep_page_keys);
         turn.effects.push(Effect::List { id, family, from, to, limit });
+    }
+
+    /// Sets the key at which to continue. An empty key ends the pass.
+    fn move_to(&mut self, from: Bytes, turn: &mut Turn) {
+        if from.is_empty() {
+            self.skipped = (0, self.skipped.0);
+        }
+        let is_due = from.is_empty() || self.bookmark_mono_ms <= turn.now.mono_ms;
+        if is_due && turn.bookmarks.sweep != from {
+            (turn.bookmarks.sweep, turn.bookmarks.is_changed) = (from.clone(), true);
+            self.bookmark_mono_ms = turn.now.mono_ms + BOOKMARK_MS;
+        }
+        self.from = Some(from);
     }
 }
 
@@ -82,19 +108,37 @@ impl Stability {
         self.sweep.reading == Some(id)
     }
 
-    /// Moves on to the next page. If the page could not be read, the pass ends and the next pass starts from the
-    /// beginning.
+    /// Returns the number of partitions that the sweep has been unable to read.
+    pub(crate) fn unswept(&self) -> u64 {
+        self.sweep.skipped.0.max(self.sweep.skipped.1)
+    }
+
+    /// Moves on to the next page, or to the next partition if the page could not be read.
     pub(crate) fn end_page(&mut self, page: &Result<ListedPage, String>, turn: &mut Turn) {
-        self.sweep.reading = None;
-        let page = page.as_ref().ok().filter(|page| page.more);
-        let last = page.and_then(|page| page.entries.last()).map(|(key, _)| key);
-        let gets_on = last.is_none_or(|last| *last >= self.sweep.from);
-        debug_assert!(gets_on, "the sweep would never end");
-        self.sweep.from = last.map_or_else(Bytes::new, keyspace::after);
-        if last.is_some() {
-            self.sweep.read_page(turn);
+        let sweep = &mut self.sweep;
+        let from = sweep.from.take().unwrap_or_default();
+        let next = match page {
+            Ok(page) => page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0)),
+            Err(_) => {
+                sweep.skipped.0 += 1;
+                next_partition(&from, turn.placement.partition_count())
+            }
+        };
+        debug_assert!(next.as_ref().is_none_or(|next| *next > from), "the sweep would never end");
+        let goes_on = next.is_some();
+        sweep.reading = None;
+        sweep.move_to(next.unwrap_or_default(), turn);
+        if goes_on {
+            sweep.read_page(turn);
         }
     }
+}
+
+/// Returns the start of the partition after that of a persisted key, if there is one among `count`.
+fn next_partition(persisted: &[u8], count: u16) -> Option<Bytes> {
+    let number = persisted.first_chunk().map_or(0, |&bytes| u16::from_be_bytes(bytes));
+    let next = number.checked_add(1).filter(|&next| next < count).and_then(keyspace::partition)?;
+    Some(keyspace::partitions_range(next, next).0)
 }
 
 /// Returns the keys in a page that might be forgotten. The page may be older than the cache, so the caller must judge

@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `gate` | holding messages until their data is durable |
+//! | `bookmarks` | the persisted positions of long jobs |
 //! | `clock_bound` | the persisted upper bound of the clock |
 //! | `peer_clocks` | how far this node's clock is ahead of the majority |
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
@@ -17,6 +18,7 @@
 //! | `timer` | timers and deadlines |
 //! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
 
+mod bookmarks;
 mod clock_bound;
 mod deadlines;
 mod disk_room;
@@ -66,6 +68,7 @@ use crate::rule::Rule;
 use crate::status::{NodeStats, PeerState};
 use crate::store::Store;
 use crate::target::{Asker, Target};
+use bookmarks::Bookmarks;
 use clock_bound::ClockBound;
 use gate::Gate;
 use prefetch::Prefetcher;
@@ -99,6 +102,7 @@ pub(crate) struct Turn {
     pub(crate) store: Store,
     pub(crate) deadlines: Deadlines,
     pub(crate) copies: Copies,
+    pub(crate) bookmarks: Bookmarks,
     /// The number of moving groups in which this node has yet to apply an entry of the current record.
     pub(crate) groups_moving: u64,
     pub(crate) epochs: Epochs,
@@ -145,7 +149,8 @@ impl Turn {
         }
         let own = boot.info.member.node;
         let (bound_ms, stored_batch) = (boot.clock_bound_ms()?, boot.batch()?);
-        let generation = first_generation(boot.generation()?, now.wall_ms);
+        let last_generation = boot.generation()?;
+        let generation = first_generation(last_generation, now.wall_ms);
         let gossip = Gossip::new(boot.info.clone(), generation, boot.run, boot.seed, &boot.options)
             .with_durable(stored_batch);
         let adopted = record.is_some();
@@ -157,9 +162,10 @@ impl Turn {
                 .with_one_slot(placement.configured().one_slot())
         });
         let refill = Refill::stored(boot.stored_refill.as_ref());
-        let mut copies = Copies { refill, rejoin_check, ..Copies::default() };
-        copies.ring_changed(&placement);
+        let mut copies = Copies::new(refill, rejoin_check, &placement);
         copies.resume(boot.stored_complete.as_ref(), &placement);
+        let bookmarks =
+            Bookmarks::resume(boot.stored_bookmarks, last_generation, &placement, &mut copies);
         Ok(Self {
             clock: HlcClock::starting_above(Hlc::from_millis(bound_ms)),
             latest_wall_ms: bound_ms,
@@ -201,6 +207,7 @@ impl Turn {
             founding,
             gossip,
             copies,
+            bookmarks,
         })
     }
 
@@ -413,14 +420,14 @@ impl Turn {
         self.peer_clocks.pass(now);
     }
 
-    /// Records the time with which a peer has started a comparison.
-    pub(crate) fn note_clock_lead(&mut self, peer: NodeId, time: Hlc) {
-        self.peer_clocks.note_lead(peer, time);
-    }
-
     /// How far this node's clock is ahead of a peer's, in milliseconds, if that is known.
     pub(crate) fn clock_lead_ms(&self, peer: NodeId) -> Option<u64> {
         self.peer_clocks.lead_ms(peer)
+    }
+
+    /// Forgets the times of all other peers, because this node no longer compares with them.
+    pub(crate) fn keep_times_of(&mut self, peers: &[NodeId]) {
+        self.peer_clocks.keep(peers);
     }
 
     /// Records the time that a peer reported.

@@ -21,10 +21,6 @@ const UNHEARD_MS: u64 = 60_000;
 pub(super) struct PeerClocks {
     /// How many milliseconds each peer's clock is behind this node's. Negative if it is ahead.
     behind_ms: BTreeMap<NodeId, i64>,
-    /// How far this clock is ahead of each peer's, in milliseconds. Unlike `behind_ms`, it includes
-    /// the peers that start the comparisons with this node. It only affects the readiness that the
-    /// node reports.
-    leads_ms: BTreeMap<NodeId, u64>,
     /// The time of the node's start or of its last clock jump.
     since: Now,
     /// The time of the latest turn.
@@ -35,13 +31,7 @@ pub(super) struct PeerClocks {
 
 impl PeerClocks {
     pub(super) fn new(now: Now, skew_ms: u64) -> Self {
-        Self {
-            behind_ms: BTreeMap::new(),
-            leads_ms: BTreeMap::new(),
-            since: now,
-            last: now,
-            skew_ms,
-        }
+        Self { behind_ms: BTreeMap::new(), since: now, last: now, skew_ms }
     }
 
     /// Advances to the time of a new turn, and forgets the peers' times if the clock has jumped.
@@ -49,7 +39,6 @@ impl PeerClocks {
         let expected_ms = self.last.wall_ms + now.mono_ms.saturating_sub(self.last.mono_ms);
         if now.wall_ms.abs_diff(expected_ms) > self.skew_ms {
             self.behind_ms.clear();
-            self.leads_ms.clear();
             self.since = now;
         }
         self.last = now;
@@ -59,18 +48,17 @@ impl PeerClocks {
     pub(super) fn hear(&mut self, peer: NodeId, time: Hlc) {
         let difference = i128::from(self.last.wall_ms) - i128::from(time.millis());
         self.behind_ms.insert(peer, i64::try_from(difference).unwrap_or(i64::MAX));
-        self.note_lead(peer, time);
     }
 
-    /// Records how far this clock is ahead of a time that a peer has just reported.
-    pub(super) fn note_lead(&mut self, peer: NodeId, time: Hlc) {
-        self.leads_ms.insert(peer, self.last.wall_ms.saturating_sub(time.millis()));
+    /// Forgets the times of the peers that no longer report.
+    pub(super) fn keep(&mut self, peers: &[NodeId]) {
+        self.behind_ms.retain(|peer, _| peers.contains(peer));
     }
 
     /// How far this node's clock was ahead of a peer's when that last reported its time, in
     /// milliseconds.
     pub(super) fn lead_ms(&self, peer: NodeId) -> Option<u64> {
-        self.leads_ms.get(&peer).copied()
+        self.behind_ms.get(&peer).map(|&behind_ms| u64::try_from(behind_ms).unwrap_or(0))
     }
 
     /// The time that most clocks have reached, in Unix milliseconds, or 0 if that is unknown.

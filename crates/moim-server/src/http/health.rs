@@ -50,6 +50,7 @@ async fn of_shard(site: &Site) -> Result<(String, Vec<Metric>), Refusal> {
         is_change_stalled,
         site.context.handle.now().mono_ms,
     ));
+    all.push(metrics::of_comparisons(&site.context.handle.view(Node::comparisons)));
     all.extend(metrics::of_groups(&site.context.handle.view(Node::groups)));
     all.push(peers(site));
     all.extend(ring(site));

@@ -1,7 +1,7 @@
 //! The metrics of background work: transfers, and the rate limiter that makes them yield to clients.
 
 use moim_node::rate_limiter::{REASONS, RateLimiterView, ShareView};
-use moim_node::status::{TransferReason, TransferView};
+use moim_node::status::{ComparisonView, TransferReason, TransferView};
 
 use super::{Metric, MetricKind, Sample, count};
 
@@ -17,6 +17,8 @@ pub(crate) fn of_transfers(
         TransferReason::Hints,
         TransferReason::Groups,
         TransferReason::Collections,
+        TransferReason::Comparison,
+        TransferReason::Sweep,
     ];
     let gauge = |name, help, value: &dyn Fn(&TransferView) -> u64| Metric {
         samples: reasons
@@ -30,21 +32,34 @@ pub(crate) fn of_transfers(
     };
     let mut stalled = gauge(
         "moim_transfers_stalled",
-        "Refills, repairs and hint deliveries without progress for a minute, and ring changes that are stuck. Alert on this.",
+        "Long jobs without progress for a minute, and ring changes that are stuck. Alert on this.",
         &|transfer| u64::from(transfer.is_stalled(mono_ms)),
     );
     stalled
         .samples
         .push(Sample::new(f64::from(u8::from(is_change_stalled))).label("reason", "ring_change"));
     vec![
-        gauge("moim_transfers", "Refills, repairs and hint deliveries in progress.", &|_| 1),
+        gauge(
+            "moim_transfers",
+            "Long jobs in progress. Comparisons count only when overdue, and the sweep only when it cannot read.",
+            &|_| 1,
+        ),
         stalled,
         gauge(
             "moim_transfers_left",
-            "Remaining work: partitions for refills and repairs, and objects for hint deliveries.",
+            "Remaining work: objects for hint deliveries, and partitions for other jobs.",
             &|transfer| transfer.left,
         ),
     ]
+}
+
+/// The age of the oldest periodic comparison.
+pub(crate) fn of_comparisons(comparisons: &[ComparisonView]) -> Metric {
+    Metric::gauge(
+        "moim_comparison_age_seconds",
+        "The longest time since this node found all data equal with a reachable co-owner. One node of each pair reports it.",
+        count(comparisons.iter().map(|it| it.age_ms).max().unwrap_or(0)) / 1e3,
+    )
 }
 
 /// How background work yields to clients, by reason.

@@ -21,7 +21,7 @@ mod staleness;
 mod storage;
 mod text;
 
-pub(crate) use background::{of_rate_limiter, of_transfers};
+pub(crate) use background::{of_comparisons, of_rate_limiter, of_transfers};
 pub(crate) use groups::of_groups;
 pub use histogram::{Buckets, Histogram};
 pub(crate) use node::of_node;

@@ -31,6 +31,7 @@ mod session;
 mod settings;
 mod space;
 mod stopping;
+mod transfer_log;
 mod upgrade;
 mod usage;
 

@@ -156,6 +156,7 @@ fn boot(
         stored_generation: engine.get(Family::Meta, keyspace::META_GENERATION)?,
         stored_batch: engine.get(Family::Meta, keyspace::META_BATCH)?,
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
+        stored_bookmarks: engine.get(Family::Meta, keyspace::META_BOOKMARKS)?,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: if may_found { config.node.founding_members() } else { 0 },

@@ -331,6 +331,7 @@ impl NodeSession {
             spawn_local(super::ring_change_log::watch(self.handle.clone()));
         }
         spawn_local(super::data_loss_log::watch(self.handle.clone(), self.is_former_member));
+        spawn_local(super::transfer_log::watch(self.handle.clone()));
         spawn_local(settings::warn_of_overridden(self.config.clone(), self.handle.clone()));
         let node = &self.config.node;
         spawn_local(super::divergence_log::watch(self.handle.clone(), node.data_dir.clone()));

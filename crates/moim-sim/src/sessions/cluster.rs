@@ -14,8 +14,8 @@ use moim_core::{MachineId, NamespaceId, NodeId};
 use moim_node::api::{Action, Effect, Outcome};
 use moim_node::exchange::{Answer, ExchangeQuestion};
 use moim_node::keyspace::{
-    META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_GENERATION, META_LEFTOVERS, META_RECORD,
-    META_REFILL, META_VOTES, StoredTrees,
+    META_BATCH, META_BOOKMARKS, META_CLOCK_BOUND, META_COMPLETE, META_GENERATION, META_LEFTOVERS,
+    META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
 use moim_node::membership::MemberInfo;
 use moim_node::message::Message;
@@ -163,6 +163,7 @@ impl Cluster {
             stored_generation: meta(META_GENERATION),
             stored_batch: meta(META_BATCH),
             stored_votes: meta(META_VOTES),
+            stored_bookmarks: meta(META_BOOKMARKS),
             stored_leftovers: meta(META_LEFTOVERS),
             stored_former_record: None,
             founding_members: NODES,

@@ -125,11 +125,10 @@ impl World {
                 let failed = self.fails_to_read(node);
                 let page = self.servers[node].disk.list(family, (&from, &to), limit);
                 let page = if failed { Err("simulated".to_owned()) } else { Ok(page) };
-                let is_slow = self.is_slow_to_list(node, family, &from);
-                let at_us =
-                    self.disk_us(node) + if is_slow { self.servers[node].page_slow_us } else { 0 };
-                let (start, input) = (self.servers[node].starts, Box::new(Input::Listed(id, page)));
-                self.queue.plan(at_us, Event::DiskRead { node, start, input });
+                let (server, is_slow) =
+                    (&self.servers[node], self.is_slow_to_list(node, family, &from));
+                let slow_us = server.list_slow_us + if is_slow { server.page_slow_us } else { 0 };
+                self.plan_disk_read(node, slow_us, Input::Listed(id, page));
             }
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(request, outcome) => self.reply(node, request, outcome),
@@ -175,11 +174,11 @@ impl World {
     fn load(&mut self, node: usize, id: ReadId, key: (Family, Bytes)) {
         self.count("disk reads");
         if self.fails_to_read(node) {
-            return self.plan_disk_read(node, Input::Loaded(id, Err("simulated".to_owned())));
+            return self.plan_disk_read(node, 0, Input::Loaded(id, Err("simulated".to_owned())));
         }
         if self.chance.disks.chance(500) {
             let held = self.servers[node].disk.get(key.0, &key.1);
-            return self.plan_disk_read(node, Input::Loaded(id, Ok(held)));
+            return self.plan_disk_read(node, 0, Input::Loaded(id, Ok(held)));
         }
         let (at_us, start) = (self.disk_us(node), self.servers[node].starts);
         self.queue.plan(at_us, Event::DiskReadNow { node, start, id, key });
@@ -194,8 +193,8 @@ impl World {
         failed
     }
 
-    fn plan_disk_read(&mut self, node: usize, input: Input) {
-        let (at_us, start) = (self.disk_us(node), self.servers[node].starts);
+    fn plan_disk_read(&mut self, node: usize, slow_us: u64, input: Input) {
+        let (at_us, start) = (self.disk_us(node) + slow_us, self.servers[node].starts);
         self.queue.plan(at_us, Event::DiskRead { node, start, input: Box::new(input) });
     }
 
@@ -286,7 +285,9 @@ impl World {
     pub(super) fn dial(&mut self, link: Link) {
         let (a, b) = link;
         let again_us = self.now_us + self.chance.dials.delay(60_000, 400_000);
-        self.queue.plan(again_us, Event::Dial { link });
+        // In a large cluster, most events would otherwise be dials of pairs that are connected.
+        let rests = self.common.is_large() && self.network.connection(link).is_some();
+        self.queue.plan(again_us + if rests { 10_000_000 } else { 0 }, Event::Dial { link });
         let banned =
             self.banned_until_us.get(&link).is_some_and(|&until_us| until_us > self.now_us);
         let listens = |of: usize| !self.servers[of].paused && self.servers[of].is_up();

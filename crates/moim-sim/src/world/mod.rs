@@ -235,8 +235,13 @@ impl Chance {
 impl World {
     /// Machines that are down, and clients that wait.
     pub(crate) fn new(settings: &Settings) -> Self {
+        let plan = Plan::draw(settings, &mut Random::new(settings.seed).fork("plan"));
+        Self::with_plan(settings, plan)
+    }
+
+    /// The same with a plan that a scenario has adjusted.
+    fn with_plan(settings: &Settings, plan: Plan) -> Self {
         let random = Random::new(settings.seed);
-        let plan = Plan::draw(settings, &mut random.fork("plan"));
         let (usual_us, longest_us) = plan.latency_us;
         let [loss, repetition, overtaking] = plan.shape.manners;
         let manners = Manners { usual_us, longest_us, loss, repetition, overtaking };
@@ -366,6 +371,10 @@ impl World {
         assert!(at_us >= self.now_us, "time went backwards");
         self.now_us = at_us;
         self.steps += 1;
+        // A large cluster has more events, and watching every pair of nodes would take most of the time.
+        if self.common.is_large() {
+            return self.happen(event);
+        }
         self.look_around();
         if self.steps > EVENTS_MAX {
             self.broken = Some(format!("more than {EVENTS_MAX} events: probably an endless loop"));

@@ -6,8 +6,8 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::api::{DiskRoom, Failure, NotReady};
 use moim_node::keyspace::{
-    META_BATCH, META_CLOCK_BOUND, META_COMPLETE, META_FORMER_RECORD, META_GENERATION,
-    META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
+    META_BATCH, META_BOOKMARKS, META_CLOCK_BOUND, META_COMPLETE, META_FORMER_RECORD,
+    META_GENERATION, META_LEFTOVERS, META_RECORD, META_REFILL, META_VOTES, StoredTrees,
 };
 use moim_node::membership::{MemberInfo, Record};
 use moim_node::namespace::Namespaces;
@@ -44,6 +44,8 @@ pub(crate) struct Server {
     /// A page of a large collection's rows, or of a group's keys, takes this much longer, in microseconds.
     pub(crate) page_slow_us: u64,
     pub(crate) long_turn: LongTurn,
+    /// The extra time that reading a page of keys takes, in microseconds.
+    pub(crate) list_slow_us: u64,
     /// What room the disk has.
     pub(crate) room: Room,
     /// Reads of a thousand that the disk fails now.
@@ -125,6 +127,17 @@ pub(crate) struct Common {
 }
 
 impl Common {
+    /// Whether the cluster has more nodes than any random run.
+    pub(crate) fn is_large(&self) -> bool {
+        self.nodes > 32
+    }
+
+    /// A small ring is quick to make, so clusters have as few partitions as give every node several.
+    fn partitions(&self) -> PartitionCount {
+        let count = if self.is_large() { 1_024 } else { 256 };
+        PartitionCount::new(count).expect("a power of two within bounds")
+    }
+
     /// What a node is told: a fault that is planted in one node is planted in the one with the lowest id.
     fn options_of(&self, node: NodeId) -> Options {
         let is_spared = node != self.lowest;
@@ -173,6 +186,7 @@ impl Server {
             disk_slow_us: 0,
             page_slow_us: 0,
             long_turn: LongTurn::None,
+            list_slow_us: 0,
             room: Room::default(),
             read_errors: 0,
             backup: Disk::default(),
@@ -294,11 +308,11 @@ impl Server {
             stored_generation: self.disk.get(Family::Meta, META_GENERATION),
             stored_batch: self.disk.get(Family::Meta, META_BATCH),
             stored_votes: self.disk.get(Family::Meta, META_VOTES),
+            stored_bookmarks: self.disk.get(Family::Meta, META_BOOKMARKS),
             stored_leftovers: self.disk.get(Family::Meta, META_LEFTOVERS),
             stored_former_record: self.disk.get(Family::Meta, META_FORMER_RECORD),
             founding_members: if self.part == Part::Founder { common.nodes } else { 0 },
-            // The fewest there may be: a small ring is quick to make, and every key still has its owners.
-            partitions: PartitionCount::new(256).expect("a power of two within bounds"),
+            partitions: common.partitions(),
             namespaces: common.namespaces.clone(),
             options: common.options_of(self.id()),
         };

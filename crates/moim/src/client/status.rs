@@ -248,6 +248,8 @@ fn transfer(it: &Transfer) -> String {
         ("collection", _) => format!("loading {}", print::counted(*left, "large collection")),
         ("refill", _) => format!("refilling after data loss, {parts}"),
         ("hint", Some(peer)) => format!("handing off {left} hints to {peer}"),
+        ("comparison", Some(peer)) => format!("overdue comparison with {peer}, {parts}"),
+        ("sweep", _) => format!("the sweep cannot read {}", print::counted(*left, "partition")),
         (reason, _) => format!("{reason}, {parts}"),
     };
     let alarm = if it.stalled {

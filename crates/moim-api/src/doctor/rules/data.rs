@@ -125,7 +125,7 @@ pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
     groups.into_iter().filter_map(finding).collect()
 }
 
-/// Reports refills, repairs and handoffs that make no progress.
+/// Reports long jobs that make no progress.
 pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (server, answer) in survey.answers() {
@@ -134,6 +134,7 @@ pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
             let (name, unit) = match (transfer.reason.as_str(), &transfer.peer) {
                 ("group", _) => ("copy of consistent groups".to_owned(), "group"),
                 ("collection", _) => ("transfer of large collections".to_owned(), "collection"),
+                ("comparison", Some(peer)) => (format!("comparison with node {peer}"), "partition"),
                 (_, Some(peer)) => (format!("handoff to node {peer}"), "object"),
                 (reason, None) => (reason.to_owned(), "partition"),
             };
@@ -142,8 +143,13 @@ pub(super) fn transfers(survey: &Survey) -> Vec<Finding> {
                 print_ms(transfer.idle_ms),
                 words::counted(transfer.left, unit)
             );
-            let remedy = "Make sure that the other owners are up, and that the receiver has disk space \
-                 and a correct clock. The transfer then resumes by itself.";
+            let remedy = if transfer.reason == "sweep" {
+                "The server cannot read these partitions, so their deleted keys stay on disk. Look for \
+                 disk errors in its log."
+            } else {
+                "Make sure that the other owners are up, and that the receiver has disk space \
+                 and a correct clock. The transfer then resumes by itself."
+            };
             findings.push(Finding::warning(Check::Transfer, problem, remedy).at(&server.address));
         }
     }

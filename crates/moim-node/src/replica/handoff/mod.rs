@@ -134,7 +134,7 @@ impl Replica {
         self.write_retries.keep_for(|target, owner| {
             !is_fenced && turn.placement.owners_to_have(target).contains(&owner)
         });
-        let members = turn.placement.co_owners();
+        let members = turn.placement.other_members();
         self.hints.wait_only_for(&members);
         let mut deserted = BTreeSet::new();
         for key in self.hints_moved(before, turn) {

@@ -62,7 +62,7 @@ impl World {
     }
 
     /// An operator removes a lost member, and repeats the request until it is done.
-    pub(super) fn ask_to_remove(&mut self, lost: usize) {
+    pub(in crate::world) fn ask_to_remove(&mut self, lost: usize) {
         let id = self.servers[lost].id();
         let latest = self.latest_record();
         if latest.is_some_and(|record| record.member(id).is_none()) {

@@ -5,7 +5,9 @@ mod backups;
 mod collections;
 mod commands;
 mod histories;
+mod large_cluster;
 mod loads;
+mod long_transfers;
 mod named;
 
 use moim_node::options::Mutation;
@@ -13,7 +15,7 @@ use moim_node::options::Mutation;
 use super::World;
 use super::clock::Clock;
 use crate::history::{Answer, Call, Key, Operation, Use, Value};
-use crate::plan::{Settings, Workload};
+use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::workload::Intention;
 
@@ -41,6 +43,43 @@ fn founded_with(seed: u64, profile: Profile, mutation: Option<Mutation>) -> Worl
     }
     assert!(world.run_until(20 * SECOND_US, World::is_ready));
     world
+}
+
+/// A calm cluster of `nodes` founders and one spare machine, with three copies of each key and a fast network.
+fn founded_with_spare(seed: u64, nodes: usize) -> World {
+    let (profile, workload) = (Some(Profile::Calm), Some(Workload::Usual));
+    let settings =
+        Settings { profile, workload, ring_changes: Some(false), ..Settings::of_seed(seed) };
+    let plan = Plan {
+        nodes,
+        spares: 1,
+        clocks: vec![(0, 0); nodes + 1],
+        idle_copies: None,
+        by_centre: [0, 0],
+        latency_us: (200, 3_000),
+        sync_us: (150, 2_000),
+        logged: false,
+        ..Plan::draw(&settings, &mut crate::random::Random::new(seed))
+    };
+    let mut world = World::with_plan(&settings, plan);
+    assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
+    world
+}
+
+/// Runs the world until `done` holds, for at most `seconds`. The condition is checked only four times a second.
+fn poll(world: &mut World, seconds: u64, done: impl Fn(&World) -> bool) -> bool {
+    (0..4 * seconds).any(|_| {
+        wait(world, SECOND_US / 4);
+        done(world)
+    })
+}
+
+/// Writes or deletes the key with this name on all owners.
+fn write_everywhere(world: &mut World, name: &str, call: Call) {
+    let all = Some(moim_core::quorum::Level::All);
+    let intention = Intention::new(Key::strict(Use::Register, name), 0, call);
+    let done = world.ask_and_wait(Intention { w: all, ..intention });
+    assert!(!done.has_failed(), "{done}");
 }
 
 fn put(world: &mut World, node: usize, value: u64, ttl_ms: Option<u64>) -> Operation {

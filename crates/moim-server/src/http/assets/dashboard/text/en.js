@@ -194,6 +194,8 @@ export const en = {
       hint: "Delivering hints",
       group: "Copying groups",
       collection: "Loading collections",
+      comparison: "Comparison overdue",
+      sweep: "Sweep cannot read",
     },
     version: "Version",
     note: "States are as the node that serves this page sees them. Key counts are estimates and include every copy.",

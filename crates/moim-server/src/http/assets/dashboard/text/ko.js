@@ -213,6 +213,8 @@ export const ko = {
       hint: "힌트 전달 중",
       group: "그룹 복사 중",
       collection: "컬렉션 불러오는 중",
+      comparison: "비교 지연",
+      sweep: "정리 작업 읽기 실패",
     },
     version: "버전",
     note: "상태는 이 페이지를 제공하는 노드가 본 것입니다. 키 수는 모든 복제본을 포함한 추정치입니다.",
