@@ -51,7 +51,7 @@ impl Wanted {
         bytes_of: impl Fn(&[u8]) -> u64,
     ) -> Option<Vec<Bytes>> {
         let with = |want| self.0.iter().filter(move |(_, it)| **it == want).map(|(key, _)| key);
-        let fitting = |candidates: Vec<&Bytes>| {
+        let fitting = |candidates: Vec<&Bytes>, room_bytes: u64| {
             let mut bytes = 0_u64;
             let fits = |(at, key): &(usize, &Bytes)| {
                 bytes = bytes.saturating_add(bytes_of(key));
@@ -60,12 +60,13 @@ impl Wanted {
             let keys = candidates.into_iter().enumerate().take_while(fits);
             Vec::from_iter(keys.map(|(_, key)| key.clone()))
         };
-        let whole = fitting(with(Want::Elements).collect());
+        let whole = fitting(with(Want::Elements).collect(), room_bytes);
         if whole.len() < with(Want::Elements).count() {
             return None;
         }
-        let counted =
-            fitting(with(Want::Length).filter(|it| keys.lacks(it, Want::Length)).collect());
+        // The collections that were counted last may still be in memory while the next ones are loaded.
+        let uncounted = with(Want::Length).filter(|key| keys.lacks(key, Want::Length));
+        let counted = fitting(uncounted.collect(), room_bytes / 2);
         Some(if counted.is_empty() { whole } else { counted })
     }
 }

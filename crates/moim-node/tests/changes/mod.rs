@@ -7,7 +7,7 @@ use moim_core::{NamespaceId, NodeId};
 use moim_node::Node;
 use moim_node::api::Input;
 use moim_node::membership::{Change, FeatureLevel};
-use moim_node::namespace::{Mode, Namespace, Slots};
+use moim_node::namespace::{Namespace, Slots};
 
 use crate::World;
 
@@ -62,10 +62,7 @@ impl World {
                 "n" => policy.n = value.parse().expect("copies"),
                 "r" => policy.r = value.parse().expect("a level"),
                 "slots" => policy.slots = if value == "one" { Slots::One } else { Slots::ByKey },
-                "mode" => {
-                    policy.mode =
-                        if value == "consistent" { Mode::Consistent } else { Mode::Available }
-                }
+                "mode" if value == "consistent" => policy = policy.consistent(),
                 "sloppy" => policy.sloppy = value == "yes",
                 "w" => policy.w = value.parse().expect("a level"),
                 other => panic!("no setting '{other}'"),
