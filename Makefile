@@ -29,9 +29,9 @@ RELEASE_MOIM = $(or $(MOIM),$(BINARIES)/release/moim)
 help:
 	@echo 'make dev           build Moim and start a three-node cluster on this machine'
 	@echo 'make check         quick check: format, lints, and the tests of the crates you changed; CRATES="moim-node"'
-	@echo 'make test          everything that must pass: format, lints, docs, tests, comparison with Redis, simulation'
+	@echo 'make test          everything that must pass: format, lints, licences, docs, tests, comparison with Redis, simulation'
 	@echo 'make e2e           all scenarios on real processes, including the long ones; ARGS=crashes selects by name'
-	@echo 'make lint          checks that need extra tools: licences, unused dependencies, spelling'
+	@echo 'make lint          checks that need the internet or extra tools: advisories, unused dependencies, spelling'
 	@echo 'make reference     regenerate docs/reference and the API schemas from the code'
 	@echo 'make sim           a long run of the simulator; SEEDS=20000 OPERATIONS=2000'
 	@echo 'make differential  compare replies with Redis and check linearizability; ARGS="--duration 1h"'
@@ -58,6 +58,7 @@ check: static-checks
 	$(if $(strip $(CRATES)),$(CARGO) test $(addprefix -p ,$(CRATES)),@echo 'No crate differs from main, so no tests were run. Name crates with CRATES=.')
 
 test: static-checks
+	scripts/check-dependencies
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 	$(CARGO) test --workspace
 # `cargo test` has built the programs below. On a slow machine the differential test runs fewer seeds instead of taking longer.
