@@ -33,6 +33,27 @@ fn files_with_byte_order_marks_and_windows_line_ends_are_read() -> Result<()> {
 }
 
 #[test]
+fn an_ignored_variable_stops_a_new_server_but_not_a_member() -> Result<()> {
+    for shards in [1, 2] {
+        let cluster = Cluster::with_shards(1, shards)?;
+        let refused = cluster.shell(1, "MOIM_CONFIG=app.toml moim server --data new")?;
+        ensure!(refused.exited_with(2)?.stderr.contains("use --config"));
+        cluster.start_founders()?;
+        cluster.stop(1)?;
+        let names = ["MOIM_CONFIG", "MOIM_SECRET", "MOIM_REQUIREPASS"];
+        cluster.configure(1, |server| {
+            for name in names {
+                server.env(name, "unused");
+            }
+        });
+        cluster.restart(&[1])?;
+        let log = cluster.log(1);
+        ensure!(names.iter().all(|name| log.contains(&format!("ignoring {name}: "))), "{log}");
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn the_default_memory_is_half_of_a_container_limit() -> Result<()> {
     const LIMIT_BYTES: u64 = 512 << 20;

@@ -3,7 +3,10 @@
 //! A setting's variable is `MOIM_NODE_…` or `MOIM_CLUSTER_…`, and an unknown name with one of these
 //! prefixes is an error. Other names may belong to the operator's scripts, so they only cause a
 //! warning. The exception is a name that evidently stands for an unset setting which decides the
-//! server's data, cluster or password. Ignoring it would do harm, so it is an error too.
+//! server's data, cluster or password. Ignoring it would harm a new server, so it is an error there.
+//! A server that has run before only warns, so that an upgrade does not stop it from starting.
+
+use std::path::Path;
 
 use super::keys::{KEYS, Key};
 use super::{Config, ConfigError, error};
@@ -100,7 +103,7 @@ impl Config {
                 continue;
             }
             let (remedy, is_harmful) = self.judge_variable(short, has_file);
-            if is_harmful {
+            if is_harmful && !has_run_in(&self.node.data_dir) {
                 return Err(ConfigError::new(
                     name,
                     format!("a server does not read this variable; {remedy}"),
@@ -145,6 +148,12 @@ impl Config {
     fn has_password(&self) -> bool {
         !self.node.password.is_empty() || !self.node.password_file.as_os_str().is_empty()
     }
+}
+
+/// Whether a server has stored data in this directory, as its only shard or as the first of several.
+fn has_run_in(directory: &Path) -> bool {
+    let has_data = |node: &Path| node.join("identity.toml").is_file() && node.join("data").is_dir();
+    has_data(directory) || has_data(&directory.join("shard-0"))
 }
 
 /// Returns the setting that the variable `MOIM_<short>` was probably meant for.
