@@ -19,6 +19,41 @@ fn start_with_carts(servers: u16) -> Result<Cluster> {
 }
 
 #[test]
+fn pipelined_transactions_on_different_slots_take_effect_in_order() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.await_all_up(&ALL)?;
+    let (mut writer, mut reader) = (cluster.redis(1)?, cluster.redis(2)?);
+    let write = move || -> Result<()> {
+        for pipeline in 0..10 {
+            let mut bytes = Vec::new();
+            for number in (1..=10).map(|at| (10 * pipeline + at).to_string()) {
+                for key in ["data", "flag"] {
+                    let transaction = [&["MULTI"][..], &["SET", key, &number], &["EXEC"]];
+                    bytes.extend(transaction.into_iter().flat_map(moim_e2e::redis::command));
+                }
+            }
+            writer.send(&bytes)?;
+            for _ in 0..60 {
+                let reply = writer.receive()?;
+                ensure!(reply.error().is_none(), "{reply}");
+            }
+        }
+        Ok(())
+    };
+    let mut read = |key| -> Result<u32> {
+        Ok(reader.expect(&["GET", key])?.text().map_or(Ok(0), |text| text.parse())?)
+    };
+    let writing = thread::spawn(write);
+    while !writing.is_finished() {
+        let (flag, data) = (read("flag")?, read("data")?);
+        ensure!(flag <= data, "the flag is {flag}, but the data is {data}");
+    }
+    writing.join().expect("the writer does not panic")?;
+    ensure!(read("flag")? == 100);
+    Ok(())
+}
+
+#[test]
 fn only_levels_that_need_a_dead_server_fail() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let dead = cluster.node_id(3)?;

@@ -298,7 +298,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.pipeline_order,
-        "Which commands of one connection take effect in order. 'slot': commands within a slot, and commands that take or release a lock; all others run in parallel. 'full': every command waits for the one before it, unless both use the same slot."
+        "Which commands of one connection take effect in order. 'slot': commands within a slot, and commands that take or release a lock; all others run in parallel. 'transaction': those commands, and transactions. 'full': every command waits for the one before it, unless both use the same slot."
     ),
     key!(
         node.script_steps_max,

@@ -236,7 +236,7 @@ impl Default for NodeConfig {
             operations_max: u32::try_from(options.operations_max).unwrap_or(u32::MAX),
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
-            pipeline_order: PipelineOrder::Slot,
+            pipeline_order: PipelineOrder::Transaction,
             script_steps_max: moim_script::Limits::STEPS_DEFAULT,
             request_timeout_ms: options.request_timeout_ms,
             stand_in_after_ms: options.stand_in_after_ms,

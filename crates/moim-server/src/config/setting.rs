@@ -16,6 +16,8 @@ use super::TlsSetting;
 pub enum PipelineOrder {
     /// Those within a slot, and those that locks depend on.
     Slot,
+    /// Those of [`Self::Slot`], and transactions.
+    Transaction,
     /// All of them.
     Full,
 }
@@ -208,7 +210,7 @@ macro_rules! words {
 }
 
 words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
-words!(PipelineOrder { "slot" => Slot, "full" => Full });
+words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "full" => Full });
 words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });
 words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });

@@ -125,7 +125,7 @@ impl Connection {
     pub(crate) fn may_start(&self, step: &Step, is_in_run: impl FnOnce() -> bool) -> bool {
         let order = self.order.borrow();
         let admits = |role| {
-            self.server.settings.pipeline_order == PipelineOrder::Slot
+            self.server.settings.pipeline_order != PipelineOrder::Full
                 && order.admits(role, is_in_run)
         };
         match step {

@@ -6,7 +6,8 @@
 //!
 //! **Across slots** commands run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
-//! may do both. The connection stops taking commands until such a command can start.
+//! may do both. By default a transaction overtakes nothing, and nothing overtakes it. The connection stops taking
+//! commands until such a command can start.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -41,6 +42,8 @@ pub(crate) enum Role {
     Release,
     /// It may do both. Calls of the same script, given by its hash, run in parallel.
     Script(u64),
+    /// It keeps its order with all other commands, even those with the same role.
+    Ordered,
 }
 
 impl Role {
@@ -48,6 +51,7 @@ impl Role {
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Plain, role) | (role, Self::Plain) => role,
+            (Self::Ordered, _) | (_, Self::Ordered) => Self::Ordered,
             _ if self == other => self,
             (Self::Script(one), Self::Script(other)) => Self::Script(one.rotate_left(1) ^ other),
             (Self::Script(hash), _) | (_, Self::Script(hash)) => Self::Script(hash),
@@ -58,7 +62,9 @@ impl Role {
     fn waits_for(self, earlier: Self) -> bool {
         let acquires = matches!(earlier, Self::Acquire | Self::Script(_));
         let releases = matches!(self, Self::Release | Self::Script(_));
-        self != earlier && (acquires || releases)
+        self == Self::Ordered
+            || earlier == Self::Ordered
+            || self != earlier && (acquires || releases)
     }
 }
 
@@ -204,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn across_slots_only_locks_keep_commands_waiting() {
-        use Role::{Acquire, Plain, Release, Script};
+    fn across_slots_only_locks_and_transactions_keep_commands_waiting() {
+        use Role::{Acquire, Ordered, Plain, Release, Script};
         for (earlier, later, is_in_run, admitted) in [
             (Plain, Plain, false, true),
             (Plain, Acquire, false, true),
@@ -219,6 +225,9 @@ mod tests {
             (Script(1), Script(2), false, false),
             (Script(1), Plain, false, false),
             (Plain, Script(1), false, false),
+            (Ordered, Ordered, false, false),
+            (Ordered, Plain, false, false),
+            (Plain, Ordered, false, false),
         ] {
             let mut order = Order::<()>::default();
             order.enter(earlier);

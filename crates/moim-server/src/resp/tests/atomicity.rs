@@ -187,6 +187,19 @@ fn full_order_keeps_a_read_behind_a_write_of_another_slot() {
 }
 
 #[test]
+fn a_transaction_keeps_its_order_with_other_slots_unless_the_order_is_slot() {
+    let slot = RespSettings { pipeline_order: PipelineOrder::Slot, ..RespSettings::default() };
+    for (settings, expected) in [(RespSettings::default(), ["a", "b"]), (slot, ["b", "a"])] {
+        on_loop(async {
+            let fake = FakeNode::new();
+            let ports = Ports::of_fake(&fake, settings).await;
+            ask(&ports, &["MULTI", "SET a 1", "EXEC", "GET b"]).await;
+            assert_eq!(*fake.answered.borrow(), expected);
+        });
+    }
+}
+
+#[test]
 fn beside_release_1_commands_on_one_key_travel_as_updates() {
     let commands = [
         "SET k 5 NX",

@@ -28,6 +28,7 @@ use super::super::session::{Transaction, WATCHED_MAX, Watched};
 use super::super::store::Store;
 use super::program::{Plan, keys_max};
 use super::{Call, Decided, Step, access, data, script, table};
+use crate::config::PipelineOrder;
 
 pub(super) fn multi(call: &Call<'_>) -> Decided {
     let transaction = &mut call.connection.session.borrow_mut().transaction;
@@ -151,7 +152,11 @@ impl Single {
         watched: &[Watched],
     ) -> Option<Self> {
         let namespace = connection.session.borrow().namespace;
-        let mut single = Self { role: Role::Plain, texts: Vec::new() };
+        let role = match connection.server.settings.pipeline_order {
+            PipelineOrder::Slot => Role::Plain,
+            PipelineOrder::Transaction | PipelineOrder::Full => Role::Ordered,
+        };
+        let mut single = Self { role, texts: Vec::new() };
         let mut lanes: Vec<_> =
             watched.iter().map(|it| connection.lane_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {
