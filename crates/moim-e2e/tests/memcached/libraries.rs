@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use moim_e2e::process::{Background, run};
+use moim_e2e::process::{Background, Finished, run};
 use moim_e2e::{Cluster, TIMEOUT, eventually, needs, step};
 
 use crate::client::Client;
@@ -28,15 +28,68 @@ fn run_suite(success: &str, make: impl Fn(&Cluster, &[SocketAddr]) -> Command) -
     Ok(())
 }
 
-#[test]
-#[ignore = "long"]
-fn memccapable_passes() -> Result<()> {
+/// Runs `memccapable` with the flag that selects a protocol.
+fn run_memccapable(protocol: &str) -> Result<()> {
     needs::program("memccapable")?;
     run_suite("All tests passed", |cluster, addresses| {
         let mut command = cluster.command("memccapable");
-        command.args(["-a", "-t", "60", "-h", "127.0.0.1", "-p", &addresses[0].port().to_string()]);
+        command.args([
+            protocol,
+            "-t",
+            "60",
+            "-h",
+            "127.0.0.1",
+            "-p",
+            &addresses[0].port().to_string(),
+        ]);
         command
     })
+}
+
+#[test]
+#[ignore = "long"]
+fn memccapable_passes_with_the_text_protocol() -> Result<()> {
+    run_memccapable("-a")
+}
+
+#[test]
+#[ignore = "long"]
+fn memccapable_passes_with_the_binary_protocol() -> Result<()> {
+    run_memccapable("-b")
+}
+
+/// Runs a client program that takes addresses, and again with SASL on a server that has a password.
+fn run_binary_client(interpreter: &str, file: &str) -> Result<()> {
+    let make = |cluster: &Cluster, addresses: &[SocketAddr]| {
+        let mut command = cluster.command(interpreter);
+        command.arg(needs::client_file(file)).args(addresses.iter().map(SocketAddr::to_string));
+        command
+    };
+    run_suite("passed", make)?;
+    let cluster = start(1, |server| server.password = Some("sesame".to_owned()))?;
+    cluster.call(1, &["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"])?;
+    for (password, is_right) in [("secret", true), ("mistake", false)] {
+        let mut command = make(&cluster, &[cluster.addresses(1).memcached()]);
+        let ran = run(command.env("SASL_USER", "app").env("SASL_PASSWORD", password), TIMEOUT)?;
+        ensure!(ran.status.success() == is_right, "with '{password}': {}", ran.output());
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn phps_sessions_work_with_their_defaults() -> Result<()> {
+    let check = run(Command::new("php").args(["-r", "new Memcached();"]), TIMEOUT);
+    needs::available("php-memcached", check.and_then(Finished::successful))?;
+    run_binary_client("php", "memcached/with_sessions.php")
+}
+
+#[test]
+#[ignore = "long"]
+fn dalli_works_with_its_defaults() -> Result<()> {
+    let check = run(Command::new("ruby").args(["-e", "require 'dalli'"]), TIMEOUT);
+    needs::available("ruby-dalli", check.and_then(Finished::successful))?;
+    run_binary_client("ruby", "memcached/with_dalli.rb")
 }
 
 #[test]
@@ -104,7 +157,7 @@ fn a_client_with_a_certificate_needs_no_login_and_a_plain_one_is_rejected() -> R
 }
 
 /// Starts memcached on the Memcached port of a server that does not run.
-fn start_memcached(cluster: &Cluster, server: u16) -> Result<(Background, Client)> {
+pub(crate) fn start_memcached(cluster: &Cluster, server: u16) -> Result<(Background, Client)> {
     needs::program("memcached")?;
     let address = cluster.addresses(server).memcached();
     let mut command = cluster.command("memcached");

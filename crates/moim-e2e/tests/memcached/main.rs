@@ -3,9 +3,11 @@
 //! | file | contents |
 //! |---|---|
 //! | this one | replies, failures of nodes, concurrency, users and settings |
+//! | `binary` | the binary protocol and SASL |
 //! | `libraries` | memcached itself, and the test suites of client libraries |
 //! | `transcript`, `client` | the format of `same.txt` and `own.txt`, and a small client |
 
+mod binary;
 mod client;
 mod libraries;
 mod transcript;
@@ -132,6 +134,15 @@ fn clients_log_in_and_obey_their_users_rules() -> Result<()> {
         let reply = client.call(lines)?;
         ensure!(reply.starts_with(expected), "{lines:?} got {reply}");
     }
+    // A user who may only write can change an expiry, but learns nothing about the item.
+    cluster.call(1, &["ACL", "SETUSER", "writer", "on", ">secret", "%W~*", "+@all"])?;
+    let mut writer = connect(&cluster, 1)?;
+    let touch = ["set auth 0 0 13", "writer secret", "mg app:1 T0 t k"];
+    writer.expect(&touch, &["STORED", "HD t-1 kapp:1"])?;
+    for flags in ["c", "T0 c f", "T0 c", "T0 f", "T0 s", "t T0", "T0 C1 v"] {
+        let reply = writer.call(&[&format!("mg app:1 {flags}")])?;
+        ensure!(reply.starts_with("CLIENT_ERROR NOPERM"), "mg with {flags} got {reply}");
+    }
     let login = ["set auth 0 0 17", "default pass word", "get auth app:1"];
     connect(&cluster, 1)?.expect(&login, &["STORED", "VALUE app:1 0 1", "v", "END"])?;
     wait_until("the refusals are logged", || {
@@ -183,11 +194,7 @@ fn shards_serve_a_namespace_that_is_created_later() -> Result<()> {
          > cas b 0 0 1 {b}\n> x\n> cas a 0 0 1 {a}\n> y\n< STORED\n< STORED",
         &mut clients,
         None,
-    )?;
-    let mut binary = connect(&cluster, 1)?;
-    binary.send(&[&[0x80, 0x0b][..], &[0; 22]].concat())?;
-    ensure!(binary.line()?.is_some() && binary.line()?.is_none());
-    wait_until("the remedy is logged", || Ok(cluster.log(1).contains("sess_binary_protocol")))
+    )
 }
 
 #[test]

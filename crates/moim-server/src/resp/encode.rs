@@ -2,6 +2,7 @@
 
 pub(crate) use moim_commands::{Protocol, Reply};
 
+use super::memcached::binary;
 use crate::out::Out;
 
 /// Values of this size and above are handed to the kernel by reference. A smaller one is cheaper to copy.
@@ -12,6 +13,8 @@ pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;
 pub(crate) enum Syntax {
     Resp(Protocol),
     Memcached,
+    /// Memcached's binary protocol, in reply to a request with this frame.
+    MemcachedBinary(binary::Frame),
 }
 
 impl Syntax {
@@ -20,6 +23,7 @@ impl Syntax {
         match self {
             Self::Resp(protocol) => send(reply, protocol, out),
             Self::Memcached => super::memcached::send(reply, out),
+            Self::MemcachedBinary(frame) => binary::send(reply, frame, out),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::encode::Reply;
+use super::memcached::binary::Frame;
 use super::reply_sizes::ReplySizes;
 
 /// Names a command of a connection: they are counted from 0.
@@ -29,6 +30,8 @@ pub(crate) struct Slot {
     pub(crate) started: Instant,
     /// Whether its reply is to be swallowed.
     pub(crate) muted: bool,
+    /// The fields that its reply repeats, in Memcached's binary protocol.
+    pub(crate) frame: Frame,
     /// Its reply, once there is one.
     pub(crate) reply: Option<Reply>,
     load: Load,
@@ -87,7 +90,14 @@ impl Flow {
     /// A command begins.
     pub(crate) fn open(&mut self, command: usize, started: Instant) -> CommandNumber {
         let load = Load::default();
-        self.slots.push_back(Slot { command, started, muted: false, reply: None, load });
+        self.slots.push_back(Slot {
+            command,
+            started,
+            muted: false,
+            frame: Frame::default(),
+            reply: None,
+            load,
+        });
         self.unanswered += 1;
         self.first + (self.slots.len() as CommandNumber) - 1
     }
@@ -121,6 +131,13 @@ impl Flow {
     pub(crate) fn mute(&mut self, number: CommandNumber) {
         if let Some(slot) = self.slot(number) {
             slot.muted = true;
+        }
+    }
+
+    /// Keeps the frame of a request in Memcached's binary protocol for its reply.
+    pub(crate) fn set_frame(&mut self, number: CommandNumber, frame: Frame) {
+        if let Some(slot) = self.slot(number) {
+            slot.frame = frame;
         }
     }
 

@@ -29,7 +29,6 @@ use super::worker;
 use crate::audit::Audit;
 use crate::handle::NodeHandle;
 use crate::identity::Identity;
-use crate::log_limit::LogLimit;
 use crate::memory::Ledger;
 use crate::net::{Stream, turn_away};
 use crate::shards::Shard;
@@ -87,7 +86,6 @@ pub struct RedisServer {
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
-    binary_client_log: RefCell<LogLimit>,
     /// What `CONFIG SET` has changed.
     pub(crate) configuration: RefCell<Configuration>,
     /// Scripts that `SCRIPT LOAD` and `EVAL` have named.
@@ -143,7 +141,6 @@ impl RedisServer {
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),
             has_logged_watch: Cell::default(),
-            binary_client_log: RefCell::default(),
             settings,
             scripts: RefCell::default(),
             functions: RefCell::default(),
@@ -337,13 +334,6 @@ impl RedisServer {
                  moim_redis_watches_across_slots_total counts such transactions. {}",
                 failure::slot_remedy(namespace, &self.store)
             );
-        }
-    }
-
-    /// Logs why the connection of a client of Memcached's binary protocol is closed.
-    pub(crate) fn log_binary_client(&self, from: SocketAddr, why: &str) {
-        if self.binary_client_log.borrow_mut().admits_of_stranger(Some(from.ip()), why) {
-            tracing::warn!(%from, "closed a connection to the memcached port: {why}");
         }
     }
 

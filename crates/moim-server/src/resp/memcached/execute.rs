@@ -50,7 +50,7 @@ pub(crate) fn execute(
     request.and_then(|request| decide(connection, request, data)).unwrap_or_else(Step::Done)
 }
 
-fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Data<'_>) -> Decided {
+pub(super) fn decide(connection: &Rc<Connection>, request: Request<'_>, data: Data<'_>) -> Decided {
     let line = |text: String| Ok(Step::Done(Reply::Simple(text.into())));
     match request {
         Request::Item(request) => item(connection, request, data),
@@ -111,14 +111,19 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
     Err(Reply::error(format!("SERVER_ERROR {error}")))
 }
 
-fn check_access(connection: &Connection, operation: &Operation, key: &[u8]) -> Result<(), Reply> {
-    command::check_for_memcached(connection, &[operation.redis_name().as_bytes(), key])
+fn check_access(connection: &Connection, redis_name: &str, key: &[u8]) -> Result<(), Reply> {
+    command::check_for_memcached(connection, &[redis_name.as_bytes(), key])
 }
 
-fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> Decided {
+pub(super) fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> Decided {
     let ItemRequest { key, operation, style } = request;
     let pair_bytes_max = select_namespace(connection)?;
-    check_access(connection, &operation, &key)?;
+    // `EXPIRE` needs no right to read the key, so its reply must not describe the item.
+    let redis_name = match operation.redis_name() {
+        "expire" if style.describes_item() => "getex",
+        name => name,
+    };
+    check_access(connection, redis_name, &key)?;
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {
             Ok(Step::One(job(connection, (&key, data), operation, style)))
@@ -135,7 +140,7 @@ fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> De
 
 fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'_>) -> Decided {
     select_namespace(connection)?;
-    keys.skip(0).try_for_each(|key| check_access(connection, &operation, key))?;
+    keys.skip(0).try_for_each(|key| check_access(connection, operation.redis_name(), key))?;
     let job_at = move |connection: &Connection, keys: Arguments<'_>, at: usize| {
         let key = keys.get(at);
         let style = Style::Listed { key: buffer_pool::key(key), is_last: at + 1 == keys.len() };
@@ -164,7 +169,7 @@ fn job(
     if !is_consistent {
         operation = operation.starting_at(connection.server.store.now().wall_ms);
     }
-    let mut shape = ItemShape { operation, style, cas_of_put: 0 };
+    let mut shape = ItemShape { operation, style, cas_of_put: 0, data_bytes: data.len() as u64 };
     match operation.access() {
         Access::Read if !reports_misses(connection, &request) => {}
         Access::Overwrite if !is_consistent => {

@@ -1,7 +1,7 @@
 //! Decides which user a Memcached client is.
 //!
 //! The text protocol has no command to log in. As in memcached, a client that must log in first sends a `set` of any key
-//! whose value is the user's name, a space and the password.
+//! whose value is the user's name, a space and the password. The binary protocol uses SASL PLAIN.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -48,13 +48,24 @@ pub(super) fn log_in(
     let Some(space) = credentials.iter().position(|byte| *byte == b' ') else {
         return reject("CLIENT_ERROR bad authentication token format");
     };
-    let Err(error) = connection.log_in(&credentials[..space], &credentials[space + 1..]) else {
-        return Step::Done(Reply::Simple("STORED".into()));
-    };
+    let (name, password) = (&credentials[..space], &credentials[space + 1..]);
+    let failure = Reply::error("CLIENT_ERROR authentication failure");
+    attempt(connection, name, password, Reply::Simple("STORED".into()), failure)
+}
+
+/// Checks a password, and replies with `success` or `failure`.
+pub(super) fn attempt(
+    connection: &Connection,
+    name: &[u8],
+    password: &[u8],
+    success: Reply,
+    failure: Reply,
+) -> Step {
+    let Err(error) = connection.log_in(name, password) else { return Step::Done(success) };
     let server = &connection.server;
     let reply = match (error, server.store.admission()) {
         (LoginError::NoRecord, Err(why)) => failure::reply(&why, NamespaceId(0), &server.store),
-        _ => Reply::error("CLIENT_ERROR authentication failure"),
+        _ => failure,
     };
     // The delay makes guessing slow, and does not hold up other clients.
     let delay = Duration::from_millis(server.settings.login_delay_ms);

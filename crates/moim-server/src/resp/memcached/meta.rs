@@ -10,7 +10,7 @@ use bytes::Bytes;
 use moim_commands::memcached::{Kind, Operation, number};
 use moim_commands::{Arguments, Expiry};
 
-use super::reply::{Field, Style};
+use super::reply::{Field, MetaStyle, Style};
 use super::request::{BAD_FORMAT, ERROR, ItemRequest, Parsed, Verb, expiry, key, length};
 
 /// The most tokens of a line, as in memcached.
@@ -70,13 +70,21 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<ItemRequest<'_>> 
     let operation = match verb {
         Verb::MetaGet => Operation { expiry: flags.expiry, ..Operation::new(Kind::Get) },
         Verb::MetaSet => flags.storage()?,
+        Verb::MetaDelete if flags.has(b'x') => flags.emptying(),
         Verb::MetaDelete => Operation { cas: flags.cas, ..Operation::new(Kind::Delete) },
         _ => flags.arithmetic()?,
     };
     let wants_value = flags.has(b'v') && matches!(verb, Verb::MetaGet | Verb::MetaArithmetic);
-    let operation = Operation { wants_value, wants_cas: flags.has(b'c'), ..operation };
+    let known_cas = flags.cas.filter(|_| verb == Verb::MetaGet);
+    let wants_cas = flags.has(b'c') || known_cas.is_some();
+    let operation = Operation { wants_value, wants_cas, ..operation };
     let fields = flags.fields(verb, line.get(1), tokens)?;
-    let style = Style::Meta { fields, is_quiet: flags.has(b'q') };
+    let style = Style::Meta(MetaStyle {
+        fields,
+        is_quiet: flags.has(b'q'),
+        known_cas,
+        is_delete: verb == Verb::MetaDelete,
+    });
     let key = flags.decoded_key.map_or_else(|| line.get(1).into(), Cow::Owned);
     Ok(ItemRequest { key, operation, style })
 }
@@ -89,7 +97,7 @@ impl Flags {
             if letter >= 127 || flags.has(letter) {
                 return Err("CLIENT_ERROR duplicate flag");
             }
-            if !b"bcCDEfFhIJklLMNOPqRstTuv".contains(&letter) {
+            if !b"bcCDEfFhIJklLMNOPqRstTuvx".contains(&letter) {
                 return Err("CLIENT_ERROR invalid flag");
             }
             flags.letters |= 1 << letter;
@@ -163,6 +171,16 @@ impl Flags {
         })
     }
 
+    /// `md` with `x` replaces the item with an empty one.
+    fn emptying(&self) -> Operation {
+        Operation {
+            flags: self.stored,
+            expiry: self.expiry,
+            cas: self.cas,
+            ..Operation::new(Kind::Replace)
+        }
+    }
+
     fn arithmetic(&self) -> Parsed<Operation> {
         let kind = match self.mode {
             None | Some(b'I' | b'+') => Kind::Increment,
@@ -202,7 +220,7 @@ impl Flags {
                 }
                 [b'c', ..] if verb != Verb::MetaDelete => Field::Cas,
                 [b'f', ..] if is_get => Field::Flags,
-                [b's', ..] if is_get => Field::Size,
+                [b's', ..] if is_get || verb == Verb::MetaSet => Field::Size,
                 [b't', ..] if is_get || verb == Verb::MetaArithmetic => {
                     Field::Ttl { is_after_touch: is_touched, is_after_creation: has_set_expiry }
                 }

@@ -1,4 +1,5 @@
-//! The Memcached port: the text protocol and the meta commands. `docs/memcached.md` describes it for users.
+//! The Memcached port: the text protocol, the meta commands and the binary protocol. `docs/memcached.md` describes it
+//! for users.
 //!
 //! A Memcached client gets the same connection task as a Redis client, with another syntax. The limits, the order of
 //! pipelined commands, the users and the shutdown are therefore the same on all ports. `parse::memcached` finds the end
@@ -7,11 +8,13 @@
 //! | file | contents |
 //! |---|---|
 //! | `request`, `text`, `meta` | the commands, and the parsers of their lines |
+//! | `binary` | the requests and responses of the binary protocol |
 //! | `execute` | checks a command and turns it into requests to the node |
 //! | `login` | logging in, and `node.memcached_user` |
 //! | `reply` | turns outcomes into replies, and replies into bytes |
 //! | `stats` | counters, metrics and the `stats` command |
 
+pub(crate) mod binary;
 mod execute;
 mod login;
 mod meta;

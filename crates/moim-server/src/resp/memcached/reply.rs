@@ -13,6 +13,7 @@ use moim_core::NamespaceId;
 use moim_node::Outcome;
 use moim_node::api::Failure;
 
+use super::binary::ItemResponse;
 use crate::out::Out;
 use crate::resp::answer::{mismatch, single};
 use crate::resp::encode::{Reply, SHARED_BYTES_MIN};
@@ -22,6 +23,9 @@ use crate::resp::redis_server::RedisServer;
 /// Client libraries recognise this text, so it cannot name the limit.
 pub(super) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 
+pub(super) const NOT_A_NUMBER: &str =
+    "CLIENT_ERROR cannot increment or decrement non-numeric value";
+
 /// The form of the reply to an operation.
 #[derive(Debug)]
 pub(super) enum Style {
@@ -29,10 +33,43 @@ pub(super) enum Style {
     Status,
     /// One key of `get` and its relatives. The last key's reply includes `END`.
     Listed { key: Bytes, is_last: bool },
-    /// The code of a meta command, followed by these fields.
-    Meta { fields: Vec<Field>, is_quiet: bool },
+    /// The reply to a meta command.
+    Meta(MetaStyle),
+    /// A packet of the binary protocol.
+    Binary(ItemResponse),
     /// The operation deletes the item that a too large `set` should have replaced.
     TooLarge,
+}
+
+/// The flags of a meta command that shape its reply.
+#[derive(Debug)]
+pub(super) struct MetaStyle {
+    /// The fields that follow the code.
+    pub(super) fields: Vec<Field>,
+    pub(super) is_quiet: bool,
+    /// The token of `mg` with `C`. The reply omits the value if the item still has this token.
+    pub(super) known_cas: Option<u64>,
+    /// Whether the command is `md`, which reports a missing item as not found.
+    pub(super) is_delete: bool,
+}
+
+impl Style {
+    /// Whether the reply to a change of the expiry also tells something about the item.
+    pub(super) fn describes_item(&self) -> bool {
+        let describes = |field: &Field| {
+            !matches!(field, Field::Echo(_) | Field::Ttl { is_after_touch: true, .. })
+        };
+        matches!(self, Self::Meta(meta) if meta.fields.iter().any(describes))
+    }
+
+    /// Whether a read with this reply counts as a hit or a miss. A `touch` does not.
+    fn counts_reads(&self) -> bool {
+        match self {
+            Self::Status => false,
+            Self::Binary(response) => response.is_read(),
+            _ => true,
+        }
+    }
 }
 
 /// A part of the reply to a meta command.
@@ -57,6 +94,8 @@ pub(crate) struct ItemShape {
     pub(super) style: Style,
     /// The CAS token of a value that is sent as a put, if the client has asked for it.
     pub(super) cas_of_put: u64,
+    /// The length of the command's data.
+    pub(super) data_bytes: u64,
 }
 
 impl ItemShape {
@@ -68,24 +107,19 @@ impl ItemShape {
         server: &RedisServer,
     ) -> Reply {
         let answer = match self.answer(outcome, namespace, server) {
-            Ok(Answer::NotANumber) => {
-                return Reply::error(
-                    "CLIENT_ERROR cannot increment or decrement non-numeric value",
-                );
-            }
+            Ok(Answer::NotANumber) => return Reply::error(NOT_A_NUMBER),
             Ok(answer) => answer,
             Err(error) => return error,
         };
-        if self.operation.kind == Kind::Get && !matches!(self.style, Style::Status) {
+        if self.operation.kind == Kind::Get && self.style.counts_reads() {
             server.count(|stats| stats.memcached.count_read(matches!(answer, Answer::Done(_))));
         }
         match &self.style {
             Style::Status => self.status(answer),
             Style::Listed { key, is_last } => self.listed(key, answer, *is_last),
-            Style::Meta { fields, is_quiet } if !(*is_quiet && self.is_usual(&answer)) => {
-                self.meta(fields, answer, server.store.now().wall_ms)
-            }
-            Style::Meta { .. } => Reply::Silence,
+            Style::Meta(style) if style.is_quiet && self.is_usual(&answer) => Reply::Silence,
+            Style::Meta(style) => self.meta(style, answer, server.store.now().wall_ms),
+            Style::Binary(response) => response.reply(self.operation.kind, answer),
             Style::TooLarge => Reply::error(TOO_LARGE),
         }
     }
@@ -104,9 +138,11 @@ impl ItemShape {
                 let answer = |it: Value| self.operation.answer_with(&it, Some(it.expires_ms));
                 Ok(value.map_or(Answer::NotFound, answer))
             }
-            Outcome::Written { .. } => {
-                Ok(Answer::Done(Item { cas: self.cas_of_put, ..Item::default() }))
-            }
+            Outcome::Written { .. } => Ok(Answer::Done(Item {
+                cas: self.cas_of_put,
+                length: self.data_bytes,
+                ..Item::default()
+            })),
             Outcome::Ran(Some(reply)) => Answer::of_reply(&reply).ok_or_else(|| {
                 let text = reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
                 text.map_or_else(mismatch, |text| Reply::error(reply.slice_ref(text)))
@@ -164,12 +200,15 @@ impl ItemShape {
         }
     }
 
-    fn meta(&self, fields: &[Field], answer: Answer, now_ms: u64) -> Reply {
+    fn meta(&self, style: &MetaStyle, answer: Answer, now_ms: u64) -> Reply {
         let Operation { kind, wants_value, .. } = self.operation;
+        let is_known = matches!(&answer, Answer::Done(item) if style.known_cas == Some(item.cas));
+        let wants_value = wants_value && !is_known;
         let (code, item) = match answer {
             Answer::Done(item) => (if wants_value { "VA" } else { "HD" }, Some(item)),
             Answer::NotFound if kind == Kind::Get => ("EN", None),
             Answer::NotFound | Answer::NotANumber => ("NF", None),
+            Answer::NotStored if style.is_delete => ("NF", None),
             Answer::NotStored => ("NS", None),
             Answer::Exists => ("EX", None),
         };
@@ -177,7 +216,7 @@ impl ItemShape {
         if let Some(item) = item.as_ref().filter(|_| wants_value) {
             put_field(&mut line, "", item.length);
         }
-        for field in fields {
+        for field in &style.fields {
             match (field, &item) {
                 (Field::Echo(bytes), _) => line.extend(b" ".iter().chain(bytes)),
                 (Field::Cas, Some(item)) => put_field(&mut line, "c", item.cas),

@@ -46,7 +46,7 @@ verbs! {
     Get "get" Set "set" MetaGet "mg" MetaSet "ms" Gets "gets" Gat "gat" Gats "gats" Add "add" Replace "replace"
     Append "append" Prepend "prepend" Cas "cas" Incr "incr" Decr "decr" Touch "touch" Delete "delete" MetaDelete "md"
     MetaArithmetic "ma" MetaNoop "mn" FlushAll "flush_all" Stats "stats" Version "version" Verbosity "verbosity"
-    MemoryLimit "cache_memlimit" Quit "quit"
+    MemoryLimit "cache_memlimit" Quit "quit" Sasl "sasl"
 }
 
 impl Verb {
@@ -67,10 +67,13 @@ impl Verb {
     /// Whether it usually writes.
     pub(crate) fn writes(self) -> bool {
         use Verb::{
-            Get, Gets, MemoryLimit, MetaGet, MetaNoop, Quit, Stats, Unknown, Verbosity, Version,
+            Get, Gets, MemoryLimit, MetaGet, MetaNoop, Quit, Sasl, Stats, Unknown, Verbosity,
+            Version,
         };
-        let has_no_key =
-            matches!(self, Unknown | MetaNoop | Stats | Version | Verbosity | MemoryLimit | Quit);
+        let has_no_key = matches!(
+            self,
+            Unknown | MetaNoop | Stats | Version | Verbosity | MemoryLimit | Quit | Sasl
+        );
         !has_no_key && !matches!(self, Get | Gets | MetaGet)
     }
 
@@ -153,7 +156,12 @@ pub(super) fn length(token: &[u8]) -> Parsed<usize> {
 /// Parses an expiry in seconds. Zero stands for the namespace's default, and a negative number has expired already.
 /// A relative expiry stays a duration until [`Operation::starting_at`].
 pub(super) fn expiry(token: &[u8]) -> Option<Expiry> {
-    Some(match u64::try_from(number::<i64>(token)?) {
+    expiry_of(number(token)?)
+}
+
+/// Like [`expiry`], for a number.
+pub(super) fn expiry_of(seconds: i64) -> Option<Expiry> {
+    Some(match u64::try_from(seconds) {
         Err(_negative) => Expiry::At(1),
         Ok(0) => Expiry::Default,
         Ok(seconds @ ..=RELATIVE_SECONDS_MAX) => Expiry::At(seconds * 1_000),

@@ -75,14 +75,19 @@ impl MemcachedStats {
     }
 }
 
-/// The reply to `stats`. It describes this node, and has only the figures that Moim counts.
-pub(super) fn reply(server: &RedisServer, group: StatsGroup) -> Reply {
-    let figures = match group {
+/// The figures that `stats` returns. They describe this node, and include only those that Moim counts.
+pub(super) fn figures(server: &RedisServer, group: StatsGroup) -> Vec<(&'static str, String)> {
+    match group {
         StatsGroup::General => general(server),
         StatsGroup::Settings => settings(server),
         StatsGroup::Empty | StatsGroup::Reset => Vec::new(),
-    };
-    let lines = figures.into_iter().map(|(name, value)| format!("STAT {name} {value}"));
+    }
+}
+
+/// The reply to `stats` in the text protocol.
+pub(super) fn reply(server: &RedisServer, group: StatsGroup) -> Reply {
+    let lines =
+        figures(server, group).into_iter().map(|(name, value)| format!("STAT {name} {value}"));
     Reply::Array(lines.chain(["END".to_owned()]).map(|line| Reply::Simple(line.into())).collect())
 }
 
@@ -119,7 +124,7 @@ fn settings(server: &RedisServer) -> Vec<(&'static str, String)> {
         ("item_size_max", limit.unwrap_or(0).to_string()),
         ("evictions", "off".to_owned()),
         ("cas_enabled", "yes".to_owned()),
-        ("binding_protocol", "ascii".to_owned()),
+        ("binding_protocol", "auto-negotiate".to_owned()),
         ("moim_namespace", name.clone()),
     ]
 }

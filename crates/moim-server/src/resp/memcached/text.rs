@@ -12,6 +12,8 @@ use super::request::{
 
 const BAD_EXPIRY: &str = "CLIENT_ERROR invalid exptime argument";
 
+pub(super) const DELAYED_FLUSH: &str = "CLIENT_ERROR flush_all with a delay is not supported; send flush_all when the items should be deleted";
+
 /// The numbers of tokens that a command may have, including its name and `noreply`.
 fn token_counts(verb: Verb) -> RangeInclusive<usize> {
     match verb {
@@ -44,7 +46,7 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<Request<'_>> {
     let operation = match verb {
         Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => return retrieval(verb, line),
         Verb::FlushAll => return flush(line),
-        Verb::Stats => return stats(line).map(Request::Stats),
+        Verb::Stats => return stats_group(line.get(1)).map(Request::Stats),
         // These have no effect, because Moim has its own log level and never evicts.
         Verb::Verbosity | Verb::MemoryLimit => {
             let error = if verb == Verb::Verbosity { BAD_FORMAT } else { ERROR };
@@ -68,7 +70,12 @@ pub(super) fn parse(verb: Verb, line: Arguments<'_>) -> Parsed<Request<'_>> {
             Operation { expiry, ..Operation::new(Kind::Get) }
         }
         Verb::Delete => delete(line)?,
-        Verb::Unknown | Verb::MetaGet | Verb::MetaSet | Verb::MetaDelete | Verb::MetaArithmetic => {
+        Verb::Unknown
+        | Verb::Sasl
+        | Verb::MetaGet
+        | Verb::MetaSet
+        | Verb::MetaDelete
+        | Verb::MetaArithmetic => {
             return Err(ERROR);
         }
     };
@@ -119,15 +126,13 @@ fn delete(line: Arguments<'_>) -> Parsed<Operation> {
 fn flush(line: Arguments<'_>) -> Parsed<Request<'_>> {
     let has_delay = line.len() > 1 + usize::from(is_noreply(Verb::FlushAll, line));
     if has_delay && number::<i64>(line.get(1)).ok_or(BAD_EXPIRY)? > 0 {
-        return Err(
-            "CLIENT_ERROR flush_all with a delay is not supported; send flush_all when the items should be deleted",
-        );
+        return Err(DELAYED_FLUSH);
     }
     Ok(Request::Flush)
 }
 
-fn stats(line: Arguments<'_>) -> Parsed<StatsGroup> {
-    match line.get(1) {
+pub(super) fn stats_group(name: &[u8]) -> Parsed<StatsGroup> {
+    match name {
         b"" => Ok(StatsGroup::General),
         b"settings" => Ok(StatsGroup::Settings),
         b"items" | b"slabs" | b"sizes" | b"cachedump" => Ok(StatsGroup::Empty),

@@ -2,8 +2,11 @@
 //!
 //! The tokens become the parser's arguments. A command whose data is too large ends with its line, and the parser then
 //! skips the data as if it were a series of empty commands.
+//!
+//! A binary request has one argument: its header, extras and key. Its value is its data.
 
 use super::{ParseLimits, Parser, Progress, ProtocolError, STRANGER_BULK_BYTES_MAX, place};
+use crate::resp::memcached::binary::{HEADER_BYTES, Header};
 use crate::resp::memcached::{Data, Verb};
 
 /// The longest line that lists keys to retrieve.
@@ -12,22 +15,30 @@ const KEY_LIST_BYTES_MAX: usize = 8 << 20;
 /// The longest other line. A valid one is shorter than 1 KiB.
 const LINE_BYTES_MAX: usize = 8 << 10;
 
-/// The first byte of a request in the binary protocol.
-const BINARY_MAGIC: u8 = 0x80;
-
 const LINE_END: &[u8] = b"\r\n";
 
 impl Parser {
-    /// Like [`Self::advance`], for the Memcached protocol.
+    /// Like [`Self::advance`], for Memcached's text protocol or its binary protocol.
     pub(crate) fn advance_memcached(
         &mut self,
         input: &[u8],
         limits: &ParseLimits,
+        is_binary: bool,
     ) -> Result<Progress, ProtocolError> {
         if !self.complete && !input.is_empty() {
-            self.complete = self.memcached_command(input, limits)?;
+            self.complete = self.memcached_command(input, limits, is_binary)?;
         }
         Ok(if self.complete { Progress::Command } else { Progress::More })
+    }
+
+    /// The header of a complete binary request, its bytes up to the value, and its value.
+    pub(crate) fn binary_request<'a>(&self, input: &'a [u8]) -> (Header, &'a [u8], Data<'a>) {
+        let header = input
+            .first_chunk()
+            .and_then(Header::parse)
+            .expect("the parser has accepted the header");
+        let (head, value) = input[..self.at].split_at(header.head_bytes());
+        (header, head, if self.skipped_bytes > 0 { Data::Skipped } else { Data::Block(value) })
     }
 
     /// The data of a complete Memcached command.
@@ -47,13 +58,15 @@ impl Parser {
         &mut self,
         input: &[u8],
         limits: &ParseLimits,
+        is_binary: bool,
     ) -> Result<bool, ProtocolError> {
         if self.skipped_bytes > 0 {
             self.at = self.skipped_bytes.min(input.len());
             self.skipped_bytes -= self.at;
             return Ok(true);
         }
-        if self.bulk.is_none() && !self.memcached_line(input, limits)? {
+        let read_head = if is_binary { Self::binary_head } else { Self::memcached_line };
+        if self.bulk.is_none() && !read_head(self, input, limits)? {
             return Ok(false);
         }
         let end = self.at + self.bulk.unwrap_or(0);
@@ -64,15 +77,33 @@ impl Parser {
         Ok(is_complete)
     }
 
+    /// Notes the lengths of a binary request. Returns whether everything before its value has arrived.
+    fn binary_head(&mut self, input: &[u8], limits: &ParseLimits) -> Result<bool, ProtocolError> {
+        let Some(bytes) = input.first_chunk() else { return Ok(false) };
+        let header = Header::parse(bytes).ok_or(ProtocolError::MemcachedHeader)?;
+        let (head_bytes, value_bytes) = (header.head_bytes(), header.value_bytes);
+        if limits.stranger && head_bytes - HEADER_BYTES + value_bytes > STRANGER_BULK_BYTES_MAX {
+            return Err(ProtocolError::StrangerBulkLength);
+        }
+        if input.len() < head_bytes {
+            return Ok(false);
+        }
+        self.places.push(place(0, head_bytes));
+        self.at = head_bytes;
+        if value_bytes > limits.bulk_bytes_max {
+            self.skipped_bytes = value_bytes;
+        } else {
+            self.bulk = Some(value_bytes);
+        }
+        Ok(true)
+    }
+
     /// Splits the line into tokens and notes the length of its data. Returns whether the line is complete.
     fn memcached_line(
         &mut self,
         input: &[u8],
         limits: &ParseLimits,
     ) -> Result<bool, ProtocolError> {
-        if input[0] == BINARY_MAGIC {
-            return Err(ProtocolError::MemcachedBinary);
-        }
         let end = self.find(input, b'\n');
         check_length(&input[..end.unwrap_or(input.len())], limits)?;
         let Some(end) = end else { return Ok(false) };
@@ -135,12 +166,17 @@ mod tests {
     /// Parses input that arrives in pieces of this size, and describes each command.
     fn commands(input: &[u8], piece_bytes: usize, limits: &ParseLimits) -> Vec<String> {
         let (mut parser, mut begin, mut found) = (Parser::default(), 0, Vec::new());
+        let is_binary = input[0] == 0x80;
         for pieces in 1..=input.len().div_ceil(piece_bytes) {
             loop {
                 let rest = &input[begin..input.len().min(pieces * piece_bytes)];
-                match parser.advance_memcached(rest, limits) {
+                match parser.advance_memcached(rest, limits, is_binary) {
                     Ok(Progress::More) => break,
                     Ok(Progress::Command) if parser.arguments(rest).is_empty() => {}
+                    Ok(Progress::Command) if is_binary => {
+                        let (_, head, data) = parser.binary_request(rest);
+                        found.push(format!("{} {data:?}", head[HEADER_BYTES..].escape_ascii()));
+                    }
                     Ok(Progress::Command) => {
                         let tokens: Vec<_> = parser.arguments(rest).skip(0).collect();
                         let data = match parser.memcached_data(rest) {
@@ -186,9 +222,27 @@ mod tests {
         assert_eq!(commands(b"set k 0 0 99999\r\n", 99, &stranger), ["StrangerBulkLength"]);
     }
 
+    /// A binary request with a key of one byte, and a header that declares a body of this length.
+    fn packet(body_bytes: u32, body: &[u8]) -> Vec<u8> {
+        [&[0x80, 1, 0, 1, 0, 0, 0, 0][..], &body_bytes.to_be_bytes(), &[0; 12], body].concat()
+    }
+
     #[test]
-    fn other_protocols_are_recognised() {
-        assert_eq!(commands(b"\x80\x0b\0\0", 1, &LIMITS), ["MemcachedBinary"]);
+    fn a_binary_value_is_read_by_its_length_and_too_much_is_skipped() {
+        let input = [packet(2, b"a\n"), packet(10, b"b123456789"), packet(1, b"c"), packet(0, b"")]
+            .concat();
+        for piece_bytes in 1..=input.len() {
+            let expected = ["a Block([10])", "b Skipped", "c Block([])", "MemcachedHeader"];
+            assert_eq!(commands(&input, piece_bytes, &LIMITS), expected);
+        }
+        let then_text = [packet(1, b"a"), b"get a-key-with-a-long-name\r\n".to_vec()].concat();
+        assert_eq!(commands(&then_text, 1, &LIMITS), ["a Block([])", "MemcachedHeader"]);
+        let stranger = ParseLimits { stranger: true, ..LIMITS };
+        assert_eq!(commands(&packet(16_385, b""), 1, &stranger), ["StrangerBulkLength"]);
+    }
+
+    #[test]
+    fn http_is_recognised() {
         assert_eq!(commands(b"POST / HTTP/1.1\r\n\r\nflush_all\r\n", 1, &LIMITS), ["Http"]);
     }
 

@@ -29,8 +29,8 @@ pub(crate) enum ProtocolError {
     Http,
     /// A Memcached command's line is longer than this many bytes.
     MemcachedLine(usize),
-    /// The client speaks Memcached's binary protocol.
-    MemcachedBinary,
+    /// The header of a request in Memcached's binary protocol is invalid.
+    MemcachedHeader,
 }
 
 impl fmt::Display for ProtocolError {
@@ -50,9 +50,8 @@ impl fmt::Display for ProtocolError {
             Self::InlineLine => f.write_str("Protocol error: too big inline request"),
             Self::Quotes => f.write_str("Protocol error: unbalanced quotes in request"),
             Self::MemcachedLine(limit) => write!(f, "Protocol error: the line of this command may have {limit} bytes; send fewer keys at once"),
-            Self::MemcachedBinary => f.write_str(
-                "Protocol error: Memcached's binary protocol is not supported; switch the client to the text or meta \
-                 protocol (for PHP's sessions, set memcached.sess_binary_protocol = Off)",
+            Self::MemcachedHeader => f.write_str(
+                "Protocol error: a binary request must begin with 0x80, and its body must include its extras and its key",
             ),
             Self::Http => f.write_str("Protocol error: HTTP on the Redis port"),
         }

@@ -120,6 +120,13 @@ impl Worker {
         self.say_end()
     }
 
+    /// Ends the conversation after the reply that is being collected. Later commands get no reply.
+    pub(super) fn end_after_this_reply(&mut self) {
+        (self.stalled, self.running) = (None, None);
+        self.connection.abandon();
+        self.linger();
+    }
+
     /// Ends the conversation where it is: replies that have not begun to leave, and commands behind them, are dropped.
     pub(super) fn cut_short(&mut self) {
         if self.lingering.is_some() {

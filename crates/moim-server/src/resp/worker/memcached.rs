@@ -2,19 +2,31 @@
 
 use super::Worker;
 use super::pacing::Demand;
+use crate::resp::encode::{Reply, Syntax};
+use crate::resp::memcached::binary::{self, Frame};
 use crate::resp::memcached::{self, Verb};
+use crate::resp::parse::{ParseLimits, Progress, ProtocolError};
 
 impl Worker {
+    /// Parses the next command in the protocol that the client has chosen.
+    pub(super) fn parse_memcached(
+        &mut self,
+        limits: &ParseLimits,
+    ) -> Result<Progress, ProtocolError> {
+        let input = &self.input[self.begin..];
+        let Some(&first) = input.first() else { return Ok(Progress::More) };
+        let is_binary = *self.is_binary.get_or_insert(first == binary::REQUEST_MAGIC);
+        self.parser.advance_memcached(input, limits, is_binary)
+    }
+
     /// Executes the Memcached command at which the parser stands. Returns whether to go on.
     pub(super) fn execute_memcached(&mut self) -> bool {
+        if self.is_binary == Some(true) {
+            return self.execute_binary();
+        }
         let line = self.parser.arguments(&self.input[self.begin..]);
         let verb = Verb::of(line.get(0));
-        let demand = Demand {
-            index: verb as usize,
-            keys: if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 },
-            is_read: verb.returns_values(),
-            is_write: verb.writes(),
-        };
+        let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
         let Some(load) = self.admit(demand) else { return false };
         let number = self.open_command(demand.index, verb.name());
         let input = &self.input[self.begin..];
@@ -22,9 +34,37 @@ impl Worker {
         let step = memcached::execute(&self.connection, number, verb, line, data);
         self.finish_command(number, load, step)
     }
+
+    fn execute_binary(&mut self) -> bool {
+        let frame = self.parser.binary_request(&self.input[self.begin..]).0.frame;
+        let demand = demand(frame.verb(), 1);
+        let Some(load) = self.admit(demand) else { return false };
+        let number = self.open_command(demand.index, frame.verb().name());
+        self.connection.flow.borrow_mut().set_frame(number, frame);
+        let (header, head, data) = self.parser.binary_request(&self.input[self.begin..]);
+        let step = binary::execute(&self.connection, header, head, data);
+        self.finish_command(number, load, step)
+    }
+
+    /// Returns the syntax for a reply that is about to be sent. Ends the connection if no other reply may follow it.
+    pub(super) fn memcached_syntax(&mut self, frame: Frame, reply: &Reply) -> Syntax {
+        if self.is_binary != Some(true) {
+            return Syntax::Memcached;
+        }
+        if frame.ends_connection(reply) {
+            self.end_after_this_reply();
+        }
+        Syntax::MemcachedBinary(frame)
+    }
+}
+
+fn demand(verb: Verb, keys: usize) -> Demand {
+    Demand { index: verb as usize, keys, is_read: verb.returns_values(), is_write: verb.writes() }
 }
 
 /// Whether these bytes begin with a Memcached command that deletes a key.
 pub(super) fn begins_with_deletion(input: &[u8]) -> bool {
-    input.starts_with(b"delete ") || input.starts_with(b"md ")
+    input.starts_with(b"delete ")
+        || input.starts_with(b"md ")
+        || binary::begins_with_deletion(input)
 }

@@ -81,6 +81,8 @@ struct Worker {
     /// Where in `input` the next command begins.
     begin: usize,
     parser: Parser,
+    /// Whether a Memcached client speaks the binary protocol. Its first byte decides that.
+    is_binary: Option<bool>,
     /// A command whose requests must wait for earlier ones; the parser stands still meanwhile.
     stalled: Option<(CommandNumber, Step)>,
     running: Option<(CommandNumber, Task)>,
@@ -124,6 +126,7 @@ impl Worker {
             input: Vec::new(),
             begin: 0,
             parser: Parser::default(),
+            is_binary: None,
             stalled: None,
             running: None,
             window: Window::default(),
@@ -214,7 +217,7 @@ impl Worker {
             }
             let syntax = match connection.port {
                 Port::Plain | Port::Cluster => Syntax::Resp(connection.session.borrow().protocol),
-                Port::Memcached => Syntax::Memcached,
+                Port::Memcached => self.memcached_syntax(slot.frame, &reply),
             };
             if self.output.bytes() >= soft || self.backlog.has_replies() {
                 self.backlog.push_reply(&reply, syntax, &connection.server);
@@ -322,7 +325,7 @@ impl Worker {
             let input = &self.input[self.begin..];
             let progress = match self.connection.port {
                 Port::Plain | Port::Cluster => self.parser.advance(input, &limits),
-                Port::Memcached => self.parser.advance_memcached(input, &limits),
+                Port::Memcached => self.parse_memcached(&limits),
             };
             match progress {
                 Ok(Progress::Command)
@@ -421,10 +424,6 @@ impl Worker {
         if error == ProtocolError::Http {
             connection.close(Closing::Now);
             return;
-        }
-        // A client of the binary protocol cannot show the error.
-        if error == ProtocolError::MemcachedBinary {
-            connection.server.log_binary_client(connection.peer, &error.to_string());
         }
         self.say_last(&format!("ERR {error}"));
     }
