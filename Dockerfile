@@ -1,4 +1,4 @@
-# The image of Moim: the program, its libraries and root certificates. It has no shell, and does not run as root.
+# The image of Moim: the program, its libraries, root certificates and licence notices. It has no shell, and does not run as root.
 #
 #   docker build -t moim:0.1.0 .
 #
@@ -11,9 +11,10 @@ FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
 RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked -p moim
-# Collect the root certificates and the directory for the data. An empty base also needs the libraries.
+# Collect the root certificates, the licence notices and the directory for the data. An empty base also needs the libraries.
 ARG BASE_IMAGE
-RUN mkdir -p /files/etc/ssl/certs /volume/data \
+RUN mkdir -p /files/etc/ssl/certs /files/usr/share/doc/moim /volume/data \
+    && scripts/licence-notices >/files/usr/share/doc/moim/LICENSES \
     && cp /etc/ssl/certs/ca-certificates.crt /files/etc/ssl/certs/ \
     && if [ "$BASE_IMAGE" = scratch ]; then \
          ldd target/release/moim >/tmp/libraries || exit; \

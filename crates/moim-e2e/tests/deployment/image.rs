@@ -16,6 +16,12 @@ use crate::{items, text};
 const BUILDAH: &str = "buildah --root \"$PWD/store\" --runroot \"$PWD/run\" --storage-driver vfs";
 
 const CARGO: &str = "#!/bin/sh -e
+if [ $1 = tree ]; then
+  mkdir -p $CARGO_HOME/registry/src/index/example-1.0.0
+  echo 'Copyright of the example' >$CARGO_HOME/registry/src/index/example-1.0.0/LICENSE-MIT
+  echo 'example v1.0.0|MIT|'
+  exit
+fi
 test -f Cargo.lock -a -f .cargo/config.toml -a -f crates/moim/src/main.rs -a -f bench/measure/Cargo.toml
 test ! -e target -a ! -e .git
 mkdir -p target/release
@@ -24,12 +30,12 @@ cp /prebuilt target/release/moim
 
 const BUILD_IMAGE: &str = "
     mkdir -p base/bin base/tmp base/etc/ssl/certs
-    for name in sh bash cat cp mkdir ldd; do cp \"$(command -v $name)\" base/bin/; done
+    for name in sh bash cat cp dirname find mkdir ldd sed sort; do cp \"$(command -v $name)\" base/bin/; done
     mkdir base/usr; ln -s ../bin base/usr/bin
     cp /etc/ssl/certs/ca-certificates.crt base/etc/ssl/certs/
     install cargo base/bin/
     cp -L --parents $(ldd base/bin/* base/prebuilt 2>/dev/null | grep -o '[[:space:]]/[^ ]*' | sort -u) base/
-    printf 'FROM scratch\\nCOPY . /\\nENV PATH=/bin\\n' >base.Dockerfile";
+    printf 'FROM scratch\\nCOPY . /\\nENV PATH=/bin CARGO_HOME=/cargo\\n' >base.Dockerfile";
 
 #[test]
 #[ignore = "long"]
@@ -81,6 +87,9 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     }
 
     host.step(&format!("{BUILDAH} from --pull-never --name probe moim:0.1.0"))?;
+    let notices =
+        host.shell(&format!("cat \"$({BUILDAH} mount probe)/usr/share/doc/moim/LICENSES\""))?;
+    ensure!(notices.contains("Apache License") && notices.contains("Copyright of the example"));
     let health_check = line(&items(&image["Healthcheck"]["Test"])[1..]);
     for name in services.keys() {
         let script = format!("sleep 1; {run} -e MOIM_ADDR={name}:7379 probe -- {health_check}");
