@@ -9,6 +9,7 @@
 //! | `pod` | the names of the pods, and which pods are surplus |
 //! | `api` | requests to the Kubernetes API |
 //! | `termination` | the thread that handles SIGTERM, and makes a surplus server leave first |
+//! | `restart` | delays a restart while another member is down |
 //! | `upkeep` | the thread that repairs differences between the pods and the members |
 //!
 //! Invariant: a data directory is deleted only after its server has reported that it left the
@@ -16,6 +17,7 @@
 
 mod api;
 mod pod;
+mod restart;
 mod termination;
 mod upkeep;
 

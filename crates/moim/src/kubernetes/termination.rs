@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::api::ApiError;
-use super::{Context, Mode, RETRY_INTERVAL, WarningLog, post};
+use super::{Context, Mode, RETRY_INTERVAL, WarningLog, post, restart};
 use crate::client::{path, probes};
 use crate::ending::{Ending, Trouble};
 
@@ -38,6 +38,9 @@ pub(super) fn start(context: Arc<Context>) -> Result<(), Trouble> {
         });
         context.is_terminating.store(true, Ordering::SeqCst);
         leave_while_surplus(&context);
+        if context.is_open.load(Ordering::SeqCst) {
+            restart::wait_for_other_members(&context);
+        }
         info!("the pod is terminating: stopping without leaving the cluster");
         if !context.is_open.load(Ordering::SeqCst) {
             // Opening the data can take hours, and is safe to interrupt.
