@@ -71,7 +71,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "0.0.0.0:9600"]
+          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "0.0.0.0:9600", --name, "moim"]
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}

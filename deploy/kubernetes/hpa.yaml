@@ -21,5 +21,9 @@ spec:
   metrics:
     - type: External
       external:
-        metric: {name: moim_autoscale_nodes_recommended}
+        metric:
+          name: moim_autoscale_nodes_recommended
+          # Kubernetes adds up all series that match, so this excludes other releases.
+          selector:
+            matchLabels: {autoscaler: "moim"}
         target: {type: AverageValue, averageValue: "1"}

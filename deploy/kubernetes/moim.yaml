@@ -92,7 +92,8 @@ metadata:
 spec:
   # There is no `replicas`, so that applying this again keeps the size. The first pod scales a new set up to --founders.
   serviceName: moim
-  # No founder is ready before all of them run.
+  # No founder is ready before all of them run. With this policy an update can delete a pod while another is down, so
+  # a terminating server keeps serving until the others are ready.
   podManagementPolicy: Parallel
   # Lets a restarted server receive the writes that it missed before the next one restarts.
   minReadySeconds: 10
@@ -116,7 +117,7 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
-      # The time that a server has to hand over its data when it is scaled away. A restart takes only seconds.
+      # The time that a server has to hand over its data when it is scaled away, or to wait for a server that is down.
       terminationGracePeriodSeconds: 21600
       # Moim counts each pod as a machine, so two pods must never share a host.
       affinity:
@@ -150,6 +151,9 @@ spec:
             - {name: MOIM_NODE_LISTEN_HTTP, value: "0.0.0.0:7379"}
             - {name: MOIM_NODE_LISTEN_PEER, value: "0.0.0.0:8379"}
             - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
+            # Without this Secret the variable is not set, and the password is the peer secret.
+            - name: MOIM_NODE_PEER_SECRET_FILE
+              valueFrom: {secretKeyRef: {name: moim-generated-peer-secret, key: file, optional: true}}
             - {name: MOIM_LOG, value: "info"}
             # With these, `kubectl exec moim-0 -- moim status` works.
             - {name: MOIM_ADDR, value: "$(POD_NAME).moim.$(POD_NAMESPACE).svc:7379"}
@@ -186,9 +190,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /secret, readOnly: true}
+            - {name: peer-secret, mountPath: /peer-secret, readOnly: true}
       volumes:
         - name: secret
           secret: {secretName: "moim"}
+        - name: peer-secret
+          secret: {secretName: moim-generated-peer-secret, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -10,8 +10,11 @@ image:
 
 # The Secret whose key `password` has the password. If empty, the name of the release.
 passwordSecret: ""
-# A Secret whose key `secret` has a separate secret for the servers (node.peer_secret_file).
+# A Secret whose key `secret` has the secret with which the servers authenticate each other (node.peer_secret_file).
+# If empty, `helm install` generates one for a new cluster. Set this if a tool such as Argo CD runs `helm template`.
 peerSecret: ""
+# Another such Secret that the servers accept while you change the secret (node.peer_secret_also_file).
+peerSecretAlso: ""
 
 # The number of servers that found the cluster. It never has fewer. Do not change this later.
 founders: 3
@@ -20,7 +23,8 @@ founders: 3
 replicas: null
 # How long a member must be down before it is removed, if its pod was scaled away or has a new volume.
 removeAfter: 1m
-# How long a server may take to hand over its data when it is scaled away.
+# How long a server may take to hand over its data when it is scaled away. A restart waits at most this long for a
+# server that is down.
 terminationGracePeriodSeconds: 21600
 
 # Settings as in moim.toml, such as `node: {memory_bytes: 4294967296}`. See docs/reference/settings.md.
@@ -54,6 +58,9 @@ zones:
 tls:
   # A Secret with the keys tls.crt, tls.key and ca.crt. If empty, there is no TLS.
   secret: ""
+  # The trusted authorities, in a ConfigMap or a Secret. They replace ca.crt of the Secret above. Use this with
+  # cert-manager, whose ca.crt never has the old and the new authority together.
+  ca: {configMap: "", secret: "", key: ca.crt}
   # node.tls: required, or optional while a running cluster moves to TLS.
   mode: required
   # node.tls_client_certs: "off", optional or required.
@@ -97,6 +104,11 @@ backup:
   keep: {last: 3, daily: 7, weekly: 4}
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   envSecret: ""
+  # A Secret whose keys become files in /credentials, for a variable such as GOOGLE_APPLICATION_CREDENTIALS.
+  fileSecret: ""
+  # Labels and annotations of the job's pod. Azure's workload identity needs the label azure.workload.identity/use: "true".
+  podLabels: {}
+  podAnnotations: {}
   # A service account that has a role in the cloud.
   serviceAccountName: ""
   # Allows getting credentials from the metadata service of the node or the pod.

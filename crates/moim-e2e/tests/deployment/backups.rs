@@ -55,20 +55,29 @@ fn the_backup_cron_job_is_accepted_and_its_commands_work() -> Result<()> {
     control_plane::start(&host)?;
     host.step(
         "helm template moim deploy/helm/moim --set backup.place=/backups,backup.claim=backups \\
+           --set backup.fileSecret=google,'backup.podLabels.azure\\.workload\\.identity/use=true' \\
            --show-only templates/backup.yaml | kubectl apply -f -
          kubectl apply --dry-run=server -f deploy/kubernetes/backup.yaml",
     )?;
-    let spec = host.shell(
-        "kubectl get cronjob moim-backup -o jsonpath={.spec.jobTemplate.spec.template.spec}",
-    )?;
-    let spec: Value = serde_json::from_str(&spec)?;
-    let pod = serde_json::json!({ "metadata": { "name": "backup" }, "spec": spec });
+    let pod = host
+        .shell("kubectl get cronjob moim-backup -o jsonpath={.spec.jobTemplate.spec.template}")?;
+    let mut pod: Value = serde_json::from_str(&pod)?;
+    pod["metadata"]["name"] = "backup".into();
+    ensure!(pod["metadata"]["labels"]["azure.workload.identity/use"] == "true", "{pod}");
+    let spec = &pod["spec"];
+    ensure!(
+        items(&spec["volumes"]).iter().any(|it| it["secret"]["secretName"] == "google"),
+        "{spec}"
+    );
     let pods = control_plane::path("pods?dryRun=All");
     eventually("the pod meets the restricted standard", || {
         control_plane::call("POST", &pods, &pod)
     })?;
 
     let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
+    let has_credentials =
+        |it: &Value| items(&it["volumeMounts"]).iter().any(|it| it["mountPath"] == "/credentials");
+    ensure!(containers.clone().all(has_credentials), "{spec}");
     let line = |it: &Value| items(&it["command"]).iter().map(text).collect::<Vec<_>>().join(" ");
     let script = containers.map(line).collect::<Vec<_>>().join("\n");
     ensure_backs_up(&start_server()?, &script.replace("/backups", "backups"))

@@ -217,6 +217,15 @@ impl Container {
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let mut container = Self { launcher, variables };
         for variable in items(&spec["env"]) {
+            let reference = &variable["valueFrom"]["secretKeyRef"];
+            if reference.is_object() {
+                let data = secret_data(text(&reference["name"]), reference)?;
+                if let Some(value) = data[text(&reference["key"])].as_str() {
+                    let value = host.shell(&format!("echo {value} | base64 -d"))?;
+                    container.variables.insert(text(&variable["name"]).to_owned(), value);
+                }
+                continue;
+            }
             let field = text(&variable["valueFrom"]["fieldRef"]["fieldPath"]).replace('.', "/");
             let value = pod.pointer(&format!("/{field}")).unwrap_or_else(|| &variable["value"]);
             container.variables.insert(text(&variable["name"]).to_owned(), text(value).to_owned());
@@ -245,6 +254,24 @@ impl Container {
     }
 }
 
+/// The data of a Secret. It is null if the Secret is missing and the reference to it is optional.
+fn secret_data(name: &str, reference: &Value) -> Result<Value> {
+    let secrets = get("secrets")?;
+    match items(&secrets["items"]).iter().find(|secret| secret["metadata"]["name"] == name) {
+        Some(secret) => Ok(secret["data"].clone()),
+        None if reference["optional"] == true => Ok(Value::Null),
+        None => bail!("the Secret {name} does not exist"),
+    }
+}
+
+/// The name of the file for a key of a Secret or `ConfigMap`, if the volume includes that key.
+fn file_name<'a>(source: &'a Value, key: &'a str) -> Option<&'a str> {
+    match items(&source["items"]) {
+        [] => Some(key),
+        wanted => wanted.iter().find(|item| item["key"] == key).map(|item| text(&item["path"])),
+    }
+}
+
 /// Prepares one of a pod's volumes, and returns its directory.
 fn volume(host: &Host, pod: &Value, name: &str) -> Result<PathBuf> {
     let spec = &pod["spec"];
@@ -260,19 +287,20 @@ fn volume(host: &Host, pod: &Value, name: &str) -> Result<PathBuf> {
     fs::create_dir_all(&directory)?;
     let run = |script: &str| host.shell(&format!("cd '{}'; {script}", directory.display()));
     if let Some(secret) = volume["secret"]["secretName"].as_str() {
-        let wanted = items(&volume["secret"]["items"]);
         for (key, value) in
-            get(&format!("secrets/{secret}"))?["data"].as_object().into_iter().flatten()
+            secret_data(secret, &volume["secret"])?.as_object().into_iter().flatten()
         {
-            if wanted.is_empty() || wanted.iter().any(|item| item["key"] == **key) {
-                run(&format!("echo {} | base64 -d >{key}", text(value)))?;
+            if let Some(file) = file_name(&volume["secret"], key) {
+                run(&format!("echo {} | base64 -d >{file}", text(value)))?;
             }
         }
     } else if let Some(map) = volume["configMap"]["name"].as_str() {
         for (key, value) in
             get(&format!("configmaps/{map}"))?["data"].as_object().into_iter().flatten()
         {
-            fs::write(directory.join(key), text(value))?;
+            if let Some(file) = file_name(&volume["configMap"], key) {
+                fs::write(directory.join(file), text(value))?;
+            }
         }
     } else if volume["projected"].is_object() {
         let account = path(&format!("serviceaccounts/{}/token", text(&spec["serviceAccountName"])));

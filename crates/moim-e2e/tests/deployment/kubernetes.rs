@@ -117,6 +117,11 @@ impl<'a> Kubernetes<'a> {
         Ok(members)
     }
 
+    /// The peer secret that the server of `moim-0` has, or an empty text if it uses the password.
+    fn peer_secret(&self) -> Result<String> {
+        self.exec(r#"cat "${MOIM_NODE_PEER_SECRET_FILE:-/dev/null}""#)
+    }
+
     fn enforce(&self, standard: &str) -> Result<()> {
         let label = format!("pod-security.kubernetes.io/enforce={standard}");
         self.host.step(&format!("kubectl label --overwrite namespace shop {label}")).map(drop)
@@ -145,7 +150,13 @@ fn the_chart_installs_grows_upgrades_shrinks_and_stops() -> Result<()> {
     let mut kubernetes = Kubernetes::start(&host)?;
     host.step(&documented("moim certificate")?)?;
     host.step("kubectl create secret generic peers --from-literal=secret=another-secret")?;
+    // The Secret has no authority, so the pods must take it from the ConfigMap.
+    host.step(
+        r#"kubectl create configmap authorities --from-file=bundle.pem=tls/ca.pem
+           kubectl patch secret moim-tls --type json -p '[{"op": "remove", "path": "/data/ca.crt"}]'"#,
+    )?;
     let values = "deploy/helm/moim --set zones.enabled=true,peerSecret=peers \
+                  --set tls.ca.configMap=authorities,tls.ca.key=bundle.pem \
                   --set tls.secret=moim-tls,tls.clientCerts=required";
     host.step(&format!("helm install moim {values}"))?;
     kubernetes.await_size(3)?;
@@ -162,6 +173,7 @@ fn the_chart_installs_grows_upgrades_shrinks_and_stops() -> Result<()> {
         let at = SocketAddr::from((address("moim-autoscale"), 9_600));
         let metrics = http::request(at, "GET", "/metrics", &[], b"")?.text();
         ensure!(http::metric_sum(&metrics, "moim_autoscale_nodes_recommended") == Some(5.0));
+        ensure!(metrics.contains(r#"{autoscaler="moim"}"#), "{metrics}");
         Ok(())
     })?;
     kubernetes.stop_all("kubectl scale statefulset moim --replicas 0")?;
@@ -180,6 +192,69 @@ fn the_chart_installs_grows_upgrades_shrinks_and_stops() -> Result<()> {
     ensure!(kubernetes.scale(4)?.difference(&five).count() == 1, "moim-3 kept its old identity");
     kubernetes.verify_keys()?;
     kubernetes.stop_all("helm uninstall moim")
+}
+
+#[test]
+#[ignore = "long"]
+fn an_upgrade_keeps_the_generated_secret_and_waits_for_a_server_that_is_down() -> Result<()> {
+    let host = Host::enter()?;
+    let mut kubernetes = Kubernetes::start(&host)?;
+    host.step("helm install moim deploy/helm/moim")?;
+    let members = kubernetes.await_size(3)?;
+    let secret = kubernetes.peer_secret()?;
+    ensure!(secret.len() == 43, "the peer secret has {} bytes", secret.len());
+
+    kubernetes.kubelet.broken.insert("moim-0".to_owned());
+    kubernetes.kubelet.sync()?;
+    host.step("helm upgrade moim deploy/helm/moim --set logLevel=INFO")?;
+    kubernetes.await_log("moim-2", "delaying the restart until the member at moim-0")?;
+    // A server that does not wait stops within a few seconds.
+    kubernetes.wait("moim-2 has seen moim-0 down for 15 seconds", |this, pods| {
+        let pod = pods.iter().find(|pod| pod["metadata"]["name"] == "moim-2");
+        ensure!(pod.is_some_and(|pod| pod["metadata"]["deletionTimestamp"].is_string()));
+        let nodes = run(&mut this.kubelet.exec("moim-2", "moim nodes --json")?, TIMEOUT)?.json()?;
+        let is_long_down =
+            |it: &Value| it["state"] != "up" && it["state_for_ms"].as_u64() > Some(15_000);
+        ensure!(items(&nodes["nodes"]).iter().any(is_long_down));
+        Ok(())
+    })?;
+    run(&mut kubernetes.kubelet.exec("moim-1", "moim put key value --w QUORUM")?, TIMEOUT)?
+        .successful()?;
+    ensure!(!host.log("moim-2").contains("the pod is terminating"));
+    kubernetes.kubelet.broken.clear();
+    ensure!(kubernetes.await_size(3)? == members && kubernetes.peer_secret()? == secret);
+
+    // Stopping the cluster waits for nobody, and a new release finds the old secret.
+    kubernetes.kubelet.broken.insert("moim-1".to_owned());
+    kubernetes.stop_all("helm uninstall moim")?;
+    kubernetes.kubelet.broken.clear();
+    host.step("helm install moim deploy/helm/moim")?;
+    ensure!(kubernetes.await_size(3)? == members && kubernetes.peer_secret()? == secret);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_without_a_peer_secret_gets_one_only_in_the_documented_steps() -> Result<()> {
+    let host = Host::enter()?;
+    let mut kubernetes = Kubernetes::start(&host)?;
+    host.step("helm template moim deploy/helm/moim | kubectl apply -f -")?;
+    let members = kubernetes.await_size(3)?;
+    host.step(&documented("--take-ownership")?)?;
+    host.step("helm upgrade moim deploy/helm/moim; test -z \"$(kubectl get secrets -o name | grep peer)\"")?;
+    ensure!(kubernetes.await_size(3)? == members && kubernetes.peer_secret()?.is_empty());
+
+    host.scenario.write_file("OLD_SECRET_FILE", "sesame")?;
+    for line in documented("peerSecretAlso")?.lines() {
+        // The pods run only while this scenario waits, so it does the waiting itself.
+        if line.starts_with("kubectl rollout status") {
+            ensure!(kubernetes.await_size(3)? == members, "the step changed the members");
+        } else {
+            host.step(line)?;
+        }
+    }
+    ensure!(kubernetes.peer_secret()?.trim() == host.shell("cat NEW_SECRET_FILE")?.trim());
+    Ok(())
 }
 
 #[test]
@@ -263,6 +338,8 @@ fn the_manifests_match_the_chart_which_rejects_contradictions() -> Result<()> {
         ("settings.node.join=a:1", "the chart sets it"),
         ("podMonitor.enabled=true", "userSecret"),
         ("backup.place=/tmp/backups", "backup.claim"),
+        ("tls.ca.configMap=authorities", "needs tls.secret"),
+        ("tls.secret=tls,tls.ca.configMap=a,tls.ca.secret=b", "only one of"),
         ("replicaCount=5", "replicaCount"),
     ] {
         let output = host.step(&format!("! helm template deploy/helm/moim --set {values} 2>&1"))?;

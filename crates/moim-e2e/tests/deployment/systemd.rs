@@ -75,3 +75,29 @@ fn the_unit_is_valid_and_hardened() -> Result<()> {
                   moim server --config moim.toml --print-config";
     run(cluster.command("sh").args(["-ec", script]), TIMEOUT)?.successful().map(drop)
 }
+
+#[test]
+#[ignore = "long"]
+fn the_boot_does_not_wait_for_a_quorum_and_the_shutdown_stops_the_server() -> Result<()> {
+    let cluster = Cluster::new(0)?;
+    cluster.write_file("moim.service", read("deploy/systemd/moim.service")?)?;
+    // `systemd --test` prints the units and their order, and starts nothing. It refuses to run as root.
+    let script = "units=$(mktemp -d); trap 'rm -r $units' EXIT
+        mkdir $units/multi-user.target.wants; cp moim.service $units; chmod -R a+rX $units
+        ln -s ../moim.service $units/multi-user.target.wants/
+        [ $(id -u) != 0 ] || user='setpriv --reuid 65534 --regid 65534 --clear-groups'
+        SYSTEMD_UNIT_PATH=$units: $user /lib/systemd/systemd --test --system --unit multi-user.target --no-pager";
+    needs::program("systemd-analyze")?;
+    let dump = run(cluster.command("sh").args(["-ec", script]), TIMEOUT)?.successful()?.stdout;
+    let unit =
+        dump.split("-> Unit ").find(|unit| unit.starts_with("moim.service:")).unwrap_or_default();
+    let has = |dependency: &str| unit.lines().any(|line| line.trim().starts_with(dependency));
+    ensure!(has("WantedBy: multi-user.target") && !has("Before: multi-user.target"), "{unit}");
+    ensure!(
+        has("After: basic.target")
+            && has("Conflicts: shutdown.target")
+            && has("Before: shutdown.target"),
+        "{unit}"
+    );
+    Ok(())
+}

@@ -54,6 +54,9 @@ pub(crate) struct Arguments {
     /// Serve the recommended number of servers at /metrics on this address. A port alone means 127.0.0.1.
     #[arg(long, value_name = "[IP:]PORT", value_parser = listener)]
     listen: Option<SocketAddr>,
+    /// Add the label `autoscaler` with this value to that metric, so that the autoscalers of two clusters can be told apart.
+    #[arg(long, value_name = "NAME", requires = "listen")]
+    name: Option<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -76,7 +79,7 @@ impl Arguments {
         let node = self.node(&policy)?;
         let recommended = Recommended::default();
         if let Some(at) = self.listen {
-            let at = serve::serve(at, &recommended)?;
+            let at = serve::serve(at, &recommended, self.name.as_deref())?;
             print::note(&format!("the recommendation is at http://{at}/metrics"));
         }
         end_on_interrupt()?;
@@ -289,13 +292,14 @@ mod tests {
             assert!(keda.contains(&line), "{line}");
         }
         for line in [
-            format!("metric: {{name: {}}}\n", serve::METRIC),
+            format!("name: {}\n", serve::METRIC),
+            format!("matchLabels: {{{}: \"moim\"}}\n", serve::LABEL),
             format!("minReplicas: {servers_min}\n"),
             format!("maxReplicas: {servers_max}\n"),
         ] {
             assert!(hpa.contains(&line), "{line}");
         }
-        assert!(autoscale.contains("--listen, \"0.0.0.0:9600\"]"));
+        assert!(autoscale.contains("--listen, \"0.0.0.0:9600\", --name, \"moim\"]"));
     }
 
     #[test]

@@ -24,6 +24,9 @@ use crate::ending::Trouble;
 /// The name of the metric. Dashboards and external autoscalers rely on it.
 pub(super) const METRIC: &str = "moim_autoscale_nodes_recommended";
 
+/// The label that has the value of `--name`.
+pub(super) const LABEL: &str = "autoscaler";
+
 /// The limit on open connections. Further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
 
@@ -37,18 +40,22 @@ const REQUEST_BYTES_MAX: usize = 8 << 10;
 pub(super) type Recommended = Arc<AtomicU64>;
 
 /// Serves the recommendation until this process ends. Returns the bound address.
-pub(super) fn serve(at: SocketAddr, recommended: &Recommended) -> Result<SocketAddr, Trouble> {
+pub(super) fn serve(
+    at: SocketAddr,
+    recommended: &Recommended,
+    name: Option<&str>,
+) -> Result<SocketAddr, Trouble> {
     let fault = |error: io::Error| Trouble::failed(format!("--listen {at}: {error}"));
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(fault)?;
     let listener = runtime.block_on(TcpListener::bind(at)).map_err(fault)?;
     let bound = listener.local_addr().map_err(fault)?;
-    let recommended = Arc::clone(recommended);
-    std::thread::spawn(move || runtime.block_on(accept(&listener, &recommended)));
+    let (recommended, name) = (Arc::clone(recommended), name.map(str::to_owned));
+    std::thread::spawn(move || runtime.block_on(accept(&listener, &recommended, name.as_deref())));
     Ok(bound)
 }
 
-async fn accept(listener: &TcpListener, recommended: &Recommended) {
+async fn accept(listener: &TcpListener, recommended: &Recommended, name: Option<&str>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
@@ -57,43 +64,43 @@ async fn accept(listener: &TcpListener, recommended: &Recommended) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+        // An external autoscaler would act on any number, so it gets none before the first recommendation.
         let recommended = recommended.load(Ordering::Relaxed);
+        let metrics = (recommended > 0).then(|| metrics(recommended, name));
         tokio::spawn(async move {
             // A failed or slow connection concerns only its own client.
-            drop(tokio::time::timeout(TIMEOUT, answer(stream, recommended)).await);
+            drop(tokio::time::timeout(TIMEOUT, answer(stream, metrics.as_deref())).await);
             drop(place);
         });
     }
 }
 
 /// Answers one request and closes the connection.
-async fn answer(stream: TcpStream, recommended: u64) -> hyper::Result<()> {
-    let service = service_fn(|request| ready(Ok::<_, Infallible>(respond(&request, recommended))));
+async fn answer(stream: TcpStream, metrics: Option<&str>) -> hyper::Result<()> {
+    let service = service_fn(|request| ready(Ok::<_, Infallible>(respond(&request, metrics))));
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).half_close(true).max_buf_size(REQUEST_BYTES_MAX);
     builder.serve_connection(TokioIo::new(stream), service).await
 }
 
-fn respond(request: &Request<Incoming>, recommended: u64) -> Response<String> {
+fn respond(request: &Request<Incoming>, metrics: Option<&str>) -> Response<String> {
     let (status, body) = if request.method() != Method::GET || request.uri().path() != "/metrics" {
         (StatusCode::NOT_FOUND, "this port serves only GET /metrics\n".to_owned())
-    } else if recommended == 0 {
-        // An external autoscaler would act on any number, so it gets none.
-        (StatusCode::SERVICE_UNAVAILABLE, "there is no recommendation yet\n".to_owned())
+    } else if let Some(metrics) = metrics {
+        (StatusCode::OK, metrics.to_owned())
     } else {
-        (StatusCode::OK, metrics(recommended))
+        (StatusCode::SERVICE_UNAVAILABLE, "there is no recommendation yet\n".to_owned())
     };
     let response = Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
     response.body(body).expect("the header is valid")
 }
 
 /// The body of a response to a scrape.
-pub(crate) fn metrics(recommended: u64) -> String {
-    print(vec![Metric::gauge(
-        METRIC,
-        "Number of servers that the policy recommends.",
-        count(recommended),
-    )])
+pub(crate) fn metrics(recommended: u64, name: Option<&str>) -> String {
+    let mut metric =
+        Metric::gauge(METRIC, "Number of servers that the policy recommends.", count(recommended));
+    metric.samples[0].labels.extend(name.map(|name| (LABEL, name.to_owned())));
+    print(vec![metric])
 }
 
 #[cfg(test)]
@@ -115,7 +122,7 @@ mod tests {
     #[test]
     fn the_recommendation_is_a_metric() {
         let recommended = Recommended::default();
-        let at = serve("127.0.0.1:0".parse().unwrap(), &recommended).unwrap();
+        let at = serve("127.0.0.1:0".parse().unwrap(), &recommended, None).unwrap();
         let scrape = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
         assert!(ask(at, scrape).starts_with("HTTP/1.1 503 "));
         recommended.store(4, Ordering::Relaxed);
@@ -129,6 +136,8 @@ mod tests {
         // The connection may be reset before the error arrives.
         let answer = ask(at, long.as_bytes());
         assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
-        assert!(serve(at, &recommended).unwrap_err().words().contains("--listen"));
+        assert!(serve(at, &recommended, None).unwrap_err().words().contains("--listen"));
+        let named = serve("127.0.0.1:0".parse().unwrap(), &recommended, Some("shop")).unwrap();
+        assert!(ask(named, scrape).ends_with("_recommended{autoscaler=\"shop\"} 4\n"));
     }
 }

@@ -42,11 +42,40 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{- define "moim.generatedPeerSecret" -}}
+{{ .Release.Name }}-generated-peer-secret
+{{- end }}
+
+{{/* Not empty if the trusted authorities are in an object of their own. */}}
+{{- define "moim.hasCaBundle" -}}
+{{- with .Values.tls.ca }}{{ or .configMap .secret "" }}{{ end -}}
+{{- end }}
+
+{{- define "moim.caFile" -}}
+{{ if include "moim.hasCaBundle" . }}/tls-ca{{ else }}/tls{{ end }}/ca.crt
+{{- end }}
+
+{{- define "moim.caVolume" -}}
+{{- $ca := .Values.tls.ca -}}
+{{- $items := printf "[{key: %s, path: ca.crt}]" ($ca.key | default "ca.crt" | quote) -}}
+- name: tls-ca
+  {{- if $ca.configMap }}
+  configMap: {name: {{ $ca.configMap | quote }}, items: {{ $items }}}
+  {{- else }}
+  secret: {secretName: {{ $ca.secret | quote }}, items: {{ $items }}}
+  {{- end }}
+{{- end }}
+
+{{/* Not empty if a pod that only runs the `moim` command needs a file of tls.secret. */}}
+{{- define "moim.clientUsesTlsSecret" -}}
+{{- if or (eq .Values.tls.clientCerts "required") (not (include "moim.hasCaBundle" .)) }}{{ .Values.tls.secret }}{{ end -}}
+{{- end }}
+
 {{/* The variables with which the `moim` command logs in. */}}
 {{- define "moim.clientVariables" -}}
 - {name: MOIM_PASSWORD_FILE, value: /secret/password}
 {{- if .Values.tls.secret }}
-- {name: MOIM_TLS_CA, value: /tls/ca.crt}
+- {name: MOIM_TLS_CA, value: {{ include "moim.caFile" . }}}
 {{- if eq .Values.tls.clientCerts "required" }}
 - {name: MOIM_TLS_CERT, value: /tls/tls.crt}
 - {name: MOIM_TLS_KEY, value: /tls/tls.key}
@@ -54,10 +83,14 @@ securityContext:
 {{- end }}
 {{- end }}
 
-{{- define "moim.secretMounts" -}}
+{{/* The mounts for moim.clientVolumes. */}}
+{{- define "moim.clientMounts" -}}
 - {name: secret, mountPath: /secret, readOnly: true}
-{{- if .Values.tls.secret }}
+{{- if include "moim.clientUsesTlsSecret" . }}
 - {name: tls, mountPath: /tls, readOnly: true}
+{{- end }}
+{{- if include "moim.hasCaBundle" . }}
+- {name: tls-ca, mountPath: /tls-ca, readOnly: true}
 {{- end }}
 {{- end }}
 
@@ -69,7 +102,10 @@ securityContext:
 {{/* The volumes of a pod that runs the `moim` command. It gets the TLS key only if it needs it. */}}
 {{- define "moim.clientVolumes" -}}
 {{ include "moim.passwordVolume" . }}
-{{- with .Values.tls.secret }}
+{{- if include "moim.hasCaBundle" . }}
+{{ include "moim.caVolume" . }}
+{{- end }}
+{{- with include "moim.clientUsesTlsSecret" . }}
 - name: tls
   secret:
     secretName: {{ . | quote }}
@@ -105,6 +141,14 @@ scaleDown:
 {{- if or (lt (int $autoscaling.minReplicas) $founders) (lt (int $autoscaling.maxReplicas) (int $autoscaling.minReplicas)) }}
 {{- fail "autoscaling.minReplicas must be at least founders, and at most autoscaling.maxReplicas" }}
 {{- end }}
+{{- end }}
+{{- if include "moim.hasCaBundle" . }}
+{{- if or (not .Values.tls.secret) (and .Values.tls.ca.configMap .Values.tls.ca.secret) }}
+{{- fail "tls.ca needs tls.secret, and only one of tls.ca.configMap and tls.ca.secret" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.peerSecretAlso (hasKey (.Values.settings.node | default dict) "peer_secret_also_file") }}
+{{- fail "set either peerSecretAlso or settings.node.peer_secret_also_file" }}
 {{- end }}
 {{- range list "data_dir" "found" "join" "advertise_client" "advertise_peer" "listen_redis" "listen_cluster" "listen_memcached" "listen_http" "listen_peer" "password" "password_file" "peer_secret_file" "tls" "tls_cert_file" "tls_key_file" "tls_ca_file" "tls_client_certs" }}
 {{- if hasKey ($.Values.settings.node | default dict) . }}

@@ -41,7 +41,7 @@ spec:
       containers:
         - name: autoscale
           {{- include "moim.container" . | nindent 10 }}
-          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "0.0.0.0:9600"]
+          command: [moim, autoscale, --policy, /policy/policy.toml, --listen, "0.0.0.0:9600", --name, {{ .Release.Name | quote }}]
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -53,7 +53,7 @@ spec:
             {{- toYaml .Values.autoscaling.resources | nindent 12 }}
           volumeMounts:
             - {name: policy, mountPath: /policy, readOnly: true}
-            {{- include "moim.secretMounts" . | nindent 12 }}
+            {{- include "moim.clientMounts" . | nindent 12 }}
       volumes:
         - name: policy
           configMap: {name: {{ $name }}}

@@ -12,7 +12,10 @@ envFrom:
 resources:
   {{- toYaml .Values.backup.resources | nindent 2 }}
 volumeMounts:
-  {{- include "moim.secretMounts" . | nindent 2 }}
+  {{- include "moim.clientMounts" . | nindent 2 }}
+  {{- if .Values.backup.fileSecret }}
+  - {name: credentials, mountPath: /credentials, readOnly: true}
+  {{- end }}
   {{- if .Values.backup.claim }}
   - {name: backups, mountPath: /backups}
   {{- end }}
@@ -47,6 +50,15 @@ spec:
           labels:
             app: {{ $name }}
             {{- include "moim.labels" . | nindent 12 }}
+            {{- range $key, $value := $backup.podLabels }}
+            {{ $key }}: {{ include "moim.text" $value | quote }}
+            {{- end }}
+          {{- with $backup.podAnnotations }}
+          annotations:
+            {{- range $key, $value := . }}
+            {{ $key }}: {{ include "moim.text" $value | quote }}
+            {{- end }}
+          {{- end }}
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -65,6 +77,10 @@ spec:
               {{- include "moim.backupContainer" . | nindent 14 }}
           volumes:
             {{- include "moim.clientVolumes" . | nindent 12 }}
+            {{- with $backup.fileSecret }}
+            - name: credentials
+              secret: {secretName: {{ . | quote }}}
+            {{- end }}
             {{- with $backup.claim }}
             - name: backups
               persistentVolumeClaim: {claimName: {{ . | quote }}}

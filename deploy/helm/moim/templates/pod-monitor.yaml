@@ -22,7 +22,12 @@ spec:
       tlsConfig:
         serverName: {{ $.Release.Name }}-client.{{ $.Release.Namespace }}.svc
         ca:
+          {{- if include "moim.hasCaBundle" $ }}
+          {{- $ca := $.Values.tls.ca }}
+          {{ if $ca.configMap }}configMap{{ else }}secret{{ end }}: {name: {{ or $ca.configMap $ca.secret | quote }}, key: {{ $ca.key | default "ca.crt" | quote }}}
+          {{- else }}
           secret: {name: {{ . | quote }}, key: ca.crt}
+          {{- end }}
         {{- if eq $.Values.tls.clientCerts "required" }}
         cert:
           secret: {name: {{ . | quote }}, key: tls.crt}

@@ -12,7 +12,8 @@ spec:
   replicas: {{ int .Values.replicas }}
   {{- end }}
   serviceName: {{ .Release.Name }}
-  # No founder is ready before all of them run.
+  # No founder is ready before all of them run. With this policy an update can delete a pod while another is down, so
+  # a terminating server keeps serving until the others are ready.
   podManagementPolicy: Parallel
   # Lets a restarted server receive the writes that it missed before the next one restarts.
   minReadySeconds: 10
@@ -34,7 +35,7 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}
       {{- include "moim.pod" . | nindent 6 }}
-      # The time that a server has to hand over its data when it is scaled away. A restart takes only seconds.
+      # The time that a server has to hand over its data when it is scaled away, or to wait for a server that is down.
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       {{- if .Values.oneServerPerHost }}
       # Moim counts each pod as a machine, so two pods must never share a host.
@@ -88,12 +89,19 @@ spec:
             - {name: MOIM_NODE_PASSWORD_FILE, value: /secret/password}
             {{- if .Values.peerSecret }}
             - {name: MOIM_NODE_PEER_SECRET_FILE, value: /peer-secret/secret}
+            {{- else }}
+            # Without this Secret the variable is not set, and the password is the peer secret.
+            - name: MOIM_NODE_PEER_SECRET_FILE
+              valueFrom: {secretKeyRef: {name: {{ include "moim.generatedPeerSecret" . }}, key: file, optional: true}}
+            {{- end }}
+            {{- if .Values.peerSecretAlso }}
+            - {name: MOIM_NODE_PEER_SECRET_ALSO_FILE, value: /peer-secret-also/secret}
             {{- end }}
             {{- if .Values.tls.secret }}
             - {name: MOIM_NODE_TLS, value: {{ .Values.tls.mode | quote }}}
             - {name: MOIM_NODE_TLS_CERT_FILE, value: /tls/tls.crt}
             - {name: MOIM_NODE_TLS_KEY_FILE, value: /tls/tls.key}
-            - {name: MOIM_NODE_TLS_CA_FILE, value: /tls/ca.crt}
+            - {name: MOIM_NODE_TLS_CA_FILE, value: {{ include "moim.caFile" . }}}
             - {name: MOIM_NODE_TLS_CLIENT_CERTS, value: {{ .Values.tls.clientCerts | quote }}}
             {{- end }}
             {{- range $table, $settings := .Values.settings }}
@@ -139,9 +147,16 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - {name: data, mountPath: /data}
-            {{- include "moim.secretMounts" . | nindent 12 }}
-            {{- if .Values.peerSecret }}
+            - {name: secret, mountPath: /secret, readOnly: true}
             - {name: peer-secret, mountPath: /peer-secret, readOnly: true}
+            {{- if .Values.peerSecretAlso }}
+            - {name: peer-secret-also, mountPath: /peer-secret-also, readOnly: true}
+            {{- end }}
+            {{- if .Values.tls.secret }}
+            - {name: tls, mountPath: /tls, readOnly: true}
+            {{- end }}
+            {{- if include "moim.hasCaBundle" . }}
+            - {name: tls-ca, mountPath: /tls-ca, readOnly: true}
             {{- end }}
       volumes:
         {{- include "moim.passwordVolume" . | nindent 8 }}
@@ -149,8 +164,17 @@ spec:
         - name: tls
           secret: {secretName: {{ . | quote }}}
         {{- end }}
-        {{- with .Values.peerSecret }}
+        {{- if include "moim.hasCaBundle" . }}
+        {{- include "moim.caVolume" . | nindent 8 }}
+        {{- end }}
         - name: peer-secret
+          {{- with .Values.peerSecret }}
+          secret: {secretName: {{ . | quote }}}
+          {{- else }}
+          secret: {secretName: {{ include "moim.generatedPeerSecret" . }}, optional: true}
+          {{- end }}
+        {{- with .Values.peerSecretAlso }}
+        - name: peer-secret-also
           secret: {secretName: {{ . | quote }}}
         {{- end }}
   volumeClaimTemplates:
