@@ -189,6 +189,39 @@ fn a_lost_record_on_every_server_waits_for_the_runbook() -> Result<()> {
 }
 
 #[test]
+fn a_large_hash_survives_damage_that_misses_it_on_one_server() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    let mut connection = cluster.redis_at(1, "ALL")?;
+    let mut set = |hash: &str, field: usize, value: &str| {
+        connection.expect(&["HSET", hash, &field.to_string(), value]).map(drop)
+    };
+    let hashes = ["untouched", "damaged"];
+    for hash in hashes {
+        (0..KEYS).try_for_each(|field| set(hash, field, &"old".repeat(200)))?;
+    }
+    set("damaged", 0, &value("big", 0))?;
+    cluster.redis_at(1, "ALL")?.expect(&["SET", "lost", &value("big", 1)])?;
+    for hash in hashes {
+        set(hash, 1, "new")?;
+    }
+    cluster.kill(&ALL)?;
+    for (server, number) in [(1, 0), (2, 0), (3, 1)] {
+        damage(&cluster, server, ("commit-log", value("big", number)), 16)?;
+    }
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()?;
+    await_all_keys(&cluster)?;
+    let mut connection = cluster.redis_at(1, "ALL")?;
+    for hash in hashes {
+        ensure!(connection.call(&["HLEN", hash])? == Reply::Integer(KEYS.try_into()?), "{hash}");
+        ensure!(connection.call(&["HGET", hash, "1"])? == Reply::from("new"), "{hash}");
+    }
+    ensure!(connection.call(&["HGET", "damaged", "0"])? == Reply::from(value("big", 0).as_str()));
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn three_damaged_servers_of_five_report_no_key_as_missing() -> Result<()> {
     let cluster = start(5, |_| {})?;

@@ -38,6 +38,10 @@ pub trait Owner {
     /// that the log had written until then.
     fn redo(&self, meta: &BTreeMap<Bytes, Bytes>) -> Batch;
 
+    /// Called where part of the log is lost. `damaged` has the lost writes if they can still be decoded. Some of their
+    /// keys or values are wrong, so they are not applied.
+    fn skipped(&mut self, damaged: Option<&Batch>);
+
     /// Called with each batch that is taken from the log.
     fn replayed(&mut self, batch: &Batch);
 
@@ -130,7 +134,10 @@ pub fn salvage(
     log::salvage(&old, ending, &mut report, &mut |salvaged| {
         let batch = match salvaged {
             Salvaged::Batch(batch) => batch,
-            Salvaged::Gap => owner.redo(&meta),
+            Salvaged::Gap(damaged) => {
+                owner.skipped(damaged.as_ref());
+                owner.redo(&meta)
+            }
         };
         batch.iter().for_each(|write| note_meta(&mut meta, write));
         owner.replayed(&batch);

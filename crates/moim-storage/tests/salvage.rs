@@ -29,6 +29,8 @@ impl Owner for Caller {
         Batch::new()
     }
 
+    fn skipped(&mut self, _: Option<&Batch>) {}
+
     fn replayed(&mut self, _: &Batch) {}
 
     fn progress(&mut self, _: u64) {}

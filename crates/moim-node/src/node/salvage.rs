@@ -50,8 +50,11 @@ pub struct Repaired {
 /// The node's part in the salvage of its disk.
 pub struct Salvage<'a> {
     own: NodeId,
-    /// The prefixes of the rows of the large collections that the commit log has changed.
-    logged_rows: BTreeSet<Vec<u8>>,
+    /// The prefixes of the rows of the large collections that may lack a change from a lost part of the log.
+    doubtful_rows: BTreeSet<Vec<u8>>,
+    /// Whether the log has lost writes whose keys are unknown. A later stub may cover rows from those writes. An earlier
+    /// stub does not, so its rows can be checked against it.
+    is_after_unknown_writes: bool,
     progress: &'a mut dyn FnMut(u64),
 }
 
@@ -74,21 +77,16 @@ impl Owner for Salvage<'_> {
         groups::redo(meta, self.own)
     }
 
+    fn skipped(&mut self, damaged: Option<&Batch>) {
+        // A change to a large collection names it twice, in the stub and in a row. So one name survives the damage.
+        self.doubtful_rows.extend(damaged.into_iter().flatten().filter_map(rows_of));
+        self.is_after_unknown_writes |= damaged.is_none();
+    }
+
     fn replayed(&mut self, batch: &Batch) {
-        let rows = |write: &Write| match write {
-            Write::Put { family: Family::Data, key, value }
-                if keyspace::place_of(key).is_some() =>
-            {
-                let stored = StoredObject::decode(value.clone()).ok()?;
-                Some(keyspace::rows_prefix(key, stored.header.large()?.location()?.rows))
-            }
-            Write::Put { family: Family::Data, key, .. }
-            | Write::Delete { family: Family::Data, key } => {
-                keyspace::split_row(key).map(|(prefix, _)| prefix.to_vec())
-            }
-            _ => None,
-        };
-        self.logged_rows.extend(batch.iter().filter_map(rows));
+        if self.is_after_unknown_writes {
+            self.doubtful_rows.extend(batch.iter().filter_map(rows_of));
+        }
     }
 
     fn progress(&mut self, bytes: u64) {
@@ -99,7 +97,7 @@ impl Owner for Salvage<'_> {
 impl<'a> Salvage<'a> {
     /// Starts the salvage of the node `own`. `progress` gets the bytes of each part that was read.
     pub fn new(own: NodeId, progress: &'a mut dyn FnMut(u64)) -> Self {
-        Self { own, logged_rows: BTreeSet::new(), progress }
+        Self { own, doubtful_rows: BTreeSet::new(), is_after_unknown_writes: false, progress }
     }
 
     /// Repairs an engine that has the losses of `report`. `disk` is a random number, which becomes the disk's new name
@@ -126,8 +124,8 @@ impl<'a> Salvage<'a> {
         let is_alone = record.as_ref().is_some_and(|record| record.ring.machines() == 1);
         let is_doubtful = |key: &Bytes, prefix: &[u8]| {
             let ranges = [(key.clone(), keyspace::after(key)), keyspace::rows_range(prefix)];
-            let is_logged = report.has_unknown_loss && self.logged_rows.contains(prefix);
-            !is_alone && (is_logged || ranges.iter().any(|range| is_lost(report, range)))
+            let lacks_change = report.has_unknown_loss && self.doubtful_rows.contains(prefix);
+            !is_alone && (lacks_change || ranges.iter().any(|range| is_lost(report, range)))
         };
         let mut pass =
             Pass::new(engine, all_partitions().filter(is_lacking).collect(), &is_doubtful)?;
@@ -176,6 +174,21 @@ fn refill_writes(
         keyspace::refill_write(lacking.into_iter().collect(), terms),
         delete_meta(keyspace::META_BOOKMARKS),
     ])
+}
+
+/// Returns the prefix of the rows of the large collection that a write changes.
+fn rows_of(write: &Write) -> Option<Vec<u8>> {
+    match write {
+        Write::Put { family: Family::Data, key, value } if keyspace::place_of(key).is_some() => {
+            let stored = StoredObject::decode(value.clone()).ok()?;
+            Some(keyspace::rows_prefix(key, stored.header.large()?.location()?.rows))
+        }
+        Write::Put { family: Family::Data, key, .. }
+        | Write::Delete { family: Family::Data, key } => {
+            keyspace::split_row(key).map(|(prefix, _)| prefix.to_vec())
+        }
+        _ => None,
+    }
 }
 
 fn all_partitions() -> impl Iterator<Item = Partition> {

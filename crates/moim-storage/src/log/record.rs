@@ -116,13 +116,18 @@ impl Head {
 
     /// The payload that follows the head which begins here, if it is whole.
     pub(crate) fn payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
-        let payload = bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)?;
+        let payload = self.unchecked_payload(bytes)?;
         (self.checksums.of_payload(payload) == self.payload_crc).then_some(payload)
+    }
+
+    /// Like [`Self::payload`], for a payload that may be damaged.
+    pub(super) fn unchecked_payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
+        bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)
     }
 
     /// Like [`Self::payload`], for a payload that has one flipped bit.
     pub(super) fn corrected_payload(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut payload = bytes.get(HEAD_BYTES..HEAD_BYTES + self.payload_bytes)?.to_vec();
+        let mut payload = self.unchecked_payload(bytes)?.to_vec();
         let syndrome = self.checksums.of_payload(&payload) ^ self.payload_crc;
         // The head's own checksum covers `payload_crc`, so the flipped bit cannot be there.
         (!syndrome.is_power_of_two() && crc::correct(&mut payload, syndrome)).then_some(payload)

@@ -14,8 +14,8 @@ use crate::{Batch, StorageError};
 /// The next part of a damaged log.
 pub(crate) enum Salvaged {
     Batch(Batch),
-    /// Durable records are missing here.
-    Gap,
+    /// Durable records are missing here. A single record comes with its damaged writes, if they can still be decoded.
+    Gap(Option<Batch>),
 }
 
 type Sink<'a> = &'a mut dyn FnMut(Salvaged) -> Result<(), StorageError>;
@@ -39,6 +39,10 @@ pub(crate) fn salvage<F: Files>(
 ) -> Result<(), StorageError> {
     let state = read_control(files, report)?;
     let chain = chain(files, state, report)?;
+    // The oldest segments may be missing.
+    if report.has_unknown_loss {
+        sink(Salvaged::Gap(None))?;
+    }
     let mut synced = state.map_or(0, |state| state.synced);
     for source in &chain {
         let content = read_all(&*files.open(&source.name)?)?;
@@ -55,7 +59,7 @@ pub(crate) fn salvage<F: Files>(
         if is_last_damaged || end < follows.unwrap_or(u64::MAX).min(synced) {
             let name = &source.name;
             report.note_unknown_loss(format!("{name}: the records from number {end} on are lost"));
-            sink(Salvaged::Gap)?;
+            sink(Salvaged::Gap(None))?;
         } else if follows.is_some_and(|follows| end < follows) {
             // A crash has interrupted a write here, and nothing after it was synced.
             break;
@@ -215,7 +219,7 @@ impl<'a> Records<'a> {
     ) -> Result<u64, StorageError> {
         let (name, follows) = (&self.source.name, follows.unwrap_or(u64::MAX));
         while self.next < follows {
-            let number = self.next;
+            let (number, mut damaged) = (self.next, None);
             let batch = if let Some((head, payload)) = self.take_intact() {
                 decode(&head, payload)
             } else if let Some(batch) = self.take_corrected() {
@@ -225,6 +229,7 @@ impl<'a> Records<'a> {
                 let later = self.rest().find(|(_, head)| head.sequence > number);
                 let later = later.filter(|(_, head)| synced > number && head.sequence < follows);
                 let Some((at, head)) = later else { break };
+                damaged = self.damaged_writes().filter(|_| head.sequence == number + 1);
                 (self.at, self.next) = (at, head.sequence);
                 None
             };
@@ -233,7 +238,7 @@ impl<'a> Records<'a> {
                 report
                     .note_unknown_loss(format!("{name}: the records {number} to {last} are lost"));
             }
-            sink(batch.map_or(Salvaged::Gap, Salvaged::Batch))?;
+            sink(batch.map_or(Salvaged::Gap(damaged), Salvaged::Batch))?;
         }
         Ok(self.next)
     }
@@ -271,6 +276,14 @@ impl<'a> Records<'a> {
         })?;
         (self.at, self.next) = (end, self.next + 1);
         Some(batch)
+    }
+
+    /// Decodes the next record without its checksum. That succeeds only if the damage is within keys or values.
+    fn damaged_writes(&self) -> Option<Batch> {
+        self.starts().find_map(|(_, rest)| {
+            let head = self.head(rest)?;
+            decode(&head, head.unchecked_payload(rest)?)
+        })
     }
 
     /// Whether the next record was written whole, and is not intact. The end of a process cannot tear a block.

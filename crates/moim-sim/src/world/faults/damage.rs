@@ -78,7 +78,8 @@ fn salvage(server: &Server, damaged: Damaged, random: &mut Random) -> Disk {
     let losses: Batch = lost.iter().map(lose).collect();
     let mut progress = |_bytes| {};
     let mut salvage = Salvage::new(server.id(), &mut progress);
-    // Any key may have been in the log.
+    // Any key may have been in the log, after the lost part.
+    salvage.skipped(None);
     salvage.replayed(&before);
     salvage.replayed(&losses);
     let all = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
