@@ -377,3 +377,112 @@ fn servers_that_lose_power_together_need_no_operator() -> Result<()> {
     }
     Ok(())
 }
+
+/// Starts a single server, and damages `bytes` of one value in a table. Restarts the server after a read has failed.
+fn salvage_single_server(bytes: usize) -> Result<Cluster> {
+    let cluster = start(1, |server| {
+        server.set("node.log_rest_ms", 2_000);
+        server.set("node.memtable_bytes", 1 << 20);
+    })?;
+    await_flush(&cluster, 1)?;
+    cluster.stop(1)?;
+    damage(&cluster, 1, ("tables", value("0", 20)), bytes)?;
+    cluster.launch(1)?;
+    eventually("a read finds the damage", || {
+        cluster.redis(1)?.call(&["GET", &key(20)])?;
+        ensure!(cluster.log(1).contains("Restart this server to salvage its data"));
+        Ok(())
+    })?;
+    cluster.stop(1)?;
+    cluster.launch(1)?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_restart_corrects_a_flipped_bit_in_a_table_of_a_single_server() -> Result<()> {
+    let cluster = salvage_single_server(1)?;
+    await_all_keys(&cluster)?;
+    ensure!(cluster.log(1).contains("no data is lost"));
+    Ok(())
+}
+
+#[test]
+fn a_joining_server_is_no_source_for_lost_keys() -> Result<()> {
+    let cluster = salvage_single_server(16)?;
+    await_blocked(&cluster, 1)?;
+    cluster.configure(2, |server| {
+        server.set("cluster.partitions", 256);
+    });
+    cluster.launch(2)?;
+    eventually("the servers have compared their data", || {
+        ensure!(cluster.ring_change(1)?["members_after"] == 2);
+        cluster.moim_at(1, &["repair"])?.successful()
+    })?;
+    await_blocked(&cluster, 1)?;
+    let reply = cluster.redis(1)?.call(&["GET", &key(20)])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    eventually("the loss is accepted", || {
+        cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()
+    })?;
+    cluster.await_stable_ring(&[1, 2], 2)
+}
+
+#[test]
+fn a_salvage_keeps_the_only_copy_of_a_large_hash() -> Result<()> {
+    let cluster = start(3, |server| {
+        server.flag("--namespace", "1:n=1");
+    })?;
+    let mut connection = connect(&cluster, 1, "1")?;
+    for field in 0..KEYS {
+        connection.expect(&["HSET", "hash", &field.to_string(), &"old".repeat(200)])?;
+    }
+    connection.expect(&["HSET", "hash", "0", &value("big", 0)])?;
+    connection.expect(&["SET", "{hash}later", "value"])?;
+    let has_hash = |&server: &u16| find(&cluster, server, "commit-log", &value("big", 0)).is_ok();
+    let owner = ALL.into_iter().find(has_hash).context("no server has the hash")?;
+    cluster.kill(&[owner])?;
+    damage(&cluster, owner, ("commit-log", value("big", 0)), 16)?;
+    cluster.restart(&[owner])?;
+    ensure!(cluster.log(owner).contains("the salvage kept"));
+    let length = eventually("the hash is read", || {
+        connect(&cluster, owner, "1")?.expect(&["HLEN", "hash"])
+    })?;
+    ensure!(length == Reply::Integer(KEYS.try_into()?), "{length}");
+    Ok(())
+}
+
+#[test]
+fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> {
+    let cluster = start(3, |server| server.set("node.durability", "interval"))?;
+    let restored = [1, 2];
+    let snapshot = |server: u16| cluster.root().join(format!("snapshot-{server}"));
+    cluster.kill(&restored)?;
+    for server in restored {
+        let mut copy = cluster.command("cp");
+        ensure!(
+            copy.arg("-a").arg(cluster.directory(server)).arg(snapshot(server)).status()?.success()
+        );
+    }
+    cluster.restart(&restored)?;
+    for _ in 0..200 {
+        eventually("a write is stored", || cluster.redis_at(1, "ALL")?.expect(&["INCR", "count"]))?;
+    }
+    // A start syncs the disk, and tells server 3 how far it is synced.
+    for server in restored {
+        cluster.stop(server)?;
+        cluster.restart(&[server])?;
+        cluster.await_all_up(&ALL)?;
+    }
+    for server in restored {
+        cluster.stop(server)?;
+        fs::remove_dir_all(cluster.directory(server))?;
+        fs::rename(snapshot(server), cluster.directory(server))?;
+        change_boot_id(&cluster, server)?;
+    }
+    launch(&cluster, &restored)?;
+    restored.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    eventually("the loss is accepted", || {
+        cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()
+    })?;
+    await_all_keys(&cluster)
+}

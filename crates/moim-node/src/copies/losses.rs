@@ -10,6 +10,7 @@ use moim_core::ring::Partition;
 
 use super::Copies;
 use crate::exchange::RUN_PARTITIONS;
+use crate::namespace::Namespace;
 use crate::placement::Placement;
 
 /// The rules of a refill. They are stored with its partitions.
@@ -24,8 +25,22 @@ pub(crate) struct RefillTerms {
 impl RefillTerms {
     /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
     pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
-        let waits = self.is_salvaged && !self.accepts_loss;
-        placement.owned().filter(move |&at| waits || placement.has_co_owner(at))
+        placement.owned().filter(move |&at| self.waits() || placement.has_co_owner(at))
+    }
+
+    /// Whether only a forced recovery can end the refill of a partition, because the salvaged copy is the only one.
+    /// A joining owner does not count, because it gets its data from this node. Loaded scripts do not count either.
+    pub(super) fn needs_recovery(self, placement: &Placement, at: Partition) -> bool {
+        let is_held = |policy: &&Namespace| placement.is_in_force(at, policy);
+        let is_only_copy = |policy: &Namespace| {
+            placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
+        };
+        let mut held = placement.namespaces().all().filter(is_held).peekable();
+        self.waits() && held.peek().is_some() && held.all(is_only_copy)
+    }
+
+    fn waits(self) -> bool {
+        self.is_salvaged && !self.accepts_loss
     }
 }
 

@@ -241,6 +241,10 @@ impl Copies {
     pub(crate) fn begin_anew(&mut self, placement: &Placement) -> bool {
         (self.comparisons, self.progress) = (Comparisons::default(), BTreeMap::new());
         self.inherited = Inherited::default();
+        // An old copy has lost synced writes. That is more than a power failure or an earlier recovery has accepted.
+        if let Some(refill) = &mut self.refill {
+            refill.terms.accepts_loss = false;
+        }
         self.begin_refill(placement)
     }
 }

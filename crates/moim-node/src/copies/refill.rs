@@ -175,7 +175,8 @@ impl Refill {
         }
         if is_move
             || self.terms.accepts_loss
-            || is_enough(placement, partition, compared, (false, false))
+            || (is_enough(placement, partition, compared, (false, false))
+                && !self.terms.needs_recovery(placement, partition))
         {
             self.pending.remove(&partition);
             self.changed = true;
@@ -239,7 +240,10 @@ impl Refill {
     }
 
     pub(super) fn block_unshared(&mut self, placement: &Placement) {
-        self.exhausted.extend(self.pending.keys().filter(|&&at| !placement.has_co_owner(at)));
+        let terms = self.terms;
+        let is_unshared =
+            |&at: &Partition| !placement.has_co_owner(at) || terms.needs_recovery(placement, at);
+        self.exhausted.extend(self.pending.keys().copied().filter(is_unshared));
     }
 
     pub(super) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {

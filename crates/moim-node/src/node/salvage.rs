@@ -12,7 +12,8 @@
 //! | a vote, a hint, or a record of unknown kind | The disk gets a new name and loses its votes. All partitions are refilled. |
 //!
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
-//! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough.
+//! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough, unless
+//! the collection has no other owner.
 //!
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.
@@ -30,6 +31,7 @@ use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, W
 use crate::consensus::salvage::{self as groups, Census};
 use crate::copies::RefillTerms;
 use crate::keyspace::{self, StoredTrees};
+use crate::namespace::Namespaces;
 use crate::stored::StoredObject;
 use crate::turn::field_deadline_ms;
 use crate::wire::StoredVotes;
@@ -101,11 +103,12 @@ impl<'a> Salvage<'a> {
     }
 
     /// Repairs an engine that has the losses of `report`. `disk` is a random number, which becomes the disk's new name
-    /// if it loses its votes.
+    /// if it loses its votes. `configured` has the namespaces of the configuration.
     pub fn repair(
         self,
         engine: &dyn Engine,
         report: &Report,
+        configured: &Namespaces,
         disk: u64,
     ) -> Result<Repaired, StorageError> {
         let record = engine.get(Family::Meta, keyspace::META_RECORD)?;
@@ -120,12 +123,20 @@ impl<'a> Salvage<'a> {
             let ranges = [keyspace::partitions_range(at, at), keyspace::rows_of_partition(at)];
             has_lost_votes || ranges.iter().any(|range| is_lost(report, range))
         };
-        // Without other machines there is no better copy, and nothing is served before a forced recovery.
-        let is_alone = record.as_ref().is_some_and(|record| record.ring.machines() == 1);
+        // No refill can replace the only copy of a collection, so doubt is no reason to delete it.
+        let namespaces = record.as_ref().map(|record| configured.in_record(record));
+        let is_only_copy = |key: &Bytes| -> Option<bool> {
+            let (ring, (place, ..)) = (&record.as_ref()?.ring, keyspace::place_of(key)?);
+            let policy = namespaces.as_ref()?.get(place.namespace);
+            let is_only_owner =
+                policy.is_some_and(|it| ring.holders_of(place.partition, &it.n).eq([self.own]));
+            Some(ring.machines() == 1 || is_only_owner)
+        };
         let is_doubtful = |key: &Bytes, prefix: &[u8]| {
             let ranges = [(key.clone(), keyspace::after(key)), keyspace::rows_range(prefix)];
             let lacks_change = report.has_unknown_loss && self.doubtful_rows.contains(prefix);
-            !is_alone && (lacks_change || ranges.iter().any(|range| is_lost(report, range)))
+            (lacks_change || ranges.iter().any(|range| is_lost(report, range)))
+                && is_only_copy(key) != Some(true)
         };
         let mut pass =
             Pass::new(engine, all_partitions().filter(is_lacking).collect(), &is_doubtful)?;

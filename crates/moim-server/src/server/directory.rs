@@ -71,6 +71,11 @@ impl Notes {
         Format::change(&self.0, |format| (format.has_others, format.was_member) = (true, true))
     }
 
+    /// Makes the next start salvage the engine. Opening an engine does not read its blocks, so it would miss the damage.
+    pub(super) fn request_salvage(&self) -> Result<(), ServerError> {
+        make(&self.0.join(SALVAGING_DIRECTORY))
+    }
+
     /// Whether [`Self::was_member`] has been recorded.
     pub(super) fn is_former_member(&self) -> bool {
         Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
@@ -99,7 +104,7 @@ pub(super) struct Directory {
     pub(super) is_emptied: bool,
     /// Whether the directory had only the identity, as after an operator has restored it to a new disk.
     pub(super) is_restored: bool,
-    /// Whether the last run ended during a salvage. The engine may open without finding the damage again.
+    /// Whether the last run requested a salvage, or ended during one. The engine may open without finding the damage.
     pub(super) is_salvage_due: bool,
     _lock: Lock,
 }

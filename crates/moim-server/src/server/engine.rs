@@ -17,7 +17,7 @@ use super::error::ServerError;
 use super::home::Home;
 use super::run_marker::{self, LastRun};
 use super::space::Space;
-use super::{salvage, upgrade};
+use super::{salvage, settings, upgrade};
 use crate::config::{Config, EngineKind, Memory, NodeConfig};
 
 /// A compaction needs room for up to one table of each of its inputs, and a flush for up to two and a half memory
@@ -66,7 +66,9 @@ pub(super) fn open(
             }
             let last_run = LastRun::read(directory);
             let checked = if directory.is_salvage_due {
-                Err(StorageError::Corruption("the last run ended during a salvage".to_owned()))
+                Err(StorageError::Corruption(
+                    "the last run found damage and did not repair it".to_owned(),
+                ))
             } else {
                 check_log_tail(&directory.engine(), last_run.ending())
             };
@@ -101,7 +103,8 @@ pub(super) fn renew(
     (what, ending): (String, Ending),
 ) -> Result<Arc<dyn Engine>, ServerError> {
     let sizes = (&tables(&config.node), options(&config.node)?);
-    salvage::replace(directory, sizes, (what, ending), may_be_filled(config))?;
+    let namespaces = settings::load(config)?.namespaces;
+    salvage::replace(directory, sizes, &namespaces, (what, ending), may_be_filled(config))?;
     open_on_disk(config, directory, passed)
 }
 

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use moim_node::namespace::Namespaces;
 use moim_node::salvage::{Repaired, Salvage};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::salvage::{Ending, Report};
@@ -28,6 +29,7 @@ const LOG_EVERY: Duration = Duration::from_secs(5);
 pub(super) fn replace(
     directory: &Directory,
     sizes: (&TableOptions, LsmOptions),
+    namespaces: &Namespaces,
     (what, ending): (String, Ending),
     has_others: bool,
 ) -> Result<(), ServerError> {
@@ -39,13 +41,14 @@ pub(super) fn replace(
         return Err(ServerError::DamagedAgain { error, times });
     }
     error!("{error}; salvaging the undamaged data. This node does not serve meanwhile");
-    let (report, repaired) = match copy(directory, sizes, ending, super::node::random()?) {
-        Ok(salvaged) => salvaged,
-        Err(cause) => {
-            directory.discard_salvage()?;
-            return Err(ServerError::Salvage { error, cause, data });
-        }
-    };
+    let (report, repaired) =
+        match copy(directory, sizes, namespaces, ending, super::node::random()?) {
+            Ok(salvaged) => salvaged,
+            Err(cause) => {
+                directory.discard_salvage()?;
+                return Err(ServerError::Salvage { error, cause, data });
+            }
+        };
     if repaired.is_some_and(|repaired| !repaired.has_record) {
         if !has_others {
             directory.discard_salvage()?;
@@ -69,6 +72,7 @@ pub(super) fn replace(
 fn copy(
     directory: &Directory,
     sizes: (&TableOptions, LsmOptions),
+    namespaces: &Namespaces,
     ending: Ending,
     random: u64,
 ) -> Result<(Report, Option<Repaired>), StorageError> {
@@ -88,7 +92,8 @@ fn copy(
     } else {
         moim_storage::salvage::salvage((&from, &to), sizes, ending, &mut salvage)?
     };
-    let repaired = (!report.is_lossless()).then(|| salvage.repair(&engine, &report, random));
+    let repaired =
+        (!report.is_lossless()).then(|| salvage.repair(&engine, &report, namespaces, random));
     Ok((report, repaired.transpose()?))
 }
 

@@ -138,7 +138,7 @@ pub(super) async fn serve(
     let _present = session.shard.enter(shard_handle);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), passed));
-    if let Some(notes) = notes {
+    if let Some(notes) = notes.clone() {
         spawn_local(chores::note_others(session.handle.clone(), session.shard.count(), notes));
     }
     let ended = tokio::select! {
@@ -164,7 +164,7 @@ pub(super) async fn serve(
             session.finish(&clients).await;
             ended
         }
-        error = session.ruin() => Err(ServerError::Storage(error)),
+        error = session.ruin(notes.as_ref()) => Err(ServerError::Storage(error)),
         ended = &mut turning => Err(ServerError::Crashed(describe(ended))),
         never = clients.abandon(&session.handle) => match never {},
     };
@@ -451,7 +451,7 @@ impl NodeSession {
 
     /// Waits until the engine is found damaged and is better replaced. While it can still be written to, that waits for
     /// all other members: what is not damaged is served meanwhile, and they may lack what this node still has.
-    async fn ruin(&self) -> StorageError {
+    async fn ruin(&self, notes: Option<&Notes>) -> StorageError {
         let mut log = LogLimit::default();
         loop {
             let Damage { error, is_final } = self.faults.next_damage().await;
@@ -459,8 +459,11 @@ impl NodeSession {
                 if log.admits("engine", "damaged") {
                     error!(
                         "{error}; reads of the damaged data fail, and node.found and node.join name no other server to refill from. \
-                         See docs/runbooks/damaged-data.md"
+                         Restart this server to salvage its data (docs/runbooks/damaged-data.md)"
                     );
+                    if let Some(Err(error)) = notes.map(Notes::request_salvage) {
+                        warn!("failed to request a salvage for the next start: {error}");
+                    }
                 }
                 continue;
             }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_node::keyspace::META_RECORD;
+use moim_node::namespace::Namespaces;
 use moim_node::salvage::Salvage;
 use moim_storage::memory::MemoryEngine;
 use moim_storage::salvage::{LostRange, Owner as _, Report};
@@ -56,13 +57,19 @@ impl World {
         }
         self.count_fault("disks damaged");
         self.trace.line(self.now_us, format_args!("n{node} is damaged: {damaged:?}"));
-        let salvaged = salvage(&self.servers[node], damaged, &mut self.chance.faults);
+        let namespaces = &self.common.namespaces;
+        let salvaged = salvage(&self.servers[node], namespaces, damaged, &mut self.chance.faults);
         self.servers[node].disk.replace(salvaged);
         self.disk_lost_us = Some(self.now_us);
     }
 }
 
-fn salvage(server: &Server, damaged: Damaged, random: &mut Random) -> Disk {
+fn salvage(
+    server: &Server,
+    namespaces: &Namespaces,
+    damaged: Damaged,
+    random: &mut Random,
+) -> Disk {
     let (lost, report) = choose_losses(server, damaged, random);
     let engine = MemoryEngine::new(None);
     let puts =
@@ -85,7 +92,7 @@ fn salvage(server: &Server, damaged: Damaged, random: &mut Random) -> Disk {
     let all = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let mut disk = Batch::new();
     engine.apply(&[before, losses], Durability::Synced).expect("memory does not fail");
-    salvage.repair(&engine, &report, random.bits()).expect("memory does not fail");
+    salvage.repair(&engine, &report, namespaces, random.bits()).expect("memory does not fail");
     for family in Family::ALL {
         let page =
             engine.scan(family, &[][..]..&[0xff; 64][..], all).expect("memory does not fail");
