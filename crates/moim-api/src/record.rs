@@ -49,6 +49,9 @@ pub const REPLACING_HEADER: &str = "x-moim-replacing";
 /// The header of a page that is `true` if too few nodes answered for the requested write level.
 pub const INCOMPLETE_HEADER: &str = "x-moim-incomplete";
 
+/// The header of a restore's request that holds the position which the namespace's mark must have.
+pub const RESTORE_HEADER: &str = "x-moim-restore";
+
 /// The type of a key's value. A counter is a string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ValueType {

@@ -114,7 +114,13 @@ fn upgrade(cluster: &Cluster, old: &Path, load: &Load) -> Result<()> {
     replace(2, old)?;
     ensure_refused(&["upgrade", "finish"], &cluster.addresses(2).peer.to_string())?;
     ensure_refused(&["namespace", "set", "5", "slots=one"], "moim upgrade finish")?;
+    ensure_refused(&["backup", "create", "--to", "saved"], "upgrade every server")?;
     replace(2, &new)?;
+    step!("backups and exports work before the step that cannot be undone");
+    let backup =
+        cluster.moim(&["backup", "create", "--to", "saved", "--json"])?.successful()?.json()?;
+    ensure!(backup["complete"] == true && backup["keys"].as_u64() > Some(0), "{backup}");
+    ensure!(!cluster.moim(&["export"])?.successful()?.stdout.is_empty());
     ensure_disk_format(cluster, 2)?;
 
     let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;
@@ -122,6 +128,9 @@ fn upgrade(cluster: &Cluster, old: &Path, load: &Load) -> Result<()> {
     cluster.moim(&["upgrade", "finish"])?.successful()?;
     ensure_disk_format(cluster, 4)?;
     load.await_progress()?;
+    cluster
+        .moim(&["backup", "restore", "--from", "saved", "-n", "0", "--into", "7"])?
+        .successful()?;
     cluster.moim(&["namespace", "set", "5", "slots=one"])?.successful()?;
     ensure_refused(&["namespace", "set", "0", "slots=one"], "keys")?;
 

@@ -148,7 +148,9 @@ impl Action {
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => false,
-            Self::Consistent(operation) => matches!(**operation, Operation::Changes(_)),
+            Self::Consistent(operation) => {
+                matches!(**operation, Operation::Changes(_) | Operation::Delta(_))
+            }
             _ => self.programs().iter().all(|program| program.access() == Access::Read),
         }
     }

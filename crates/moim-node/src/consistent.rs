@@ -76,6 +76,10 @@ pub enum Operation {
     /// Reads the writes of the request's key from the log. Returns [`Outcome::Changes`](crate::Outcome), or
     /// [`Failure::HistoryGone`](crate::api::Failure).
     Changes(Watch),
+    /// Reads the keys of the whole group that have changed since this position. With `None`, the result has only the
+    /// current position. Returns an [`Objects::Delta`](crate::objects::Objects), or
+    /// [`Failure::HistoryGone`](crate::api::Failure). Requires feature level 3.
+    Delta(Option<Hlc>),
 }
 
 /// The condition of an [`Operation::WriteIf`].

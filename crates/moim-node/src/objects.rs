@@ -5,9 +5,11 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Cell;
+use moim_core::object::Object;
 use moim_core::ring::Partition;
 
 use crate::api::Found;
+use crate::stored::without_bytes;
 
 /// The page or survey that an [`Action::Objects`](crate::api::Action::Objects) reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,47 @@ pub enum Objects {
     Page(Page),
     /// The result of a [`Query::Survey`], in the order of the partitions.
     Survey(Vec<Summary>),
+    /// The result of an [`Operation::Delta`](crate::consistent::Operation).
+    Delta(Delta),
+}
+
+/// The keys of a consistent group that have changed since a position in its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delta {
+    /// The keys, with their states at the end of the log.
+    pub keys: Vec<(Bytes, KeyState)>,
+    /// The keys are those that have changed up to this position.
+    pub position: Hlc,
+    /// Whether the log has entries after that position.
+    pub has_more: bool,
+}
+
+/// The state of a key in a [`Delta`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// The key does not exist.
+    Deleted,
+    /// The encoded object. A collection has all its elements.
+    Object(Bytes),
+    /// The value did not fit into the answer.
+    Omitted,
+}
+
+/// Returns the live values of a [`KeyState::Object`], or `None` if it cannot be decoded.
+pub fn decode_found(encoded: Bytes, wall_ms: u64) -> Option<Found> {
+    Object::decode(encoded).ok().map(|object| found(&object, wall_ms))
+}
+
+/// Returns the result of reading an object.
+pub(crate) fn found(object: &Object, wall_ms: u64) -> Found {
+    let (versions, collection) = match object.collection(wall_ms) {
+        None => (object.live(wall_ms).cloned().collect(), None),
+        Some(collection) => match collection.as_string() {
+            Some(counter) => (vec![counter], None),
+            None => (vec![without_bytes(collection.summary())], Some(collection.clone())),
+        },
+    };
+    Found { context: None, versions, collection, from_disk: false }
 }
 
 /// The live keys in a range of hashes.

@@ -1,8 +1,17 @@
 //! `moim backup`: creates, lists, verifies, restores and prunes backups.
 
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use moim_transfer::Job;
-use moim_transfer::backup::{self, CreateOptions, Place, RestoreOptions, Retention, Summary};
+use moim_api::record::Record;
+use moim_transfer::backup::{
+    self, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients, RestoreOptions,
+    Restored, Retention, Summary,
+};
+use moim_transfer::{Error, Job};
 
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -24,22 +33,26 @@ pub(crate) struct Backup {
 enum Verb {
     /// Back up a running cluster.
     ///
-    /// The backup has every write that was acknowledged before it began. If the command is
-    /// interrupted, run it again to continue.
+    /// The backup has every write that was acknowledged before the command began. If the command is
+    /// interrupted, run it again. It keeps the files whose keys have not changed.
     Create(Create),
     /// List the backups in a place.
     List(List),
+    /// List the keys in a backup. This needs no cluster.
+    Keys(Keys),
     /// Read all files of a backup, and name those that are missing or damaged.
     Verify(Verify),
     /// Restore a backup into empty namespaces of a running cluster of any size.
     ///
     /// All files are verified first. Clients get -LOADING from these namespaces until the restore
-    /// has finished. If the command is interrupted, run it again to continue.
+    /// has finished. If the command is interrupted, run it again to continue. With --prefix or
+    /// --key, the namespace need not be empty, and stays open to clients.
     Restore(Restore),
     /// Remove old backups, and the files that no backup uses.
     ///
     /// The rules apply separately to each cluster, and to each namespace that was backed up alone.
-    /// The newest backup always stays. A backup may run at the same time.
+    /// The newest backup always stays, and so does the newest complete one whose files are
+    /// undamaged. A backup may run at the same time.
     Prune(Prune),
 }
 
@@ -61,11 +74,25 @@ struct Source {
 
 impl Source {
     fn open(&self, job: &Job) -> Result<Place, Trouble> {
-        Ok(Place::open(&self.from, self.credentials.instance_credentials, &job.interrupt)?)
+        Ok(Place::open(&self.from, self.credentials.instance_credentials, job)?)
     }
 }
 
 #[derive(Debug, Args)]
+struct Decryption {
+    /// A file with the secret key of an encrypted backup, as age-keygen writes it.
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+}
+
+impl Decryption {
+    fn read(&self) -> Result<Identities, Trouble> {
+        Ok(self.identity.as_deref().map(Identities::read).transpose()?.unwrap_or_default())
+    }
+}
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct Create {
     #[arg(long, value_name = "PLACE", help = PLACE_HELP)]
     to: String,
@@ -75,6 +102,19 @@ struct Create {
     /// Go on if too few nodes answer. The backup may then lack acknowledged writes.
     #[arg(long)]
     allow_incomplete: bool,
+    /// Leave out users, scripts and functions. The user then needs only the right to read keys.
+    #[arg(long)]
+    keys_only: bool,
+    /// Keep the files of a run that was interrupted in the last 12 hours, even if their keys have
+    /// changed since. The backup may then lack the writes since that run began.
+    #[arg(long)]
+    allow_stale: bool,
+    /// Read all files back, and finish the backup only if they are undamaged.
+    #[arg(long)]
+    verify: bool,
+    /// Encrypt the backup for this public key of age (age1…). Repeat the flag for several keys.
+    #[arg(long, value_name = "KEY")]
+    encrypt_to: Vec<String>,
     #[command(flatten)]
     bandwidth: Bandwidth,
     #[command(flatten)]
@@ -95,12 +135,33 @@ struct List {
 }
 
 #[derive(Debug, Args)]
+struct Keys {
+    #[command(flatten)]
+    source: Source,
+    /// The id of the backup. The default is the backup that a restore would take.
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// List only the keys of this namespace.
+    #[arg(short, long, value_name = "NAMESPACE")]
+    namespace: Option<String>,
+    /// List only the keys that start with this text.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    #[command(flatten)]
+    decryption: Decryption,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
 struct Verify {
     #[command(flatten)]
     source: Source,
     /// The id of the backup. The default is the newest backup.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
+    #[command(flatten)]
+    decryption: Decryption,
     #[command(flatten)]
     bandwidth: Bandwidth,
     #[command(flatten)]
@@ -111,7 +172,7 @@ struct Verify {
 struct Restore {
     #[command(flatten)]
     source: Source,
-    /// The id of the backup. The default is the newest backup.
+    /// The id of the backup. The default is the newest backup, unless another one could be meant.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
     /// Restore only this namespace, without scripts and functions.
@@ -123,6 +184,21 @@ struct Restore {
     /// Also restore the users. They replace the users with the same names.
     #[arg(long)]
     users: bool,
+    /// Restore only the keys of that namespace that start with this text.
+    #[arg(long, value_name = "PREFIX", requires = "namespace", group = "selection")]
+    prefix: Option<OsString>,
+    /// Restore only this key of that namespace.
+    #[arg(long, value_name = "KEY", requires = "namespace", group = "selection")]
+    key: Option<OsString>,
+    /// With --prefix or --key, overwrite the keys that exist. Keys that the backup lacks stay.
+    #[arg(long, requires = "selection")]
+    replace: bool,
+    /// Leave out damaged files and rejected keys, list them, and restore all the rest. The exit
+    /// code is 1 if anything is missing.
+    #[arg(long)]
+    allow_incomplete: bool,
+    #[command(flatten)]
+    decryption: Decryption,
     #[command(flatten)]
     bandwidth: Bandwidth,
     #[command(flatten)]
@@ -157,6 +233,7 @@ impl Backup {
                 transfer::run(it.bandwidth, it.connection.output, |job| it.run(job))
             }
             Verb::List(it) => transfer::run(unlimited, it.output, |job| it.run(job)),
+            Verb::Keys(it) => transfer::run(unlimited, it.output, |job| it.run(job)),
             Verb::Verify(it) => transfer::run(it.bandwidth, it.output, |job| it.run(job)),
             Verb::Restore(it) => {
                 transfer::run(it.bandwidth, it.connection.output, |job| it.run(job))
@@ -168,10 +245,17 @@ impl Backup {
 
 impl Create {
     fn run(&self, job: &Job) -> Ended {
-        let place = Place::open(&self.to, self.credentials.instance_credentials, &job.interrupt)?;
+        let place = Place::open(&self.to, self.credentials.instance_credentials, job)?;
+        let options = CreateOptions {
+            namespace: self.namespace.clone(),
+            keys_only: self.keys_only,
+            allow_incomplete: self.allow_incomplete,
+            allow_stale: self.allow_stale,
+            verify: self.verify,
+            recipients: Recipients::parse(&self.encrypt_to)?,
+            ..CreateOptions::default()
+        };
         let cluster = transfer::connect(&self.connection, job)?;
-        let (namespace, allow_incomplete) = (self.namespace.clone(), self.allow_incomplete);
-        let options = CreateOptions { namespace, allow_incomplete, ..CreateOptions::default() };
         let created = backup::create(&cluster, &place, &options, job)?;
         job.progress.finish();
         warn_of_gaps(&created.backup);
@@ -179,7 +263,8 @@ impl Create {
             0 => String::new(),
             count => format!(", {count} of them shared with the previous backup"),
         };
-        let text = format!("created backup {}{reused}", describe(&created.backup));
+        let verb = if created.verified { "created and verified" } else { "created" };
+        let text = format!("{verb} backup {}{reused}", describe(&created.backup));
         finish(self.connection.output, &created, &text)
     }
 }
@@ -211,6 +296,7 @@ impl List {
 fn row(backup: &Summary) -> Vec<String> {
     let namespaces = match &backup.namespace {
         Some(name) => format!("only {name}"),
+        None if backup.keys_only => format!("{} (only keys)", backup.namespaces.join(",")),
         None => backup.namespaces.join(","),
     };
     vec![
@@ -223,11 +309,60 @@ fn row(backup: &Summary) -> Vec<String> {
     ]
 }
 
+impl Keys {
+    fn run(&self, job: &Job) -> Ended {
+        let options = KeysOptions {
+            id: self.id.clone(),
+            namespace: self.namespace.clone(),
+            prefix: self.prefix.clone().unwrap_or_default().into_encoded_bytes(),
+            identities: self.decryption.read()?,
+        };
+        let mut has_reader = true;
+        let listed = backup::keys(&self.source.open(job)?, &options, job, |namespace, records| {
+            let lines: String = records.iter().map(|it| self.line(namespace, it)).collect();
+            let reader =
+                print::raw(lines.as_bytes()).map_err(|it| Error::failed(it.to_string()))?;
+            has_reader = matches!(reader, print::Reader::There);
+            if has_reader { Ok(()) } else { Err(Error::failed("the output is closed")) }
+        });
+        if has_reader {
+            listed?;
+        }
+        Ok(Ending::Done)
+    }
+
+    fn line(&self, namespace: &str, record: &Record) -> String {
+        let kind = record.value_type.name();
+        if !self.output.json {
+            let (namespace, key) =
+                (print::visible(namespace.as_bytes()), print::visible(&record.key));
+            return format!("{namespace}\t{kind}\t{key}\n");
+        }
+        // A key lasts as long as its longest-lived sibling.
+        let deadlines = record.versions.iter().map(|it| Some(it.expires_ms).filter(|ms| *ms > 0));
+        let expires_ms = deadlines.reduce(|one, other| Some(one?.max(other?))).flatten();
+        let mut line = serde_json::json!({
+            "namespace": namespace, "type": kind, "bytes": record.bytes(), "expires_ms": expires_ms
+        });
+        match str::from_utf8(&record.key) {
+            Ok(key) => line["key"] = key.into(),
+            Err(_) => line["key_base64"] = STANDARD.encode(&record.key).into(),
+        }
+        print::json_line(&line)
+    }
+}
+
 impl Verify {
     fn run(&self, job: &Job) -> Ended {
-        let backup = backup::verify(&self.source.open(job)?, self.id.as_deref(), job)?;
+        let identities = self.decryption.read()?;
+        let backup = backup::verify(&self.source.open(job)?, self.id.as_deref(), &identities, job)?;
         job.progress.finish();
         warn_of_gaps(&backup);
+        if identities.is_empty() && !backup.encrypted_to.is_empty() {
+            print::note(
+                "only the checksums were compared; add --identity to decrypt the files too",
+            );
+        }
         finish(self.output, &backup, &format!("verified backup {}", describe(&backup)))
     }
 }
@@ -236,26 +371,46 @@ impl Restore {
     fn run(&self, job: &Job) -> Ended {
         let place = self.source.open(job)?;
         let cluster = transfer::connect(&self.connection, job)?;
+        let prefix = self.prefix.clone().map(|it| KeyFilter::Prefix(it.into_encoded_bytes()));
+        let key = self.key.clone().map(|it| KeyFilter::Key(it.into_encoded_bytes()));
         let options = RestoreOptions {
             id: self.id.clone(),
             namespace: self.namespace.clone(),
             into: self.into.clone(),
+            keys: prefix.or(key),
+            replace: self.replace,
             users: self.users,
+            allow_incomplete: self.allow_incomplete,
+            identities: self.decryption.read()?,
             ..RestoreOptions::default()
         };
         let restored = backup::restore(&cluster, &place, &options, job)?;
         job.progress.finish();
+        let ended = finish(self.connection.output, &restored, &self.describe(&restored))?;
+        if restored.is_complete() {
+            return Ok(ended);
+        }
+        Err(Trouble::failed(
+            "the restore has ended, but the data that is listed above is missing; --key and --prefix \
+             restore keys from this backup or another one",
+        ))
+    }
+
+    fn describe(&self, restored: &Restored) -> String {
         let mut parts = vec![format!(
             "{} in {}",
             print::counted(restored.keys, "key"),
             print::counted(restored.namespaces.len(), "namespace")
         )];
-        parts.extend(
-            (restored.expired > 0).then(|| format!("{} of them expired", restored.expired)),
-        );
+        let exceptions = [
+            (restored.expired, "expired"),
+            (restored.shortened, "expire earlier because of max_ttl_ms"),
+            (restored.missing.keys, "missing"),
+        ];
+        let exceptions = exceptions.into_iter().filter(|(count, _)| *count > 0);
+        parts.extend(exceptions.map(|(count, words)| format!("{count} of them {words}")));
         parts.extend(self.users.then(|| print::counted(restored.users, "user")));
-        let text = format!("restored backup {}: {}", restored.id, parts.join(", "));
-        finish(self.connection.output, &restored, &text)
+        format!("restored backup {}: {}", restored.id, parts.join(", "))
     }
 }
 
@@ -279,7 +434,12 @@ impl Prune {
             print::counted(plan.kept.len(), "backup")
         ));
         let ended = finish(self.output, &plan, &lines.join("\n"))?;
-        if self.yes {
+        if !plan.damaged.is_empty() {
+            Err(Trouble::failed(format!(
+                "{}\nan older backup stays in its place",
+                plan.damaged.join("\n")
+            )))
+        } else if self.yes {
             Ok(ended)
         } else {
             Err(Trouble::failed("nothing was removed: add --yes to confirm"))
@@ -293,6 +453,13 @@ fn describe(backup: &Summary) -> String {
 }
 
 fn warn_of_gaps(backup: &Summary) {
+    for name in &backup.without_snapshot {
+        print::note(&format!(
+            "warning: the copy of the consistent namespace {} is not a snapshot, so it may have a part \
+             of a transaction; snapshots need feature level 3, and fail under very heavy writes",
+            print::visible(name.as_bytes())
+        ));
+    }
     if !backup.complete {
         print::note("warning: too few nodes answered, so the backup may lack acknowledged writes");
     } else if backup.complete_for_w > 1 {

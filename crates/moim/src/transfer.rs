@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use clap::Args;
+use moim_api::client::Call;
 use moim_api::document::Status;
 use moim_transfer::{Cluster, Error, ErrorKind, Interrupt, Job, Progress};
 
@@ -47,7 +48,11 @@ pub(crate) fn run(
 pub(crate) fn connect(connection: &Connection, job: &Job) -> Result<Cluster, Trouble> {
     let node = Node::choose(connection)?;
     // `Node` explains a wrong address, password or certificate in terms of the command's flags.
-    node.get::<Status>("/v1/status")?;
+    let reply = node.call(Call { path: "/v1/status".to_owned(), ..Call::default() })?;
+    // A user who may only read keys cannot see the status, and does not need it.
+    if reply.status != 403 {
+        node.document::<Status>(&reply)?;
+    }
     Ok(Cluster::connect(node.client(), job)?)
 }
 

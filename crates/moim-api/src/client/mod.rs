@@ -22,7 +22,7 @@ pub use ureq::http::{HeaderMap, Method};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
-pub use self::objects::{Page, PageRequest, RequestError};
+pub use self::objects::{GroupDelta, Page, PageRequest, RequestError};
 pub use self::parallel::parallel;
 pub use self::retry::is_beyond_copies;
 use crate::percent;
@@ -66,6 +66,8 @@ pub struct Call<'a> {
     pub context: Option<&'a str>,
     /// A bearer token, for a client that has no password.
     pub token: Option<&'a str>,
+    /// The value of the header [`RESTORE_HEADER`](crate::record::RESTORE_HEADER).
+    pub restore_position: Option<u64>,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -152,6 +154,9 @@ impl Client {
         }
         if let Some(token) = call.token {
             request = request.header("Authorization", format!("Bearer {token}"));
+        }
+        if let Some(position) = call.restore_position {
+            request = request.header(crate::record::RESTORE_HEADER, position);
         }
         if let Some(context) = call.context {
             request = request.header("X-Moim-Context", context);

@@ -6,13 +6,15 @@
 use std::fmt;
 use std::ops::Range;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Call, Client, Error, Method, Reply, is_beyond_copies, path};
 use crate::document::{
-    Fingerprint, LastBackup, Namespace, Namespaces, Problem, RecordsWritten, Restore, SavedUser,
-    SavedUsers,
+    DeltaRequest, DeltaState, Deltas, Fingerprint, GroupPosition, LastBackup, Namespace,
+    Namespaces, Problem, RecordsWritten, Restore, SavedUser, SavedUsers, Source, Status,
 };
 use crate::percent;
 use crate::record::{
@@ -93,6 +95,17 @@ pub struct Page {
     pub is_incomplete: bool,
 }
 
+/// The keys of one consistent group that have changed since a position in its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupDelta {
+    /// Whether the records are all changes, at one position.
+    pub state: DeltaState,
+    /// The position for the next request, or `None` if there is no use in asking again.
+    pub position: Option<String>,
+    /// The current values of the keys. A record without a value stands for a deleted key.
+    pub records: Vec<Record>,
+}
+
 impl Client {
     /// Reads a page of a namespace, or of [`SCRIPTS`](crate::record::SCRIPTS).
     pub fn read_page(
@@ -143,6 +156,32 @@ impl Client {
         self.get(path(&[b"fingerprints", namespace.as_bytes()], &parameters))
     }
 
+    /// Reads the changes of the first few of these groups. Returns `None` if the cluster does not support that yet.
+    pub fn read_deltas(
+        &self,
+        namespace: &str,
+        groups: &[GroupPosition],
+    ) -> Result<Option<Vec<GroupDelta>>, RequestError> {
+        let body =
+            serde_json::to_vec(&DeltaRequest { groups: groups.to_vec() }).map_err(malformed)?;
+        let is_unsupported =
+            |kind: &str| kind.ends_with(":no-such-path") || kind.ends_with(":not-served");
+        let reply =
+            match self.send(Method::POST, path(&[b"deltas", namespace.as_bytes()], &[]), body) {
+                Err(RequestError::Rejected(problem)) if is_unsupported(&problem.kind) => {
+                    return Ok(None);
+                }
+                other => other?,
+            };
+        let decoded = document::<Deltas>(&reply)?.groups.into_iter().map(|delta| {
+            let records =
+                Record::decode_all(STANDARD.decode(delta.records).map_err(malformed)?.into());
+            let records = records.collect::<Result<_, _>>().map_err(malformed)?;
+            Ok(GroupDelta { state: delta.state, position: delta.position, records })
+        });
+        decoded.collect::<Result<_, _>>().map(Some)
+    }
+
     /// Replaces or deletes the keys of these records, also while the namespace is being restored. If a key occurs twice,
     /// its last record wins. After an error, any part of the batch may have been written.
     pub fn write_records(
@@ -150,35 +189,79 @@ impl Client {
         namespace: &str,
         records: &[Record],
     ) -> Result<RecordsWritten, RequestError> {
+        self.restore_records(namespace, records, None)
+    }
+
+    /// Like [`Self::write_records`]. It fails with status 409 unless the namespace's mark has the expected position.
+    pub fn restore_records(
+        &self,
+        namespace: &str,
+        records: &[Record],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten, RequestError> {
         let path = path(&[b"objects", namespace.as_bytes()], &[]);
-        document(&self.send(Method::POST, path, Record::encode_all(records))?)
+        document(&self.send_for_restore(
+            (Method::POST, path),
+            Record::encode_all(records),
+            expected,
+        )?)
     }
 
     /// The mark of a namespace. It names no backup unless the namespace is being restored.
     pub fn restoring(&self, namespace: &str) -> Result<Restore, RequestError> {
-        self.get(restore_path(namespace))
+        let mark = |mut source: Source| source.restores.remove(namespace).unwrap_or_default();
+        self.or_source(self.get(restore_path(namespace)), mark)
     }
 
     /// Marks an empty namespace as being restored, so that clients get `-LOADING`. If the namespace already has the
-    /// mark of this backup, only its position is raised.
-    /// It fails with status 409 if the namespace has keys or the mark of another backup.
-    pub fn begin_restore(
+    /// mark of this backup, only its position is raised. Returns the stored mark.
+    ///
+    /// It fails with status 409 if the namespace has keys, the mark of another backup, or not the expected position.
+    pub fn mark_restore(
         &self,
         namespace: &str,
-        backup: &str,
-        position: u64,
-    ) -> Result<(), RequestError> {
-        self.put(restore_path(namespace), &Restore { backup: Some(backup.to_owned()), position })
+        mark: &Restore,
+        expected: Option<u64>,
+    ) -> Result<Restore, RequestError> {
+        let body = serde_json::to_vec(mark).map_err(malformed)?;
+        document(&self.send_for_restore((Method::PUT, restore_path(namespace)), body, expected)?)
     }
 
-    /// Removes the mark of a restore, if there is one.
-    pub fn end_restore(&self, namespace: &str) -> Result<(), RequestError> {
-        self.send(Method::DELETE, restore_path(namespace), Vec::new()).map(drop)
+    /// Removes the mark of a restore, if there is one. It fails with status 409 if the mark has another position.
+    pub fn end_restore(&self, namespace: &str, expected: Option<u64>) -> Result<(), RequestError> {
+        self.send_for_restore((Method::DELETE, restore_path(namespace)), Vec::new(), expected)
+            .map(drop)
     }
 
     /// The policies of all namespaces.
     pub fn namespaces(&self) -> Result<Vec<Namespace>, RequestError> {
-        self.get(path(&[b"namespaces"], &[])).map(|all: Namespaces| all.namespaces)
+        let all = self.get(path(&[b"namespaces"], &[])).map(|all: Namespaces| all.namespaces);
+        self.or_source(all, |source| source.namespaces)
+    }
+
+    /// The node's status. A user who may only read keys gets just the cluster's id and its number of partitions.
+    pub fn transfer_status(&self) -> Result<Status, RequestError> {
+        self.or_source(self.get(path(&[b"status"], &[])), |source| Status {
+            cluster: Some(source.cluster),
+            partitions: Some(source.partitions),
+            ready: true,
+            ..Status::default()
+        })
+    }
+
+    /// Replaces a forbidden request by one that needs only the right to read keys.
+    fn or_source<T>(
+        &self,
+        result: Result<T, RequestError>,
+        part: impl FnOnce(Source) -> T,
+    ) -> Result<T, RequestError> {
+        if !matches!(&result, Err(RequestError::Rejected(problem)) if problem.status == 403) {
+            return result;
+        }
+        match self.get(path(&[b"backup", b"source"], &[])) {
+            Err(error) if !error.is_temporary() => result,
+            source => source.map(part),
+        }
     }
 
     /// Creates the namespace that the policy names, or changes its policy.
@@ -225,7 +308,16 @@ impl Client {
 
     /// Sends a request, and returns the response if it reports success.
     pub fn send(&self, method: Method, path: String, body: Vec<u8>) -> Result<Reply, RequestError> {
-        let call = Call { method, path, body, ..Call::default() };
+        self.send_for_restore((method, path), body, None)
+    }
+
+    fn send_for_restore(
+        &self,
+        (method, path): (Method, String),
+        body: Vec<u8>,
+        restore_position: Option<u64>,
+    ) -> Result<Reply, RequestError> {
+        let call = Call { method, path, restore_position, body, ..Call::default() };
         let reply = self.call(call).map_err(RequestError::NoResponse)?;
         if (200..300).contains(&reply.status) {
             return Ok(reply);

@@ -140,6 +140,8 @@ pub struct Status {
     pub namespaces: usize,
     /// The names of the consistent namespaces.
     pub consistent_namespaces: Vec<String>,
+    /// The namespaces that reject clients because they are being restored, by name.
+    pub restores: BTreeMap<String, super::Restore>,
     /// The ring change that is in progress or requested, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,

@@ -31,6 +31,7 @@ pub enum Check {
     Address,
     Majority,
     NotReady,
+    Restore,
     Consensus,
     Copies,
     RingChange,

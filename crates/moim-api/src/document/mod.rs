@@ -37,6 +37,7 @@ pub use self::objects::{
     BatchProgress, Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason,
     Restore, SavedUser, SavedUsers,
 };
+pub use self::objects::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition, Source};
 pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};

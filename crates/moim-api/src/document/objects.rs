@@ -1,8 +1,11 @@
 //! The documents of backups and imports.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+use super::Namespace;
 
 /// A summary of the keys in a range of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +105,91 @@ pub struct Restore {
     pub backup: Option<String>,
     /// How far the restore has come, in a unit that its client chooses. It never goes down.
     pub position: u64,
+}
+
+impl Restore {
+    /// The end of a mark whose position also numbers the run that owns it. Release 3 would misread that position, and
+    /// does not continue such a restore.
+    pub const OWNED: &str = "@2";
+
+    /// The flags with which `moim backup restore` continues this restore into a namespace.
+    pub fn flags(&self, namespace: &str) -> String {
+        let mark = self.backup.as_deref().unwrap_or_default();
+        let mark = mark.strip_suffix(Self::OWNED).unwrap_or(mark);
+        match mark.split_once('/') {
+            None => format!("--id {mark}"),
+            Some((id, source)) if source == namespace => format!("--id {id} -n {source}"),
+            Some((id, source)) => format!("--into {namespace} --id {id} -n {source}"),
+        }
+    }
+}
+
+/// The facts about a cluster that a backup or an export needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Source {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The number of partitions.
+    pub partitions: u16,
+    /// The policies of all namespaces.
+    pub namespaces: Vec<Namespace>,
+    /// The marks of the namespaces that are being restored, by name.
+    pub restores: BTreeMap<String, Restore>,
+}
+
+/// The consistent groups whose changes a backup asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DeltaRequest {
+    /// The groups. The response may cover only the first of them.
+    pub groups: Vec<GroupPosition>,
+}
+
+/// A position in the log of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct GroupPosition {
+    /// The group's partition.
+    pub partition: u16,
+    /// A position from an earlier response. With null, the response has only the current position.
+    pub after: Option<String>,
+}
+
+/// The changes of consistent groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Deltas {
+    /// The changes of the first groups of the request, in its order.
+    pub groups: Vec<Delta>,
+}
+
+/// The keys of one group that have changed since a position in its log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Delta {
+    /// Whether the records are all changes, at one position.
+    pub state: DeltaState,
+    /// The position for the next request. It is null if the position is gone, or if the group can have no keys.
+    pub position: Option<String>,
+    /// The current values of the keys, as records in base64. A record without a value stands for a deleted key.
+    pub records: String,
+}
+
+/// How a delta relates to the log of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum DeltaState {
+    /// The records are all changed keys, as they were at the returned position. That was the end of the log.
+    Current,
+    /// The log has further changes.
+    Behind,
+    /// The records are all changed keys, but some were too large for one answer, and were read later.
+    TooLarge,
+    /// The log no longer reaches back to the requested position.
+    Gone,
 }
 
 /// The last successful backup.

@@ -21,12 +21,14 @@ macro_rules! definitions {
 fn generate() -> Map<String, Value> {
     let mut settings = SchemaSettings::draft2020_12().with_transform(RecursiveTransform(clean_up));
     settings.definitions_path = "/components/schemas".into();
-    let mut schemas = definitions!(settings.clone().for_deserialize(), [Batch, UserRules, Weight]);
+    let mut schemas =
+        definitions!(settings.clone().for_deserialize(), [Batch, DeltaRequest, UserRules, Weight]);
     schemas.extend(definitions!(
         settings.for_serialize(),
         [
             BatchResults,
             Cancellation,
+            Deltas,
             Fingerprint,
             History,
             Hot,
@@ -48,6 +50,7 @@ fn generate() -> Map<String, Value> {
             RingPlan,
             SavedUsers,
             Siblings,
+            Source,
             Status,
             Tasks,
             Upgrade,

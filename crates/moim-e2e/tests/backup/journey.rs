@@ -133,8 +133,10 @@ impl Journey {
     }
 
     fn create_with_a_kill(&self) -> Result<()> {
-        let create = (&self.source, "create --to PLACE");
+        // Clients keep writing, so no file would be current.
+        let create = (&self.source, "create --to PLACE --allow-stale");
         self.interrupt(create, Signal::KILL, |_| Ok(!self.storage.files("data")?.is_empty()))?;
+        let killed_ms = now_ms()?;
         let (listing, files) =
             (self.json(&self.source, "list --from PLACE")?, self.storage.files("data")?);
         ensure!(listing["backups"] == serde_json::json!([]), "{listing}");
@@ -142,13 +144,14 @@ impl Journey {
             self.interrupt(create, Signal::INT, |it| Ok(it.stderr()?.contains("continuing")))?;
         stopped.exited_with(1)?;
 
-        let backup = self.json(&self.source, "create --to PLACE")?;
-        ensure!(backup["resumed"] == true && backup["id"] == listing["unfinished"][0]);
+        let backup = self.json(&self.source, create.1)?;
+        ensure!(backup["resumed"] == true && backup["started_ms"].as_u64() < Some(killed_ms));
         ensure!(backup["complete"] == true && backup["complete_for_w"] == 2);
         let all_files = self.storage.files("data")?;
         ensure!(files.iter().all(|file| all_files.contains(file)));
         ensure!(backup["files"] == all_files.len(), "a file was written twice");
-        ensure!(self.storage.files("runs")?.is_empty(), "the journal is left");
+        let listing = self.json(&self.source, "list --from PLACE")?;
+        ensure!(listing["unfinished"] == serde_json::json!([]), "{listing}");
         let started_s = backup["started_ms"].as_f64().context("no start time")? / 1_000.0;
         eventually("the metric has the backup's time", || {
             let reported_s = self.source.metric(2, "moim_backup_last_success_timestamp_seconds")?;
@@ -184,7 +187,9 @@ impl Journey {
     fn restore_with_a_kill(&self) -> Result<()> {
         let restore = "restore --from PLACE --users";
         let has_progress = |_: &Background| {
-            Ok(self.target.json(2, "/v1/restores/0")?["position"].as_u64().is_some_and(|it| it > 0))
+            Ok(self.target.json(2, "/v1/restores/0")?["position"]
+                .as_u64()
+                .is_some_and(|it| it % (1 << 32) > 0))
         };
         self.interrupt((&self.target, restore), Signal::KILL, has_progress)?;
         let reply = self.target.redis(2)?.call(&["SET", "data:7", "too early"])?;

@@ -3,11 +3,15 @@
 //! | file | contents |
 //! |---|---|
 //! | `journey` | a backup under writes and with a node down, its damage, and its restore |
+//! | `snapshot` | a consistent namespace under transactions |
+//! | `operator` | read-only users, encryption, single keys, and unfinished restores |
 //! | `dataset` | keys of all types |
 //! | `storage` | a directory or an S3 server |
 
 mod dataset;
 mod journey;
+mod operator;
+mod snapshot;
 mod storage;
 
 use std::time::Duration;
@@ -111,6 +115,8 @@ fn the_runbook_recovers_a_lost_cluster_and_then_deleted_keys() -> Result<()> {
 
     cluster.call(1, &["DEL", "KEY"])?;
     ensure!(runbook.run_next(&cluster)?.stdout.contains("value"));
+    runbook.run_next(&cluster)?;
+    ensure!(app.expect(&["GET", "KEY"])?.text().as_deref() == Some("value"));
     runbook.run_next(&cluster)?;
 
     let mark = r#"{"backup": "abandoned"}"#;

@@ -15,6 +15,7 @@ use crate::group::{
 };
 use crate::keyspace;
 use crate::message::{Message, OpId};
+use crate::objects::{Delta, KeyState, Objects};
 
 const ID: RequestKey = RequestKey { origin: (NodeId(1), 2), number: 3 };
 
@@ -55,6 +56,8 @@ fn actions() -> impl Iterator<Item = Action> {
         Operation::WriteIf { value: None, condition: Precondition::Exists },
         Operation::Changes(Watch { after: Some(time()), is_prefix: true, wait_ms: 1_000 }),
         Operation::Changes(Watch { after: None, is_prefix: false, wait_ms: 0 }),
+        Operation::Delta(Some(time())),
+        Operation::Delta(None),
     ];
     operations.into_iter().map(|it| Action::Consistent(Box::new(it))).chain([Action::Get])
 }
@@ -67,8 +70,16 @@ fn answers(outcomes: Vec<Outcome>) -> impl Iterator<Item = Answer> {
         ChangeKind::Expired,
     ];
     let changes = kinds.map(|kind| Change { stamp: time(), key: "k".into(), kind }).into();
-    let outcomes =
-        outcomes.into_iter().chain([Outcome::Changes(Changes { changes, position: time() })]);
+    let states = [KeyState::Deleted, KeyState::Object("object".into()), KeyState::Omitted];
+    let keys = states.map(|state| ("k".into(), state)).into();
+    let outcomes = outcomes.into_iter().chain([
+        Outcome::Changes(Changes { changes, position: time() }),
+        Outcome::Objects(Box::new(Objects::Delta(Delta {
+            keys,
+            position: time(),
+            has_more: true,
+        }))),
+    ]);
     let replies = outcomes.map(Reply::Outcome).chain([
         Reply::Object(Some("object".into()), 5),
         Reply::Object(None, 5),

@@ -13,6 +13,10 @@ use super::{outcome, request};
 use crate::api::{Action, Outcome, Request};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
 use crate::group::{Answer, Reply, RequestKey, Route, Submission};
+use crate::objects::{Delta, KeyState, Objects};
+
+/// The tag of the operation that asks for a delta, and of its reply.
+const DELTA: u8 = 8;
 
 pub(super) fn put(out: &mut Vec<u8>, submission: &Submission) {
     submission.id.put(out);
@@ -91,6 +95,10 @@ fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
             out.put_u8(watch.is_prefix.into());
             out.put_u32(watch.wait_ms);
         }
+        Operation::Delta(after) => {
+            out.put_u8(DELTA);
+            put_option(out, *after, |out, after| out.put_u64(after.as_u64()));
+        }
     }
 }
 
@@ -104,6 +112,7 @@ fn operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
             let wait_ms = reader.u32("time to wait")?;
             return Ok(Operation::Changes(Watch { after, is_prefix, wait_ms }));
         }
+        DELTA => return Ok(Operation::Delta(option(reader, stamp)?)),
         _ => return Err(DecodeError::Invalid("operation")),
     };
     let value = option(reader, |it| Ok((Draft::new(&it.slice("value")?), request::expiry(it)?)))?;
@@ -151,6 +160,13 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
             out.put_varint(changes.changes.len() as u64);
             changes.changes.iter().for_each(|change| put_change(out, change));
         }
+        Reply::Outcome(Outcome::Objects(objects)) => {
+            let Objects::Delta(delta) = &**objects else {
+                unreachable!("a coordinator reads pages and surveys itself")
+            };
+            out.put_u8(DELTA);
+            put_delta(out, delta);
+        }
         Reply::Outcome(other) => {
             out.put_u8(1);
             outcome::put(out, other);
@@ -176,8 +192,40 @@ fn reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
         1 => Reply::Outcome(outcome::take(reader)?),
         2 => Reply::Object(option(reader, |it| it.slice("object"))?, reader.varint("time")?),
         3 => Reply::Current(NodeId(reader.u64("leader")?)),
+        DELTA => Reply::Outcome(Outcome::Objects(Box::new(Objects::Delta(delta(reader)?)))),
         _ => return Err(DecodeError::Invalid("reply")),
     })
+}
+
+fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
+    out.put_u64(delta.position.as_u64());
+    out.put_u8(delta.has_more.into());
+    out.put_varint(delta.keys.len() as u64);
+    for (key, state) in &delta.keys {
+        out.put_length_prefixed(key);
+        match state {
+            KeyState::Deleted => out.put_u8(0),
+            KeyState::Object(encoded) => {
+                out.put_u8(1);
+                out.put_length_prefixed(encoded);
+            }
+            KeyState::Omitted => out.put_u8(2),
+        }
+    }
+}
+
+fn delta(reader: &mut Reader) -> Result<Delta, DecodeError> {
+    let (position, has_more) = (stamp(reader)?, flag(reader)?);
+    let keys = list(reader, |reader| {
+        let key = reader.slice("key")?;
+        match reader.u8("state of a key")? {
+            0 => Ok((key, KeyState::Deleted)),
+            1 => Ok((key, KeyState::Object(reader.slice("object")?))),
+            2 => Ok((key, KeyState::Omitted)),
+            _ => Err(DecodeError::Invalid("state of a key")),
+        }
+    })?;
+    Ok(Delta { keys, position, has_more })
 }
 
 fn put_change(out: &mut Vec<u8>, change: &Change) {

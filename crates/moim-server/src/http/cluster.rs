@@ -231,6 +231,7 @@ fn glance(node: &Node) -> Status {
             .filter(|policy| policy.is_consistent())
             .map(|policy| policy.name.clone())
             .collect(),
+        restores: super::objects::restores(node),
         upgrade: upgrade::describe(node),
         ..Status::default()
     }

@@ -161,7 +161,13 @@ async fn handle(
         Page::Watch => watch::answer(site, caller, request, path).await,
         Page::Keys => keys::answer(site, caller, request, path).await,
         Page::Batch => batch::answer(site, caller, request, body).await,
-        Page::Objects | Page::Fingerprint | Page::Restore | Page::SavedUsers | Page::LastBackup => {
+        Page::Objects
+        | Page::Fingerprint
+        | Page::Deltas
+        | Page::Restore
+        | Page::BackupSource
+        | Page::SavedUsers
+        | Page::LastBackup => {
             super::objects::answer(site, caller, (route.page, request, path), body).await
         }
         Page::Namespaces => namespaces::all(site, request),

@@ -31,6 +31,7 @@ pub(super) async fn stats(site: &Rc<Site>, request: &Parts) -> HttpResult {
         metrics::merge(&mut all, metrics, labels.as_ref().map_or(&[], |labels| labels.as_slice()));
     }
     all.push(last_backup(site));
+    all.push(restores(site));
     all.extend(traffic(site));
     all.extend(metrics::of_process());
     Ok(reply::body(StatusCode::OK, metrics::CONTENT_TYPE, metrics::print(all)))
@@ -86,6 +87,18 @@ fn last_backup(site: &Site) -> Metric {
         "When the cluster's last successful backup began, in Unix seconds; 0 if there was none.",
         count(last_ms) / 1_000.0,
     )
+}
+
+fn restores(site: &Site) -> Metric {
+    let restores = site.context.handle.view(super::objects::restores);
+    let others = restores.keys().map(String::as_str).filter(|name| *name != "0");
+    let sample = |name| {
+        Sample::new(f64::from(u8::from(restores.contains_key(name)))).label("namespace", name)
+    };
+    let samples = std::iter::once("0").chain(others).map(sample).collect();
+    let help = "1 if the namespace rejects clients until its restore has finished. Namespaces other \
+                than 0 are listed only then.";
+    Metric { samples, ..Metric::gauge("moim_restore_unfinished", help, 0.0) }
 }
 
 fn uptime(site: &Site) -> Metric {

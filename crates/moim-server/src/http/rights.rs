@@ -35,6 +35,7 @@ impl Requirement {
             Page::Watch => Command("moim.watch"),
             Page::Keys | Page::Fingerprint => Command("scan"),
             Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
+            Page::Deltas | Page::BackupSource => Command("dump"),
             Page::Usage => Command("dbsize"),
 
             Page::Status | Page::Metrics | Page::Nodes | Page::Tasks | Page::Ring => {

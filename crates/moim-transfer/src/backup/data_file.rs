@@ -2,7 +2,10 @@
 //!
 //! A file is [`MAGIC`] followed by blocks. A block has two little-endian 32-bit lengths, compressed
 //! and uncompressed, and then whole records compressed with LZ4. A block whose uncompressed length
-//! is 0 is padding. The file's name is the SHA-256 of its bytes.
+//! is 0 is padding. An encrypted backup encrypts each file as a whole. The file's name is the SHA-256
+//! of its stored bytes.
+
+use std::collections::BTreeMap;
 
 use moim_api::record::{Bytes, Record};
 use serde::{Deserialize, Serialize};
@@ -27,6 +30,25 @@ pub(super) struct DataFile {
     pub(super) keys: u64,
     /// The cursor at which the file begins.
     pub(super) from: String,
+    /// The SHA-256 of the file without its padding, unless the file is encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) content: Option<String>,
+    /// Whether the file's records replace or delete those of other files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_patch: bool,
+}
+
+/// The size of each data file in a place, by name.
+pub(super) struct Sizes(BTreeMap<String, u64>);
+
+impl Sizes {
+    pub(super) fn list(place: &Place) -> Result<Self> {
+        Ok(Self(place.list(Folder::Data)?.into_iter().map(|it| (it.name, it.bytes)).collect()))
+    }
+
+    pub(super) fn has(&self, file: &DataFile) -> bool {
+        self.0.get(&file.sha256) == Some(&file.bytes)
+    }
 }
 
 /// Whether a file's name is one that a backup could have given it.

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
-use moim_api::client::{Client, Page, PageRequest};
-use moim_api::document::{Fingerprint, Namespace, RecordsWritten, Restore, SavedUser};
+use moim_api::client::{Client, GroupDelta, Page, PageRequest};
+use moim_api::document::{
+    Fingerprint, GroupPosition, Namespace, RecordsWritten, Restore, SavedUser,
+};
 use moim_api::record::Record;
 
 use crate::{Cluster, Error, Result};
@@ -23,14 +25,32 @@ pub trait Database {
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page>;
     /// Summarises a range of partitions, or all of them.
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint>;
-    /// Replaces the keys of these records.
-    fn write_records(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten>;
+    /// Reads the changes of the first few of these consistent groups. Returns `None` if the cluster
+    /// cannot do that yet.
+    fn read_deltas(
+        &self,
+        namespace: &str,
+        groups: &[GroupPosition],
+    ) -> Result<Option<Vec<GroupDelta>>>;
+    /// Replaces the keys of these records, if the restore mark has the expected position.
+    fn write_records(
+        &self,
+        namespace: &str,
+        records: &[Record],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten>;
     /// The restore mark of a namespace.
     fn restore_mark(&self, namespace: &str) -> Result<Restore>;
-    /// Marks an empty namespace as being restored, or updates the position of its mark.
-    fn set_restore_mark(&self, namespace: &str, backup: &str, position: u64) -> Result<()>;
-    /// Removes the restore mark, so that clients can use the namespace.
-    fn remove_restore_mark(&self, namespace: &str) -> Result<()>;
+    /// Marks an empty namespace as being restored, or raises the position of its mark from the
+    /// expected one. Returns the stored mark.
+    fn set_restore_mark(
+        &self,
+        namespace: &str,
+        mark: &Restore,
+        expected: Option<u64>,
+    ) -> Result<Restore>;
+    /// Removes the restore mark if it has the expected position, so that clients can use the namespace.
+    fn remove_restore_mark(&self, namespace: &str, expected: u64) -> Result<()>;
     /// All users, with the hashes of their passwords.
     fn users(&self) -> Result<Vec<SavedUser>>;
     /// Creates or replaces a user.
@@ -69,20 +89,38 @@ impl Database for Cluster {
         self.retry(|client| client.fingerprint(namespace, partitions.clone(), None))
     }
 
-    fn write_records(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
-        self.write_batch(namespace, records)
+    fn read_deltas(
+        &self,
+        namespace: &str,
+        groups: &[GroupPosition],
+    ) -> Result<Option<Vec<GroupDelta>>> {
+        self.retry(|client| client.read_deltas(namespace, groups))
+    }
+
+    fn write_records(
+        &self,
+        namespace: &str,
+        records: &[Record],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten> {
+        self.write_restored(namespace, records, expected)
     }
 
     fn restore_mark(&self, namespace: &str) -> Result<Restore> {
         self.retry(|client| client.restoring(namespace))
     }
 
-    fn set_restore_mark(&self, namespace: &str, backup: &str, position: u64) -> Result<()> {
-        self.retry(|client| client.begin_restore(namespace, backup, position))
+    fn set_restore_mark(
+        &self,
+        namespace: &str,
+        mark: &Restore,
+        expected: Option<u64>,
+    ) -> Result<Restore> {
+        self.retry(|client| client.mark_restore(namespace, mark, expected))
     }
 
-    fn remove_restore_mark(&self, namespace: &str) -> Result<()> {
-        self.retry(|client| client.end_restore(namespace))
+    fn remove_restore_mark(&self, namespace: &str, expected: u64) -> Result<()> {
+        self.retry(|client| client.end_restore(namespace, Some(expected)))
     }
 
     fn users(&self) -> Result<Vec<SavedUser>> {

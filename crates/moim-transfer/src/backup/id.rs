@@ -15,9 +15,13 @@ pub(super) fn now_us() -> u64 {
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The current Unix time in milliseconds.
-pub(super) fn now_ms() -> u64 {
-    now_us() / 1_000
+/// The id of a new run. It sorts after the newest id, even if this machine's clock is behind. Runs on
+/// such a machine get different ids, because the distance is random.
+pub(super) fn after(newest: Option<&String>, now_us: u64) -> String {
+    match newest.and_then(|newest| parse(newest)) {
+        Some(newest_us) if newest_us >= now_us => format(newest_us + fastrand::u64(1..=1_000_000)),
+        _ => format(now_us),
+    }
 }
 
 /// The id for a Unix time in microseconds.

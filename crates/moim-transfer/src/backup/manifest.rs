@@ -1,15 +1,25 @@
 //! The manifest of a backup, and the list of the backups in a place.
 
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use moim_api::document::{Namespace, SavedUser};
 use serde::{Deserialize, Serialize};
 
+use super::contents::Reader;
 use super::data_file::DataFile;
+use super::encryption::{Identities, Recipients};
+use super::journal::{self, Header};
 use super::place::{Folder, Place};
-use super::{id, journal, sealed};
+use super::{id, sealed};
 use crate::{Error, Result, text};
 
 /// The version of the manifest and of the data files.
-pub(super) const FORMAT: u32 = 1;
+const FORMAT: u32 = 1;
+
+/// The version of an encrypted backup, which release 3 cannot read.
+const ENCRYPTED_FORMAT: u32 = 2;
 
 /// The scope of a backup. Only backups of one scope share files or replace each other.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -17,6 +27,9 @@ pub(super) struct Scope {
     pub(super) cluster: String,
     /// The only namespace, or `None` for the whole cluster.
     pub(super) namespace: Option<String>,
+    /// Whether a backup of all namespaces leaves out users, scripts and functions.
+    #[serde(default)]
+    pub(super) keys_only: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,6 +42,12 @@ pub(super) struct Manifest {
     pub(super) namespaces: Vec<SavedNamespace>,
     /// The data that belongs to no namespace. A backup of one namespace does not have it.
     pub(super) shared: Option<Shared>,
+    /// The public keys for which the backup is encrypted.
+    #[serde(default)]
+    pub(super) recipients: Vec<String>,
+    /// The functions and users of an encrypted backup, encrypted and in Base64.
+    #[serde(default)]
+    secrets: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,6 +77,12 @@ pub(super) struct Segment {
     /// Whether too few nodes answered for the namespace's write level.
     pub(super) incomplete: bool,
     pub(super) files: Vec<DataFile>,
+    /// The number of keys, if it can differ from the number of records in the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) keys: Option<u64>,
+    /// Whether each consistent group in the range was saved at one position in its log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_snapshot: bool,
 }
 
 pub(super) fn files_of(segments: &[Segment]) -> impl Iterator<Item = &DataFile> {
@@ -65,7 +90,7 @@ pub(super) fn files_of(segments: &[Segment]) -> impl Iterator<Item = &DataFile> 
 }
 
 /// The facts about a backup that the commands print.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Summary {
     /// The id, which is the UTC time at which the backup began.
     pub id: String,
@@ -73,7 +98,9 @@ pub struct Summary {
     pub cluster: String,
     /// The only namespace, or `None` for a backup of the whole cluster.
     pub namespace: Option<String>,
-    /// When the backup began, in Unix milliseconds.
+    /// Whether a backup of all namespaces leaves out users, scripts and functions.
+    pub keys_only: bool,
+    /// The backup has every write that was acknowledged before this time, in Unix milliseconds.
     pub started_ms: u64,
     /// When it was finished.
     pub finished_ms: u64,
@@ -89,11 +116,30 @@ pub struct Summary {
     pub complete: bool,
     /// The backup has every earlier write that at least this many nodes acknowledged.
     pub complete_for_w: u8,
+    /// The consistent namespaces with a group that was not saved at one position in its log.
+    pub without_snapshot: Vec<String>,
+    /// The public keys for which the backup is encrypted.
+    pub encrypted_to: Vec<String>,
 }
 
 impl Manifest {
+    /// The manifest of a run, without its namespaces.
+    pub(super) fn new(header: &Header, shared: Option<Shared>) -> Self {
+        Self {
+            format: if header.recipients.is_empty() { FORMAT } else { ENCRYPTED_FORMAT },
+            id: header.id.clone(),
+            scope: header.scope.clone(),
+            started_ms: header.started_ms,
+            finished_ms: 0,
+            namespaces: Vec::new(),
+            shared,
+            recipients: header.recipients.clone(),
+            secrets: None,
+        }
+    }
+
     /// Reads the manifest with this id, or the newest one.
-    pub(super) fn choose(place: &Place, id: Option<&str>) -> Result<Self> {
+    pub(super) fn named_or_newest(place: &Place, id: Option<&str>) -> Result<Self> {
         let mut ids = ids(place)?;
         match id {
             Some(id) if ids.iter().any(|known| known == id) => Self::fetch(place, id)?,
@@ -105,12 +151,18 @@ impl Manifest {
     /// Reads a manifest. The inner error means that the file is missing or damaged, and the outer
     /// one that the place cannot be read.
     pub(super) fn fetch(place: &Place, id: &str) -> Result<Result<Self>> {
+        let path = place.path(Folder::Backups, &file_name(id));
+        let missing = || Err(Error::failed(format!("{path} is missing")));
+        Ok(Self::fetch_if_present(place, id)?.unwrap_or_else(missing))
+    }
+
+    /// Like [`Self::fetch`], but returns `None` if the file is missing.
+    pub(super) fn fetch_if_present(place: &Place, id: &str) -> Result<Option<Result<Self>>> {
         let name = file_name(id);
+        let damaged =
+            |cause| Error::failed(format!("{} {cause}", place.path(Folder::Backups, &name)));
         let file = place.get(Folder::Backups, &name)?;
-        let manifest = file.ok_or_else(|| "is missing".to_owned());
-        let manifest = manifest.and_then(|file| Self::decode(&file, id));
-        let path = place.path(Folder::Backups, &name);
-        Ok(manifest.map_err(|cause| Error::failed(format!("{path} {cause}"))))
+        Ok(file.map(|file| Self::decode(&file, id).map_err(damaged)))
     }
 
     fn decode(file: &[u8], id: &str) -> Result<Self, String> {
@@ -121,7 +173,7 @@ impl Manifest {
         let json = sealed::content(file).ok_or("is damaged: its checksum does not match")?;
         let invalid = |error| format!("is not a valid manifest: {error}");
         let Version { format } = serde_json::from_slice(json).map_err(invalid)?;
-        if format != FORMAT {
+        if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
             return Err(format!("has format {format}, which needs a newer version of Moim"));
         }
         let manifest: Self = serde_json::from_slice(json).map_err(invalid)?;
@@ -133,6 +185,53 @@ impl Manifest {
 
     pub(super) fn write(&self, place: &Place) -> Result<()> {
         place.put(Folder::Backups, &file_name(&self.id), sealed::encode(self).into())
+    }
+
+    /// Encrypts the functions and the users, if there are recipients.
+    pub(super) fn lock(&mut self, recipients: &Recipients) -> Result<()> {
+        if !recipients.is_empty() {
+            let take = |it: &mut Shared| {
+                (std::mem::take(&mut it.functions), std::mem::take(&mut it.users))
+            };
+            let plain = sealed::encode(&self.shared.as_mut().map(take).unwrap_or_default());
+            self.secrets = Some(STANDARD.encode(recipients.encrypt(plain)?));
+        }
+        Ok(())
+    }
+
+    /// Decrypts the functions and the users, and returns a reader for the data files.
+    pub(super) fn unlock<'a>(
+        &mut self,
+        place: &'a Place,
+        identities: &'a Identities,
+    ) -> Result<Reader<'a>> {
+        let Some(secrets) = &self.secrets else {
+            return Ok(Reader { place, identities: None });
+        };
+        let plain = STANDARD.decode(secrets).ok().and_then(|it| identities.decrypt(&it));
+        let Some((functions, users)) = plain.and_then(|plain| sealed::decode(&plain)) else {
+            return Err(Error::failed(format!(
+                "backup {} is encrypted; use --identity to name a file with the secret key of {}",
+                self.id,
+                text::visible(self.recipients.join(" or ").as_bytes())
+            )));
+        };
+        if let Some(shared) = &mut self.shared {
+            (shared.functions, shared.users) = (functions, users);
+        }
+        Ok(Reader { place, identities: Some(identities) })
+    }
+
+    /// The namespace with this name, or all namespaces.
+    pub(super) fn namespaces_named(&self, only: Option<&str>) -> Result<&[SavedNamespace]> {
+        let Some(name) = only else { return Ok(&self.namespaces) };
+        self.namespace(name).map(std::slice::from_ref).ok_or_else(|| {
+            Error::failed(format!(
+                "backup {} has no namespace '{}'; `moim backup list` shows the contents of each backup",
+                self.id,
+                text::visible(name.as_bytes())
+            ))
+        })
     }
 
     pub(super) fn namespace(&self, name: &str) -> Option<&SavedNamespace> {
@@ -154,6 +253,7 @@ impl Manifest {
             id: self.id.clone(),
             cluster: self.scope.cluster.clone(),
             namespace: self.scope.namespace.clone(),
+            keys_only: self.scope.keys_only,
             started_ms: self.started_ms,
             finished_ms: self.finished_ms,
             namespaces: with_keys().map(|saved| saved.policy.name.clone()).collect(),
@@ -162,13 +262,26 @@ impl Manifest {
             bytes: self.files().map(|file| file.bytes).sum(),
             complete: self.segments().all(|segment| !segment.incomplete),
             complete_for_w: self.segments().map(|it| it.complete_for_w).fold(1, u8::max),
+            without_snapshot: with_keys()
+                .filter(|saved| saved.lacks_snapshot())
+                .map(|saved| saved.policy.name.clone())
+                .collect(),
+            encrypted_to: self.recipients.clone(),
         }
     }
 }
 
 impl SavedNamespace {
     pub(super) fn keys(&self) -> u64 {
-        files_of(&self.segments).map(|file| file.keys).sum()
+        let records = |segment: &Segment| segment.files.iter().map(|file| file.keys).sum();
+        self.segments.iter().map(|segment| segment.keys.unwrap_or_else(|| records(segment))).sum()
+    }
+
+    /// A segment with a fingerprint is a snapshot too, because it did not change while it was read.
+    fn lacks_snapshot(&self) -> bool {
+        let is_exact =
+            |it: &Segment| it.is_snapshot || it.fingerprint.is_some() || it.files.is_empty();
+        self.policy.is_consistent() && !self.segments.iter().all(is_exact)
     }
 }
 
@@ -197,7 +310,8 @@ pub(super) fn ids(place: &Place) -> Result<Vec<String>> {
 pub struct Listing {
     /// The finished backups, oldest first.
     pub backups: Vec<Summary>,
-    /// The ids of the backups that are running or were interrupted.
+    /// The ids of the backups that are running or were interrupted, unless a later backup of the
+    /// same data has finished.
     pub unfinished: Vec<String>,
     /// A message for each manifest that cannot be used.
     pub damaged: Vec<String>,
@@ -209,13 +323,23 @@ pub fn list(place: &Place, only: Option<&str>) -> Result<Listing> {
     if let Some(id) = only.filter(|id| !ids.iter().any(|known| known == id)) {
         return Err(no_such_backup(place, id));
     }
+    let mut newest = BTreeMap::new();
     for id in ids.iter().filter(|id| only.is_none_or(|only| only == *id)) {
-        match Manifest::fetch(place, id)? {
-            Ok(manifest) => listing.backups.push(manifest.summary()),
-            Err(error) => listing.damaged.push(error.to_string()),
+        match Manifest::fetch_if_present(place, id)? {
+            Some(Ok(manifest)) => {
+                listing.backups.push(manifest.summary());
+                newest.insert(manifest.scope, id);
+            }
+            Some(Err(error)) => listing.damaged.push(error.to_string()),
+            // A prune has just removed it.
+            None => {}
         }
     }
-    let runs = journal::runs(place)?.into_iter().map(|run| run.id);
-    listing.unfinished = runs.filter(|id| only.is_none() && !ids.contains(id)).collect();
+    for run in journal::runs(place)?.iter().filter(|it| only.is_none() && !ids.contains(&it.id)) {
+        let finished = run.header(place)?.and_then(|header| newest.get(&header.scope));
+        if finished.is_none_or(|finished| **finished < run.id) {
+            listing.unfinished.push(run.id.clone());
+        }
+    }
     Ok(listing)
 }

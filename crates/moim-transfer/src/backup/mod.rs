@@ -10,12 +10,16 @@
 //! | `backups/<id>.json` | the manifest, which is written last |
 //! | `runs/<id>-….json` | the journal of a backup that is not finished |
 //!
-//! The commands take no locks, because some object stores have no conditional writes. The header of
-//! `prune.rs` explains why they can still run at the same time.
+//! Every file is written once, under a name that no other command uses. The commands take no locks,
+//! because some object stores have no conditional writes. The header of `prune.rs` explains why
+//! they can still run at the same time.
 
+mod choice;
+mod contents;
 mod create;
 mod data_file;
 mod database;
+mod encryption;
 mod id;
 mod journal;
 mod manifest;
@@ -27,10 +31,12 @@ mod sealed;
 mod tests;
 mod verify;
 
+pub use self::contents::{KeyFilter, KeysOptions, keys};
 pub use self::create::{CreateOptions, Created, create};
 pub use self::database::Database;
+pub use self::encryption::{Identities, Recipients};
 pub use self::manifest::{Listing, Summary, list};
 pub use self::place::Place;
 pub use self::prune::{PrunePlan, Retention, plan_prune};
-pub use self::restore::{RestoreOptions, Restored, restore};
+pub use self::restore::{Missing, RestoreOptions, Restored, restore};
 pub use self::verify::verify;

@@ -1,28 +1,35 @@
 //! Removes old backups, and the data files that nothing names any more.
 //!
-//! Backups may run meanwhile. These rules keep their files safe without a lock:
+//! Backups and other prunes may run meanwhile. These rules keep the files safe without a lock:
 //!
+//! - A new file has a name that no file had before, so an old plan cannot remove it.
 //! - A run names a new file in its journal before it uploads the file, and it writes its manifest
 //!   before it removes its journal. `prune` lists the data files first, then reads the journals, and
 //!   then reads the manifests. So it sees a name for each listed file that a run needs.
-//! - The only old files that a run names are those of its base, which was the newest backup of its
-//!   scope. `prune` keeps the newest backup of each scope, and the base of each journal.
+//! - If a journal or a manifest disappears before `prune` has read it, `prune` starts again.
+//! - A run takes old files only from the newest backup of its scope, and from a recent journal. Its
+//!   header names both. If that backup is no longer the newest after the header is written, the run
+//!   takes no old files. `prune` keeps the newest backup of each scope, and the base of each journal.
+//! - A run that was idle for a day gives up. `prune` removes its journal after two days.
 //! - `prune` removes manifests before data files, so an interruption leaves only whole backups.
+//!
+//! Before it removes a backup, `prune` reads a complete backup of the same scope that stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::data_file;
 use super::journal::{self, Run};
 use super::manifest::{self, Manifest, Summary};
 use super::place::{Folder, Place};
-use super::{data_file, id};
-use crate::{Job, Result};
+use super::verify::{Check, verify_files};
+use crate::{Error, ErrorKind, Job, Result};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// A journal that has not changed for this long belongs to an abandoned run.
-const ABANDONED_AFTER_MS: u64 = 2 * DAY_MS;
+/// How often the planning starts because other commands have removed files meanwhile.
+const ATTEMPTS_MAX: usize = 10;
 
 /// Which backups to keep. The rules apply separately to each cluster, and to each namespace that was
 /// backed up alone. The newest backup and the newest complete backup are always kept.
@@ -47,6 +54,8 @@ pub struct PrunePlan {
     pub files: usize,
     /// Their size.
     pub bytes: u64,
+    /// A message for each backup that was read and found damaged.
+    pub damaged: Vec<String>,
     #[serde(skip)]
     unused_files: BTreeMap<String, u64>,
     #[serde(skip)]
@@ -55,49 +64,116 @@ pub struct PrunePlan {
 
 /// Finds out what a prune removes, and changes nothing.
 pub fn plan_prune(place: &Place, retention: Retention, job: &Job) -> Result<PrunePlan> {
-    let files = place.list(Folder::Data)?.into_iter().filter(|it| data_file::is_name(&it.name));
-    let unused_files = files.map(|file| (file.name, file.bytes)).collect();
-    let mut plan = PrunePlan { unused_files, ..PrunePlan::default() };
-
-    let mut backups = Vec::new();
-    for id in manifest::ids(place)? {
-        backups.push(read(place, &id, job)?.summary());
-    }
-    if backups.is_empty() {
-        return Err(manifest::no_backup(place));
-    }
-    let kept = retention.select(&backups);
-    plan.removed = backups.iter().map(|it| it.id.clone()).filter(|id| !kept.contains(id)).collect();
-
-    for run in journal::runs(place)? {
-        let is_abandoned = id::now_ms().saturating_sub(run.active_ms) > ABANDONED_AFTER_MS;
-        if is_abandoned || backups.iter().any(|backup| backup.id == run.id) {
-            plan.ended_runs.push(run);
-            continue;
-        }
-        let base = run.header(place)?.and_then(|header| header.base);
-        plan.removed.retain(|id| Some(id) != base.as_ref());
-        for file in run.entries(place)?.iter().flat_map(|entry| &entry.segment.files) {
-            plan.unused_files.remove(&file.sha256);
+    let mut planner = Planner { place, job, verdicts: BTreeMap::new() };
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(plan) = planner.attempt(retention)? {
+            return Ok(plan);
         }
     }
-
-    // A run may have finished since the first listing.
-    plan.kept = manifest::ids(place)?.into_iter().filter(|id| !plan.removed.contains(id)).collect();
-    for id in &plan.kept {
-        for file in read(place, id, job)?.files() {
-            plan.unused_files.remove(&file.sha256);
-        }
-    }
-    (plan.files, plan.bytes) = (plan.unused_files.len(), plan.unused_files.values().sum());
-    Ok(plan)
+    Err(Error::unavailable(format!(
+        "other commands keep changing {place}; nothing was removed, so prune again later"
+    )))
 }
 
-/// Reads a manifest. If one is damaged, it is unknown which files are in use.
-fn read(place: &Place, id: &str, job: &Job) -> Result<Manifest> {
-    job.interrupt.check()?;
-    let remedy = "nothing was removed; repair or delete that file, and prune again";
-    Manifest::fetch(place, id)?.map_err(|error| error.with_remedy(remedy))
+/// Its methods return `None` if another command has removed a file that they need.
+struct Planner<'a> {
+    place: &'a Place,
+    job: &'a Job,
+    /// The result of reading each backup, by id.
+    verdicts: BTreeMap<String, Result<()>>,
+}
+
+impl Planner<'_> {
+    fn attempt(&mut self, retention: Retention) -> Result<Option<PrunePlan>> {
+        let place = self.place;
+        let files = place.list(Folder::Data)?.into_iter().filter(|it| data_file::is_name(&it.name));
+        let unused_files = files.map(|file| (file.name, file.bytes)).collect();
+        let mut plan = PrunePlan { unused_files, ..PrunePlan::default() };
+
+        let mut backups = Vec::new();
+        for id in manifest::ids(place)? {
+            let Some(manifest) = self.read(&id)? else { return Ok(None) };
+            backups.push(manifest.summary());
+        }
+        if backups.is_empty() {
+            return Err(manifest::no_backup(place));
+        }
+        let mut kept = retention.select(&backups);
+        for newest_first in by_scope(&backups) {
+            if newest_first.iter().any(|backup| !kept.contains(&backup.id)) {
+                let Some(more) = self.find_undamaged(&newest_first)? else { return Ok(None) };
+                kept.extend(more);
+            }
+        }
+        plan.removed =
+            backups.iter().map(|it| it.id.clone()).filter(|id| !kept.contains(id)).collect();
+
+        for run in journal::runs(place)? {
+            if run.is_abandoned || backups.iter().any(|backup| backup.id == run.id) {
+                plan.ended_runs.push(run);
+                continue;
+            }
+            let Some(steps) = run.read(place)? else { return Ok(None) };
+            let base = steps.header.and_then(|header| header.base);
+            plan.removed.retain(|id| Some(id) != base.as_ref());
+            for file in steps.entries.iter().flat_map(|entry| &entry.segment.files) {
+                plan.unused_files.remove(&file.sha256);
+            }
+        }
+
+        // A run may have finished since the first listing.
+        plan.kept = manifest::ids(place)?;
+        plan.kept.retain(|id| !plan.removed.contains(id));
+        for id in &plan.kept {
+            let Some(manifest) = self.read(id)? else { return Ok(None) };
+            for file in manifest.files() {
+                plan.unused_files.remove(&file.sha256);
+            }
+        }
+        let verdicts = backups.iter().filter_map(|backup| self.verdicts.get(&backup.id));
+        plan.damaged = verdicts.filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
+        (plan.files, plan.bytes) = (plan.unused_files.len(), plan.unused_files.values().sum());
+        Ok(Some(plan))
+    }
+
+    /// Returns the id of the newest complete backup whose files are undamaged. If there is none, it
+    /// returns all ids, because each backup may then have keys that the others lack.
+    fn find_undamaged(&mut self, newest_first: &[&Summary]) -> Result<Option<Vec<String>>> {
+        let has_complete = newest_first.iter().any(|backup| backup.complete);
+        for Summary { id, .. } in newest_first.iter().filter(|it| it.complete || !has_complete) {
+            if !self.verdicts.contains_key(id) {
+                let Some(manifest) = self.read(id)? else { return Ok(None) };
+                let files: Vec<_> = manifest.files().collect();
+                let (check, remedy) = (Check::Checksum(self.place), "create a new backup");
+                let verdict = verify_files(check, (id, &files), remedy, self.job)?;
+                if verdict.is_err() && self.read(id)?.is_none() {
+                    return Ok(None);
+                }
+                self.verdicts.insert(id.clone(), verdict);
+            }
+            if self.verdicts[id].is_ok() {
+                return Ok(Some(vec![id.clone()]));
+            }
+        }
+        Ok(Some(newest_first.iter().map(|backup| backup.id.clone()).collect()))
+    }
+
+    /// Reads a manifest. If one is damaged, it is unknown which files are in use.
+    fn read(&self, id: &str) -> Result<Option<Manifest>> {
+        self.job.interrupt.check()?;
+        let remedy = "nothing was removed; repair or delete that file, and prune again";
+        let manifest = Manifest::fetch_if_present(self.place, id)?.transpose();
+        manifest.map_err(|error| error.with_remedy(remedy))
+    }
+}
+
+/// Divides backups that are sorted from oldest to newest by their scope, and reverses their order.
+fn by_scope(backups: &[Summary]) -> impl Iterator<Item = Vec<&Summary>> {
+    let mut scopes = BTreeMap::<_, Vec<&Summary>>::new();
+    for it in backups.iter().rev() {
+        scopes.entry((&it.cluster, &it.namespace, it.keys_only)).or_default().push(it);
+    }
+    scopes.into_values()
 }
 
 impl PrunePlan {
@@ -105,7 +181,13 @@ impl PrunePlan {
     pub fn execute(&self, place: &Place, job: &Job) -> Result<()> {
         job.progress.begin("pruning");
         for run in &self.ended_runs {
-            run.remove(place)?;
+            match run.remove(place) {
+                // A bucket's retention may still protect a journal when it has released old backups.
+                Err(error) if error.kind() == ErrorKind::Failed => {
+                    job.progress.note(&format!("warning: {error}"));
+                }
+                other => other?,
+            }
         }
         for id in &self.removed {
             place.delete(Folder::Backups, &manifest::file_name(id))?;
@@ -123,13 +205,9 @@ impl PrunePlan {
 impl Retention {
     /// The ids to keep. The backups are sorted from oldest to newest.
     fn select(self, backups: &[Summary]) -> BTreeSet<String> {
-        let mut scopes = BTreeMap::<_, Vec<&Summary>>::new();
-        for backup in backups.iter().rev() {
-            scopes.entry((&backup.cluster, &backup.namespace)).or_default().push(backup);
-        }
         let day = |backup: &Summary| backup.started_ms / DAY_MS;
         let mut kept: Vec<&Summary> = Vec::new();
-        for newest_first in scopes.values() {
+        for newest_first in by_scope(backups) {
             let complete = || newest_first.iter().copied().filter(|backup| backup.complete);
             kept.extend(newest_first.iter().copied().take(self.last.max(1)));
             kept.extend(complete().next());
@@ -145,6 +223,7 @@ impl Retention {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::id;
 
     /// A backup at an hour of a day in January 2024, which began on a Monday.
     fn backup(day: u8, hour: u8) -> Summary {
@@ -153,15 +232,9 @@ mod tests {
         Summary {
             id: format!("{day:02}/{hour:02}"),
             cluster: "c".to_owned(),
-            namespace: None,
             started_ms,
-            finished_ms: started_ms,
-            namespaces: Vec::new(),
-            keys: 0,
-            files: 0,
-            bytes: 0,
             complete: true,
-            complete_for_w: 1,
+            ..Summary::default()
         }
     }
 

@@ -46,7 +46,8 @@ impl Cluster {
     /// Requests to all members use the credentials and the TLS settings of `first`.
     pub fn connect(first: &Client, job: &Job) -> Result<Self> {
         let client = client_like(first, first.address(), REQUEST_TIMEOUT);
-        let status = get(&client, "/v1/status")?;
+        let status =
+            client.transfer_status().map_err(|it| retry::describe(&it, client.address()))?;
         let members = get::<Nodes>(&client, "/v1/nodes").unwrap_or_default().nodes;
         let mut addresses = vec![first.address().to_owned()];
         for address in members.into_iter().map(|member| member.addresses.http) {

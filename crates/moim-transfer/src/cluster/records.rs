@@ -15,11 +15,21 @@ impl Cluster {
     /// Replaces or deletes the keys of these records. The time limit on retries begins again whenever a request has made
     /// progress, and the next request continues that work.
     pub fn write_batch(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+        self.write_restored(namespace, records, None)
+    }
+
+    /// Like [`Self::write_batch`]. It fails unless the namespace's restore mark has the expected position.
+    pub(crate) fn write_restored(
+        &self,
+        namespace: &str,
+        records: &[Record],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten> {
         let (mut total, mut requests) = (BatchProgress::default(), 0);
         while total.records < records.len() {
             let rest = &records[total.records..];
             let (done, status) =
-                self.retry(|client| match client.write_records(namespace, rest) {
+                self.retry(|client| match client.restore_records(namespace, rest, expected) {
                     Ok(result) => Ok((BatchProgress { records: rest.len(), result }, None)),
                     Err(RequestError::Rejected(problem))
                         if problem.kind.ends_with(":unfinished")

@@ -170,6 +170,13 @@ fn summary(status: &document::Status, members: &[Member]) -> String {
     let mut rows = vec![("state", state_in_words(status)), ("nodes", nodes_in_words(status))];
     rows.extend(copies_in_words(status).into_iter().map(|words| ("copies", words)));
     rows.extend(status.losses.iter().map(|loss| ("lost", copies::describe_loss(loss))));
+    rows.extend(status.restores.iter().map(|(name, mark)| {
+        let command = format!("moim backup restore --from PLACE {}", mark.flags(name));
+        let words = format!(
+            "namespace {name} answers -LOADING; if no restore runs, continue with `{command}`"
+        );
+        ("restore", print::visible(words.as_bytes()))
+    }));
     rows.extend(groups::describe(status, total).into_iter().map(|words| ("groups", words)));
     rows.push(("ring", ring));
     rows.extend(status.ring_change.iter().map(|change| ("change", members::bar(change))));
@@ -193,6 +200,9 @@ fn state_in_words(status: &document::Status) -> String {
         Some(reason) => format!("not ready: {}", print::visible(reason.as_bytes())),
         None if has_gaps => {
             "serving, but some keys have no live copy; run `moim doctor`".to_owned()
+        }
+        None if !status.restores.is_empty() => {
+            "serving, except for the namespaces that are being restored".to_owned()
         }
         None => "serving".to_owned(),
     }

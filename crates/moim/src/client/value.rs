@@ -216,7 +216,11 @@ impl Put {
         ];
         let path = place(&self.namespace, &self.key, &parameters);
         let context = self.context.as_deref();
-        written(&node, &self.key, Call { method: Method::PUT, path, context, body, token: None })
+        written(
+            &node,
+            &self.key,
+            Call { method: Method::PUT, path, context, body, ..Call::default() },
+        )
     }
 }
 

@@ -85,6 +85,20 @@ pub(super) fn losses(survey: &Survey) -> Vec<Finding> {
     survey.best.status.losses.iter().map(finding).collect()
 }
 
+/// Reports the namespaces that reject clients because their restore has not finished.
+pub(super) fn restores(survey: &Survey) -> Vec<Finding> {
+    let finding = |(name, mark): (&String, &crate::document::Restore)| {
+        let problem = format!("Namespace {name} is being restored, so its clients get -LOADING.");
+        let remedy = format!(
+            "If the restore is not running, continue it with `moim backup restore --from PLACE {}`, or give it up \
+             with DELETE /v1/restores/{name}.",
+            mark.flags(name)
+        );
+        Finding::critical(Check::Restore, problem, remedy)
+    };
+    survey.best.status.restores.iter().map(finding).collect()
+}
+
 /// Reports where the failure of one zone would take the majority of a key's copies in namespace 0.
 pub(super) fn zones(survey: &Survey) -> Vec<Finding> {
     let Some(namespace) = &survey.namespace else { return Vec::new() };

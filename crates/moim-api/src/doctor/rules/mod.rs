@@ -6,7 +6,7 @@
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks and the limit of open files |
-//! | `data` | copies, zones, transfers and deletions |
+//! | `data` | copies, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
 
@@ -41,6 +41,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     machines::open_files,
     data::copies,
     data::losses,
+    data::restores,
     data::zones,
     data::transfers,
     data::deletions,

@@ -200,6 +200,15 @@ fn partitions_that_a_removal_gave_up_are_noted() {
 }
 
 #[test]
+fn an_unfinished_restore_is_critical_and_its_remedy_has_the_flags() {
+    let mut survey = healthy(3);
+    let mark = document::Restore { backup: Some("ID/carts@2".to_owned()), position: 0 };
+    survey.best.status.restores.insert("copy".to_owned(), mark);
+    assert_findings(&survey, &[(Critical, Check::Restore, "Namespace copy is being restored")]);
+    assert!(check(&survey)[0].remedy.contains("--into copy --id ID -n carts`"));
+}
+
+#[test]
 fn too_few_machines_are_a_warning_unless_the_server_is_alone() {
     let mut survey = healthy(2);
     survey.best.status.redundancy =

@@ -14,7 +14,7 @@ use crate::wanted::{self, PREFETCHED_BYTES_MAX};
 
 impl Key {
     /// The memory that the key's large collection takes when it is loaded.
-    fn large_bytes(&self) -> u64 {
+    pub(super) fn large_bytes(&self) -> u64 {
         self.header().and_then(Header::large).map_or(0, |large| large.size().memory_bytes())
     }
 

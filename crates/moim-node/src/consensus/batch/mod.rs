@@ -9,8 +9,10 @@
 //! | `memory` | loading the large collections that a command needs, within a limit |
 //! | `run` | running each kind of request, once |
 //! | `expiry` | deleting expired keys and fields |
+//! | `delta` | returning the changed keys to a backup |
 //! | `proposal` | making the entry, and answering when it is chosen |
 
+mod delta;
 mod expiry;
 mod keys;
 mod memory;

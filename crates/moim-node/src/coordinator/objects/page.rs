@@ -11,9 +11,8 @@ use super::{Silence, Step, members};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Found, Outcome, ReplicaError};
 use crate::keyspace;
-use crate::objects::{Listed, Listing, Objects, Page, Part, Span};
+use crate::objects::{Listed, Listing, Objects, Page, Part, Span, found};
 use crate::options::Mutation;
-use crate::stored::without_bytes;
 use crate::target::Target;
 use crate::turn::Turn;
 
@@ -288,16 +287,4 @@ fn unless_forgotten(hinted: &Object, owned: Option<&Object>, complete: Hlc) -> O
         (_, None) if hinted.written() <= complete => None,
         _ => Some(hinted.clone()),
     }
-}
-
-/// Returns the result of reading a live object.
-fn found(object: &Object, wall_ms: u64) -> Found {
-    let (versions, collection) = match object.collection(wall_ms) {
-        None => (object.live(wall_ms).cloned().collect(), None),
-        Some(collection) => match collection.as_string() {
-            Some(counter) => (vec![counter], None),
-            None => (vec![without_bytes(collection.summary())], Some(collection.clone())),
-        },
-    };
-    Found { context: None, versions, collection, from_disk: false }
 }

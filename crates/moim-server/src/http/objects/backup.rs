@@ -1,10 +1,13 @@
 //! The parts of a backup and a restore that lie in the cluster record: the mark of a restore, the users, and the time of
 //! the last backup.
 
+use std::collections::BTreeMap;
+
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use moim_api::record::Cursor;
+use moim_api::record::{Cursor, RESTORE_HEADER};
+use moim_node::Node;
 use moim_node::membership::{BACKUP_ID_BYTES_MAX, BackupChange, Change, RestoreMark};
 use moim_node::namespace::SCRIPTS;
 use serde::de::DeserializeOwned;
@@ -12,14 +15,14 @@ use serde::de::DeserializeOwned;
 use super::Scope;
 use super::pages::{Pages, Selection};
 use crate::http::access::Caller;
-use crate::http::document::{LastBackup, Restore, SavedUser, SavedUsers};
+use crate::http::document::{LastBackup, Restore, SavedUser, SavedUsers, Source};
 use crate::http::percent::{self, Plus};
 use crate::http::problem::{Kind, Refusal};
 use crate::http::query::Query;
 use crate::http::reply::{self, HttpResult};
 use crate::http::ring_change::agree_on;
 use crate::http::site::Site;
-use crate::http::{body, users};
+use crate::http::{body, namespaces, users};
 use crate::identity::DEFAULT_USER;
 
 /// The largest JSON body. All users' rules fit, even if every byte is percent-encoded.
@@ -28,6 +31,52 @@ const BODY_BYTES_MAX: u64 = 2 << 20;
 /// The mark of a namespace that is being restored.
 pub(super) fn mark(site: &Site, scope: &Scope) -> Option<RestoreMark> {
     site.context.handle.view(|node| node.record()?.backups.restores.get(&scope.id).cloned())
+}
+
+/// The marks of all namespaces that are being restored, by name.
+pub(in crate::http) fn restores(node: &Node) -> BTreeMap<String, Restore> {
+    let marks = node.record().into_iter().flat_map(|record| &record.backups.restores);
+    marks
+        .filter_map(|(id, mark)| {
+            Some((node.namespaces().get(*id)?.name.clone(), shown(mark.clone())))
+        })
+        .collect()
+}
+
+fn shown(mark: RestoreMark) -> Restore {
+    Restore { backup: Some(mark.backup), position: mark.position }
+}
+
+/// Checks that the mark has the position that the request expects, if it expects one. A restore that was taken over or
+/// has ended must not change the namespace any more.
+pub(super) fn check_owner(site: &Site, scope: &Scope, request: &Parts) -> Result<(), Refusal> {
+    let Some(expected) = request.headers.get(RESTORE_HEADER) else { return Ok(()) };
+    let expected = expected.to_str().ok().and_then(|text| text.parse::<u64>().ok());
+    let expected = expected.ok_or_else(|| {
+        Kind::BadRequest.because("X-Moim-Restore must be the position of the namespace's mark")
+    })?;
+    if mark(site, scope).is_some_and(|mark| mark.position == expected) {
+        return Ok(());
+    }
+    Err(Kind::NamespaceRefused.because(format!(
+        "another command has taken over or ended the restore of namespace '{}'",
+        scope.name
+    )))
+}
+
+/// Answers `GET /v1/backup/source`.
+pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
+    Query::parse(request.uri.query(), &[])?;
+    site.context.handle.view(|node| {
+        node.admission().map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
+        let record = node.record().ok_or_else(crate::http::operation::unexpected)?;
+        Ok(reply::json(&Source {
+            cluster: format!("{:016x}", record.cluster),
+            partitions: record.ring.partitions().get(),
+            namespaces: node.namespaces().all().map(namespaces::describe).collect(),
+            restores: restores(node),
+        }))
+    })
 }
 
 /// Answers a request to show, set or remove the mark of a restore.
@@ -41,14 +90,19 @@ pub(super) async fn restore(
     if request.method == Method::PUT {
         let restore: Restore = document(site, body, r#"{"backup": "ID"}"#).await?;
         let (backup, position) = (restore.backup.unwrap_or_default(), restore.position);
-        begin_restore(site, scope, RestoreMark { backup, position }).await?;
+        let wanted = RestoreMark { backup, position };
+        // A repeated request finds the mark that it has set.
+        if mark(site, scope).is_none_or(|mark| mark != wanted) {
+            check_owner(site, scope, request)?;
+        }
+        begin_restore(site, scope, wanted).await?;
     } else if request.method == Method::DELETE {
         if let Some(RestoreMark { backup, .. }) = mark(site, scope) {
+            check_owner(site, scope, request)?;
             change(site, BackupChange::EndRestore(scope.id, backup)).await?;
         }
         return Ok(reply::empty(StatusCode::NO_CONTENT));
     }
-    let shown = |mark: RestoreMark| Restore { backup: Some(mark.backup), position: mark.position };
     Ok(reply::json(&mark(site, scope).map(shown).unwrap_or_default()))
 }
 
@@ -125,7 +179,7 @@ pub(super) async fn users(
     if request.method != Method::PUT {
         let handle = &site.context.handle;
         // Without a record, the list would be empty although the cluster has users.
-        let admission = handle.view(moim_node::Node::admission);
+        let admission = handle.view(Node::admission);
         admission.map_err(|failure| site.refuse(&failure, moim_node::api::Intent::Read))?;
         let users = handle.view(|node| node.record().map(|record| record.users.clone()));
         let users = users.unwrap_or_default();
@@ -160,7 +214,7 @@ async fn change(site: &Site, change: BackupChange) -> Result<(), Refusal> {
 }
 
 /// Reads a JSON body. The parser's own message is not shown, because it can quote the hash of a password.
-async fn document<T: DeserializeOwned>(
+pub(super) async fn document<T: DeserializeOwned>(
     site: &Site,
     body: &mut Incoming,
     example: &str,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `read` | `GET /v1/objects/{namespace}` and `GET /v1/fingerprints/{namespace}` |
 //! | `pages` | reading the pages of a range of partitions, at a pace that yields to clients |
+//! | `deltas` | `POST /v1/deltas/{namespace}`: the changes of consistent groups, for snapshots |
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
@@ -12,6 +13,7 @@
 
 mod backup;
 mod collection;
+mod deltas;
 mod level_2;
 mod pages;
 mod read;
@@ -34,6 +36,7 @@ use moim_node::membership::FeatureLevel;
 use moim_node::namespace::{Conflict, SCRIPTS};
 use moim_node::objects::Summary;
 
+pub(super) use self::backup::restores;
 use super::access::Caller;
 use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
@@ -81,20 +84,44 @@ pub(super) async fn answer(
     match page {
         Page::SavedUsers => return backup::users(site, caller, request, body).await,
         Page::LastBackup => return backup::last(site, request, body).await,
+        Page::BackupSource => return backup::source(site, request),
         _ => {}
     }
     let scope = Scope::find(site, caller, path)?;
+    check_level(site, request.method.is_safe())?;
     if page == Page::Restore && !request.method.is_safe() {
         caller.check(site, "a restore", super::rights::check_all_keys)?;
     }
     match page {
         Page::Restore => backup::restore(site, &scope, request, body).await,
+        Page::Deltas => deltas::answer(site, caller, (&scope, request), body).await,
         Page::Fingerprint => read::fingerprint(site, &scope, request).await,
         _ if request.method == Method::POST => {
             write::batch(site, caller, (scope, request), body).await
         }
         _ => read::page(site, caller, &scope, request).await,
     }
+}
+
+/// Checks that the cluster supports a request. Reading needs only upgraded servers, so that an operator can back up before
+/// raising the level.
+fn check_level(site: &Site, only_reads: bool) -> Result<(), Refusal> {
+    site.context.handle.view(|node| {
+        let (level, needed) = (node.feature_level(), FeatureLevel::STEPS);
+        let members = node.record().into_iter().flat_map(|record| &record.members);
+        let mut protocols = members.filter_map(|info| node.peer_protocol(info.member.node));
+        if level >= needed || (only_reads && protocols.all(|it| it >= needed.protocol())) {
+            return Ok(());
+        }
+        Err(Kind::NotServed.because(if only_reads {
+            "some servers run a version of Moim that has no backups and exports: upgrade every server".to_owned()
+        } else {
+            format!(
+                "restores and imports need feature level {needed}, and this cluster is at level {level}: upgrade every \
+                 node, then run `moim upgrade finish`"
+            )
+        }))
+    })
 }
 
 impl Scope {
@@ -108,7 +135,7 @@ impl Scope {
         self.is_consistent && summary.coverage.silent > 0
     }
 
-    /// Finds the namespace, and checks that the user may use it and that the cluster supports these routes.
+    /// Finds the namespace, and checks that the user may use it.
     fn find(site: &Site, caller: &Caller, path: &[&str]) -> Result<Self, Refusal> {
         let &[name] = path else { return Err(unexpected()) };
         let name = percent::decode_text(name, Plus::Literal)
@@ -122,14 +149,6 @@ impl Scope {
         site.context.handle.view(|node| {
             node.admission().map_err(|failure| site.refuse(&failure, Intent::Read))?;
             let record = node.record().ok_or_else(unexpected)?;
-            if record.level < FeatureLevel::STEPS {
-                return Err(Kind::NotServed.because(format!(
-                    "backups, imports and exports need feature level {}, and this cluster is at level {}: upgrade every \
-                     node, then run `moim upgrade finish`",
-                    FeatureLevel::STEPS,
-                    record.level
-                )));
-            }
             let all = node.namespaces();
             let policy = if is_scripts { all.get(SCRIPTS) } else { all.by_name(&name) };
             let policy = policy.ok_or_else(|| no_such_namespace(&name))?;

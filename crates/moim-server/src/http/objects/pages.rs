@@ -178,7 +178,7 @@ pub(super) async fn survey(
     let query = Query::Survey { first: partition(range.start)?, last: partition(range.end - 1)? };
     match ask(site, scope, selection, query).await? {
         Objects::Survey(summaries) => Ok(summaries),
-        Objects::Page(_) => Err(unexpected()),
+        Objects::Page(_) | Objects::Delta(_) => Err(unexpected()),
     }
 }
 

@@ -145,7 +145,7 @@ fn range(query: &Query, scope: &Scope) -> Result<(Cursor, u16), Refusal> {
 }
 
 /// The record of a key, unless all its fields have expired or an import has not finished writing it.
-fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
+pub(super) fn record_of((key, found): (Bytes, Found), wall_ms: u64) -> Option<Record> {
     if found.unfinished().is_some() {
         return None;
     }

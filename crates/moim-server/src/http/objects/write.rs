@@ -67,6 +67,7 @@ pub(super) async fn batch(
     let ttl = site.context.handle.view(policy).unwrap_or_default();
     let mut writer = Writer::new(site, scope, records.len());
     for (index, mut record) in records.into_iter().enumerate() {
+        super::backup::check_owner(site, &writer.scope, request)?;
         let (was_deletion, wall_ms) =
             (record.versions.is_empty(), site.context.handle.now().wall_ms);
         record.versions.retain(|version| !(1..=wall_ms).contains(&version.expires_ms));

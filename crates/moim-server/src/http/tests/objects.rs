@@ -276,6 +276,60 @@ fn a_namespace_rejects_clients_while_it_is_restored() {
 }
 
 #[test]
+fn a_restore_that_was_taken_over_or_has_ended_changes_nothing() {
+    with_server(|server| async move {
+        let ask = async |line: &str, expected: u64, body: Vec<u8>| {
+            server.ask(line, &format!("X-Moim-Restore: {expected}\r\n"), body).await.status
+        };
+        let mark =
+            |position: u64| json!({ "backup": "a", "position": position }).to_string().into_bytes();
+        let batch = || Record::encode_all(&[string("k", "restored")]);
+        assert_eq!(ask("PUT /v1/restores/0", 1, mark(2)).await, 409, "a late request sets no mark");
+        assert_eq!(server.ask("PUT /v1/restores/0", "", mark(1)).await.status, 200);
+        for _ in 0..2 {
+            assert_eq!(ask("PUT /v1/restores/0", 1, mark(2)).await, 200);
+        }
+        assert_eq!(ask("PUT /v1/restores/0", 1, mark(3)).await, 409);
+        assert_eq!(ask("POST /v1/objects/0", 1, batch()).await, 409);
+        assert_eq!(ask("DELETE /v1/restores/0", 1, Vec::new()).await, 409);
+        assert_eq!(ask("POST /v1/objects/0", 2, batch()).await, 200);
+        assert_eq!(ask("DELETE /v1/restores/0", 2, Vec::new()).await, 204);
+        server.ask("PUT /v1/kv/0/k", "", "client").await;
+        assert_eq!(ask("POST /v1/objects/0", 2, batch()).await, 409);
+        assert_eq!(server.get("/v1/kv/0/k").await.text(), "client");
+    });
+}
+
+#[test]
+fn a_delta_has_the_current_values_of_the_changed_keys() {
+    with_server(|server| async move {
+        super::consistent::create(&server).await;
+        let delta = async |after: Value| {
+            let body = json!({ "groups": [{ "partition": 242, "after": after }] }).to_string();
+            server.ask("POST /v1/deltas/c", "", body).await.json()["groups"][0].clone()
+        };
+        // These keys are in partition 242.
+        let tagged = |it: Record| Record { key: [b"{a}", &it.key[..]].concat().into(), ..it };
+        post(&server, "c", &[string("{a}same", "v"), string("{a}gone", "v")]).await;
+        let position = delta(Value::Null).await["position"].clone();
+        let mut changed: Vec<_> = collections(3_000).into_iter().map(tagged).collect();
+        post(&server, "c", &changed).await;
+        post(&server, "c", &[Record::deletion("{a}gone".into()), string("elsewhere", "v")]).await;
+
+        let first = delta(position).await;
+        assert_eq!(first["state"], "current");
+        let records = STANDARD.decode(first["records"].as_str().unwrap()).unwrap();
+        let mut found =
+            by_key(&Vec::from_iter(Record::decode_all(records.into()).map(Result::unwrap)));
+        assert_eq!(found.remove(&b"{a}gone"[..]), Some(Record::deletion("{a}gone".into())));
+        changed.sort_by_key(|record| record.key.clone());
+        assert!(found.values().map(content_of).eq(changed.iter().map(content_of)));
+        assert_eq!(delta(first["position"].clone()).await["records"], "");
+        assert_eq!(delta(u64::MAX.to_string().into()).await["state"], "gone");
+    });
+}
+
+#[test]
 fn the_last_backup_is_a_metric_that_never_goes_back_or_ahead() {
     with_server(|server| async move {
         let report = async |started_ms: u64| {

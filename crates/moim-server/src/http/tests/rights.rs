@@ -27,6 +27,8 @@ const NEEDS: &[(&str, &str)] = &[
     ("GET /v1/objects/0", "scan dump"),
     ("POST /v1/objects/0", "restore"),
     ("GET /v1/fingerprints/0", "scan"),
+    ("POST /v1/deltas/0", "scan dump"),
+    ("GET /v1/backup/source", "dump"),
     ("GET /v1/restores/0", "info"),
     ("PUT /v1/restores/0", "moim.admin|restore restore config|set"),
     ("DELETE /v1/restores/0", "moim.admin|restore restore config|set"),

@@ -217,7 +217,7 @@ impl Act<'_> {
     fn survey(&mut self, id: NamespaceId, partition: Partition) -> Option<Summary> {
         match self.ask(id, Query::Survey { first: partition, last: partition })? {
             Objects::Survey(summaries) => summaries.first().copied(),
-            Objects::Page(_) => None,
+            Objects::Page(_) | Objects::Delta(_) => None,
         }
     }
 

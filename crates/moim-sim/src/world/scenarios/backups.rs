@@ -102,7 +102,7 @@ impl Scene {
     fn has_fingerprint(&mut self) -> Option<bool> {
         match self.ask(|partition| Query::Survey { first: partition, last: partition })? {
             Objects::Survey(summaries) => Some(summaries[0].fingerprint.is_some()),
-            Objects::Page(_) => unreachable!("a survey returns summaries"),
+            Objects::Page(_) | Objects::Delta(_) => unreachable!("a survey returns summaries"),
         }
     }
 }

@@ -1,9 +1,18 @@
-//! Creates a backup, or continues one that was interrupted.
+//! Creates a backup. It takes over the files of an interrupted run that are still current.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `start` | the id, and the files that the run may reuse |
+//! | `segments` | copying a namespace, one range of partitions after the other |
+//! | `unchanged` | deciding whether a later backup may reuse a range |
+//! | `snapshot` | bringing the groups of a consistent namespace to one position in their logs |
 
 mod segments;
+mod snapshot;
+mod start;
 mod unchanged;
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,33 +21,56 @@ use moim_api::record::SCRIPTS;
 use serde::Serialize;
 
 use self::segments::Copier;
+use self::start::Start;
+pub(super) use self::unchanged::Observation;
+use super::data_file::Sizes;
 use super::database::Database;
-use super::id;
-use super::journal::{self, Entry, Header};
-use super::manifest::{self, FORMAT, Manifest, SavedNamespace, Scope, Shared, Summary};
+use super::encryption::Recipients;
+use super::journal::Journal;
+use super::manifest::{self, Manifest, SavedNamespace, Scope, Shared, Summary};
 use super::place::{Folder, Place};
-use crate::{Error, Job, Result, text};
+use super::verify::{Check, verify_files};
+use crate::{Error, ErrorKind, Job, Result, text};
 
-/// A run is continued only if it was active this recently. A daily backup must not consist of the
-/// data that yesterday's failed run has read.
-const RESUME_WITHIN_MS: u64 = 12 * 60 * 60 * 1_000;
+const HOW_TO_CONTINUE: &str = "run the same command again to continue the backup";
 
 /// The options of [`create`].
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub struct CreateOptions {
     /// The only namespace to back up, or `None` for the whole cluster.
     pub namespace: Option<String>,
+    /// Whether to leave out users, scripts and functions.
+    pub keys_only: bool,
     /// Whether to go on if too few nodes answer.
     pub allow_incomplete: bool,
+    /// Whether to keep the files of an interrupted run even if their keys have changed since.
+    pub allow_stale: bool,
+    /// Whether to read all files back before the backup is finished.
+    pub verify: bool,
+    /// The public keys for which the backup is encrypted.
+    pub recipients: Recipients,
     /// The uncompressed size at which a data file ends. It bounds the command's memory.
     pub file_bytes: usize,
     /// The intended number of keys in a segment.
     pub segment_keys: u64,
+    /// How often the logs of consistent groups are read while their keys are copied.
+    pub log_interval: Duration,
 }
 
 impl Default for CreateOptions {
     fn default() -> Self {
-        Self { namespace: None, allow_incomplete: false, file_bytes: 8 << 20, segment_keys: 32_768 }
+        Self {
+            namespace: None,
+            keys_only: false,
+            allow_incomplete: false,
+            allow_stale: false,
+            verify: false,
+            recipients: Recipients::default(),
+            file_bytes: 8 << 20,
+            segment_keys: 32_768,
+            log_interval: Duration::from_secs(3),
+        }
     }
 }
 
@@ -48,51 +80,59 @@ pub struct Created {
     /// The new backup.
     #[serde(flatten)]
     pub backup: Summary,
-    /// Whether an interrupted run was continued.
+    /// Whether the run has continued from the journal of another run.
     pub resumed: bool,
     /// The number of files that it shares with the previous backup.
     pub reused_files: usize,
+    /// Whether all files were read back.
+    pub verified: bool,
 }
 
-/// Backs up a cluster. If a recent run with the same scope was interrupted, it is continued.
+/// Backs up a cluster.
 pub fn create(
     database: &dyn Database,
     place: &Place,
     options: &CreateOptions,
     job: &Job,
 ) -> Result<Created> {
-    let scope = Scope { cluster: database.cluster_id()?, namespace: options.namespace.clone() };
+    let scope = Scope {
+        cluster: database.cluster_id()?,
+        namespace: options.namespace.clone(),
+        keys_only: options.keys_only && options.namespace.is_none(),
+    };
     let policies = choose_namespaces(database, options.namespace.as_deref())?;
-    let Start { header, base, entries } = Start::find(place, scope, job)?;
-    let resumed = entries.is_some();
-    let mut copier = Copier::new(database, place, options, job, &header.id);
-    copier.continue_from(base.as_ref(), entries.unwrap_or_default())?;
-    let remedy =
-        |error: Error| error.with_remedy("run the same command again to continue the backup");
-
-    let mut namespaces = Vec::new();
-    for policy in policies {
-        let segments = copier.copy(&policy.name).map_err(remedy)?;
-        namespaces.push(SavedNamespace { policy, segments });
-    }
-    let shared = options.namespace.is_none().then(|| {
-        let scripts = copier.copy(SCRIPTS)?;
-        let functions = STANDARD.encode(database.functions()?);
-        Ok(Shared { scripts, functions, users: database.users()? })
-    });
-    let shared = shared.transpose().map_err(remedy)?;
-    let (id, scope, started_ms) = (header.id.clone(), header.scope.clone(), header.started_ms);
-    let finished_ms = id::now_ms();
-    let manifest =
-        Manifest { format: FORMAT, id, scope, started_ms, finished_ms, namespaces, shared };
-    commit(place, &manifest).map_err(remedy)?;
+    // These are read first, so that a user without the rights fails before the keys are copied.
+    let is_whole = scope.namespace.is_none() && !scope.keys_only;
+    let shared = is_whole.then(|| read_shared(database)).transpose()?;
+    let start = Start::begin(place, scope, options, job)?;
+    let mut copier = Copier::new(database, place, options, job, &start);
+    let mut manifest = Manifest::new(&start.header, shared);
+    let mut finish = || {
+        for policy in &policies {
+            let segments = copier.copy(&policy.name, policy.is_consistent())?;
+            manifest.namespaces.push(SavedNamespace { policy: policy.clone(), segments });
+        }
+        if let Some(shared) = &mut manifest.shared {
+            shared.scripts = copier.copy(SCRIPTS, false)?;
+        }
+        reject_restores(database, &policies)?;
+        manifest.lock(&options.recipients)?;
+        commit(place, &mut manifest, (&start.journal, options), job)
+    };
+    finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
     let backup = manifest.summary();
-    if let Err(error) = clean_up(database, place, &backup) {
+    if backup.complete
+        && let Err(error) = database.report_backup(backup.started_ms)
+    {
+        job.progress.note(&format!("warning: cannot update the cluster's backup metric: {error}"));
+    }
+    if let Err(error) = start.journal.remove() {
         job.progress.note(&format!("warning: the backup is finished, but: {error}"));
     }
-    let reused_files = manifest.files().filter(|file| copier.is_in_base(&file.sha256)).count();
-    Ok(Created { backup, resumed, reused_files })
+    let reused_files = manifest.files().filter(|file| copier.is_in_base(file)).count();
+    let resumed = !start.header.inherited.is_empty();
+    Ok(Created { backup, resumed, reused_files, verified: options.verify })
 }
 
 fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<Namespace>> {
@@ -102,7 +142,12 @@ fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<
         let name = text::visible(name.as_bytes());
         return Err(Error::failed(format!("there is no namespace '{name}'")));
     }
-    for Namespace { name, .. } in &policies {
+    reject_restores(database, &policies)?;
+    Ok(policies)
+}
+
+fn reject_restores(database: &dyn Database, policies: &[Namespace]) -> Result<()> {
+    for Namespace { name, .. } in policies {
         if database.restore_mark(name)?.backup.is_some() {
             return Err(Error::failed(format!(
                 "namespace '{name}' is being restored, so a backup would have only a part of it; \
@@ -110,81 +155,63 @@ fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<
             )));
         }
     }
-    Ok(policies)
+    Ok(())
 }
 
-/// The state from which a run starts.
-struct Start {
-    header: Header,
-    base: Option<Manifest>,
-    /// The journal's entries, if the run continues an interrupted one.
-    entries: Option<Vec<Entry>>,
-}
-
-impl Start {
-    /// Continues a journal, or writes the header of a new one.
-    fn find(place: &Place, scope: Scope, job: &Job) -> Result<Self> {
-        let ids = manifest::ids(place)?;
-        let base = newest_of_scope(place, &ids, &scope, job)?;
-        let base_id = base.as_ref().map(|base| base.id.clone());
-        for run in journal::runs(place)?.iter().rev() {
-            let is_recent = id::now_ms().saturating_sub(run.active_ms) < RESUME_WITHIN_MS;
-            if !is_recent || ids.contains(&run.id) || Some(&run.id) < base_id.as_ref() {
-                continue;
-            }
-            if let Some(header) = run.header(place)?.filter(|header| header.scope == scope) {
-                job.progress.note(&format!("continuing the interrupted backup {}", header.id));
-                let base = base.filter(|_| header.base == base_id);
-                return Ok(Self { header, base, entries: Some(run.entries(place)?) });
-            }
+/// Reads the functions and the users, and checks that the scripts can be read.
+fn read_shared(database: &dyn Database) -> Result<Shared> {
+    let read = || -> Result<Shared> {
+        database.fingerprint(SCRIPTS, Some(0..1))?;
+        let functions = STANDARD.encode(database.functions()?);
+        Ok(Shared { scripts: Vec::new(), functions, users: database.users()? })
+    };
+    read().map_err(|error| match error.kind() {
+        ErrorKind::Failed => {
+            error.context("cannot read the scripts, functions and users").with_remedy(
+                "a whole backup needs the rules +moim.admin|backup +function|dump +acl|list, and \
+             --keys-only works without them",
+            )
         }
-        // The new backup must sort last, even if this machine's clock is behind.
-        let (now_us, newest_us) = (id::now_us(), ids.last().and_then(|newest| id::parse(newest)));
-        let id = id::format(now_us.max(newest_us.map_or(0, |newest_us| newest_us + 1)));
-        let header = Header { id, scope, started_ms: now_us / 1_000, base: base_id };
-        header.write(place)?;
-        // If another backup finished before the header was there, a prune may be removing the base.
-        let base = if manifest::ids(place)? == ids { base } else { None };
-        Ok(Self { header, base, entries: None })
-    }
+        _ => error,
+    })
 }
 
-fn newest_of_scope(
+/// Checks the files, and writes the manifest.
+fn commit(
     place: &Place,
-    ids: &[String],
-    scope: &Scope,
+    manifest: &mut Manifest,
+    (journal, options): (&Journal<'_>, &CreateOptions),
     job: &Job,
-) -> Result<Option<Manifest>> {
-    for id in ids.iter().rev() {
-        match Manifest::fetch(place, id)? {
-            Ok(manifest) if manifest.scope == *scope => return Ok(Some(manifest)),
-            Ok(_) => {}
-            Err(error) => job.progress.note(&format!("warning: {error}")),
+) -> Result<()> {
+    if options.verify {
+        let files: Vec<_> = manifest.files().collect();
+        let check = Check::without_key(place, manifest);
+        verify_files(check, (&manifest.id, &files), "check the disk or the bucket", job)??;
+    }
+    check_files(place, manifest)??;
+    journal.check_active()?;
+    manifest.finished_ms = place.now_ms();
+    manifest.write(place)?;
+    // A prune may have removed the files while this process was suspended before the write.
+    if let Err(error) = journal.check_active() {
+        if check_files(place, manifest)?.is_err() {
+            place.delete(Folder::Backups, &manifest::file_name(&manifest.id))?;
         }
+        return Err(error);
     }
-    Ok(None)
+    if options.verify
+        && let Some(stored) = Manifest::fetch_if_present(place, &manifest.id)?
+    {
+        stored?;
+    }
+    Ok(())
 }
 
-/// The size of each data file in a place, by name.
-fn stored_sizes(place: &Place) -> Result<BTreeMap<String, u64>> {
-    Ok(place.list(Folder::Data)?.into_iter().map(|file| (file.name, file.bytes)).collect())
-}
-
-/// Writes the manifest if all its files are present. A prune removes the files of a run that was
-/// suspended for days.
-fn commit(place: &Place, manifest: &Manifest) -> Result<()> {
-    let sizes = stored_sizes(place)?;
-    match manifest.files().find(|file| sizes.get(&file.sha256) != Some(&file.bytes)) {
+/// The inner error names a file that is not in the place.
+fn check_files(place: &Place, manifest: &Manifest) -> Result<Result<()>> {
+    let stored = Sizes::list(place)?;
+    Ok(match manifest.files().find(|file| !stored.has(file)) {
         Some(file) => Err(file.damaged(place, "it was removed or changed during the backup")),
-        None => manifest.write(place),
-    }
-}
-
-/// Tells the cluster about a complete backup, and removes the journal.
-fn clean_up(database: &dyn Database, place: &Place, backup: &Summary) -> Result<()> {
-    let reported = if backup.complete { database.report_backup(backup.started_ms) } else { Ok(()) };
-    for run in journal::runs(place)?.iter().filter(|run| run.id == backup.id) {
-        run.remove(place)?;
-    }
-    reported.map_err(|error| error.context("cannot update the cluster's backup metric"))
+        None => Ok(()),
+    })
 }

@@ -1,34 +1,40 @@
 //! Copies a namespace into data files, one segment after the other.
 //!
-//! Each segment comes from the first source that has it: the journal of the interrupted run, the
-//! previous backup if the range has not changed, or the cluster.
+//! Each segment comes from the first source that has its current keys: the journal of an interrupted
+//! run, the previous backup, or the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_api::client::PageRequest;
+use moim_api::client::{Page, PageRequest};
+use moim_api::document::Fingerprint;
 use moim_api::record::{Cursor, Record, SCRIPTS};
 
+use super::CreateOptions;
+use super::snapshot::Snapshot;
+use super::start::Start;
 use super::unchanged::Observation;
-use super::{CreateOptions, stored_sizes};
 use crate::backup::data_file::{self, Builder, DataFile};
 use crate::backup::database::Database;
-use crate::backup::id;
 use crate::backup::journal::Entry;
 use crate::backup::manifest::{Manifest, Segment};
 use crate::backup::place::{Folder, Place};
 use crate::backup::sealed::sha256;
 use crate::{Error, ErrorKind, Job, Result};
 
+/// How often a consistent segment is read if the logs of its groups do not reach back far enough.
+const SNAPSHOT_ATTEMPTS: usize = 3;
+
 pub(super) struct Copier<'a> {
     database: &'a dyn Database,
     place: &'a Place,
     options: &'a CreateOptions,
     job: &'a Job,
-    id: &'a str,
-    base: Option<&'a Manifest>,
-    base_files: BTreeSet<&'a str>,
-    /// The usable entries of the interrupted run, by namespace and first partition.
-    journal: BTreeMap<(String, u16), Entry>,
+    start: &'a Start<'a>,
+    base_names: BTreeSet<&'a str>,
+    /// The files of the previous backup, by the checksum of their records.
+    base_contents: BTreeMap<&'a str, &'a DataFile>,
+    /// The inherited entries, by namespace and first partition.
+    inherited: BTreeMap<(&'a str, u16), &'a Entry>,
     /// The number of partitions of the cluster.
     partitions: u16,
 }
@@ -39,61 +45,47 @@ impl<'a> Copier<'a> {
         place: &'a Place,
         options: &'a CreateOptions,
         job: &'a Job,
-        id: &'a str,
+        start: &'a Start<'a>,
     ) -> Self {
-        let (base_files, journal) = (BTreeSet::new(), BTreeMap::new());
-        Self { database, place, options, job, id, base: None, base_files, journal, partitions: 0 }
-    }
-
-    /// Sets the previous backup, and the journal's entries if the run was interrupted.
-    pub(super) fn continue_from(
-        &mut self,
-        base: Option<&'a Manifest>,
-        entries: Vec<Entry>,
-    ) -> Result<()> {
-        self.base = base;
-        self.base_files =
-            base.into_iter().flat_map(Manifest::files).map(|it| &*it.sha256).collect();
-        let sizes = if entries.is_empty() { BTreeMap::new() } else { stored_sizes(self.place)? };
-        for mut entry in entries {
-            if entry.segment.incomplete && !self.options.allow_incomplete {
-                continue;
-            }
-            // The run may have ended between naming a file and uploading it.
-            let files = &mut entry.segment.files;
-            if let Some(at) = files.iter().position(|it| sizes.get(&it.sha256) != Some(&it.bytes)) {
-                entry.next = Some(files[at].from.clone());
-                files.truncate(at);
-            }
-            self.journal.insert((entry.namespace.clone(), entry.segment.from), entry);
+        let base_files = || start.base.iter().flat_map(Manifest::files);
+        let inherited = start.header.inherited.iter();
+        Self {
+            database,
+            place,
+            options,
+            job,
+            start,
+            base_names: base_files().map(|file| &*file.sha256).collect(),
+            base_contents: base_files()
+                .filter_map(|it| Some((it.content.as_deref()?, it)))
+                .collect(),
+            inherited: inherited.map(|it| ((&*it.namespace, it.segment.from), it)).collect(),
+            partitions: 0,
         }
-        Ok(())
     }
 
-    pub(super) fn is_in_base(&self, sha256: &str) -> bool {
-        self.base_files.contains(sha256)
+    pub(super) fn is_in_base(&self, file: &DataFile) -> bool {
+        self.base_names.contains(&*file.sha256)
     }
 
     /// Copies a namespace, or the scripts.
-    pub(super) fn copy(&mut self, namespace: &str) -> Result<Vec<Segment>> {
+    pub(super) fn copy(&mut self, namespace: &str, is_consistent: bool) -> Result<Vec<Segment>> {
         let name = match namespace {
             SCRIPTS => "the scripts".to_owned(),
             _ => format!("namespace {namespace}"),
         };
         self.job.progress.begin(format!("backing up {name}"));
-        self.copy_segments(namespace).map_err(|error| match error.kind() {
+        self.copy_segments(namespace, is_consistent).map_err(|error| match error.kind() {
             ErrorKind::Interrupted => error,
             _ => error.context(format!("cannot back up {name}")),
         })
     }
 
-    fn copy_segments(&mut self, namespace: &str) -> Result<Vec<Segment>> {
+    fn copy_segments(&mut self, namespace: &str, is_consistent: bool) -> Result<Vec<Segment>> {
         let whole = self.database.fingerprint(namespace, None)?;
         self.partitions = whole.partitions;
-        // All owners agree that the namespace is empty, and no node has a hint for it.
-        if whole.values == 0 && whole.fingerprint.is_some() {
-            let (to, complete_for_w) = (whole.partitions, whole.complete_for_w);
-            return Ok(vec![Segment { to, complete_for_w, ..Segment::default() }]);
+        if let Some(empty) = empty_segment(&whole, 0, whole.partitions) {
+            return Ok(vec![empty]);
         }
         // Widths are powers of two, so the borders of successive backups mostly coincide.
         let count = (whole.values / self.options.segment_keys).max(1).next_power_of_two();
@@ -103,10 +95,14 @@ impl<'a> Copier<'a> {
         while from < whole.partitions {
             self.job.interrupt.check()?;
             let to = (from / width + 1).saturating_mul(width).min(whole.partitions);
-            let segment = match self.journal.remove(&(namespace.to_owned(), from)) {
-                Some(Entry { segment, next: None, .. }) => segment,
-                Some(entry) => self.read(entry, None)?,
-                None => self.copy_segment(namespace, from, to)?,
+            let segment = if let Some(entry) = self.resume(namespace, from, is_consistent)? {
+                self.read(entry)?
+            } else if let Some(segment) = self.reuse(namespace, from)? {
+                segment
+            } else if is_consistent {
+                self.read_snapshot(namespace, from, to)?
+            } else {
+                self.read(self.observe(namespace, from, to)?)?
             };
             if segment.to <= from {
                 return Err(Error::failed(
@@ -120,111 +116,210 @@ impl<'a> Copier<'a> {
         Ok(segments)
     }
 
-    fn copy_segment(&self, namespace: &str, from: u16, to: u16) -> Result<Segment> {
-        if let Some(segment) = self.reuse(namespace, from)? {
-            let entry = Entry { namespace: namespace.to_owned(), segment, next: None };
-            if !entry.segment.files.is_empty() {
-                entry.write(self.place, self.id)?;
-            }
-            return Ok(entry.segment);
+    /// Returns the inherited entry at this partition, if its keys are still current and its files
+    /// are undamaged.
+    fn resume(&self, namespace: &str, from: u16, is_consistent: bool) -> Result<Option<Entry>> {
+        let Some(&entry) = self.inherited.get(&(namespace, from)) else { return Ok(None) };
+        let segment = &entry.segment;
+        // The journal does not have the log positions that an unfinished snapshot needs.
+        if (is_consistent && entry.next.is_some())
+            || (segment.incomplete && !self.options.allow_incomplete)
+        {
+            return Ok(None);
         }
-        let began_ms = id::now_ms();
-        let before = self.database.fingerprint(namespace, Some(from..to))?;
-        let segment = Segment { from, to, ..Segment::default() };
-        let next = Some(Cursor::start_of(from).to_string());
-        let entry = Entry { namespace: namespace.to_owned(), segment, next };
-        self.read(entry, Some(Observation::new(before, began_ms)))
+        if !self.options.allow_stale {
+            let saved = match entry.next {
+                None => segment.fingerprint.as_deref(),
+                Some(_) => entry.observation.as_ref().and_then(Observation::fingerprint_so_far),
+            };
+            if saved.is_none()
+                || self.fingerprint(namespace, segment)?.fingerprint.as_deref() != saved
+            {
+                return Ok(None);
+            }
+        }
+        Ok(self.are_undamaged(&segment.files)?.then(|| entry.clone()))
     }
 
     /// Returns the previous backup's segment at this partition, if its range has not changed and its
     /// files are undamaged.
     fn reuse(&self, namespace: &str, from: u16) -> Result<Option<Segment>> {
-        let saved = self.base.and_then(|base| base.namespace(namespace));
+        let saved = self.start.base.as_ref().and_then(|base| base.namespace(namespace));
         let old = saved.and_then(|saved| saved.segments.iter().find(|old| old.from == from));
         let Some(old) = old.filter(|old| old.fingerprint.is_some()) else { return Ok(None) };
-        let now = self.database.fingerprint(namespace, Some(from..old.to))?;
-        if now.fingerprint != old.fingerprint {
+        let now = self.fingerprint(namespace, old)?;
+        if now.fingerprint != old.fingerprint || !self.are_undamaged(&old.files)? {
             return Ok(None);
         }
-        for file in &old.files {
+        let segment = Segment { complete_for_w: now.complete_for_w, ..old.clone() };
+        let entry = Entry::finished(namespace, segment);
+        if !entry.segment.files.is_empty() {
+            self.start.journal.append(&entry, 0)?;
+        }
+        Ok(Some(entry.segment))
+    }
+
+    fn fingerprint(&self, namespace: &str, segment: &Segment) -> Result<Fingerprint> {
+        self.database.fingerprint(namespace, Some(segment.from..segment.to))
+    }
+
+    fn are_undamaged(&self, files: &[DataFile]) -> Result<bool> {
+        for file in files {
             if let Err(error) = file.fetch(self.place)? {
                 self.job.progress.note(&format!("warning: {error}; reading its keys again"));
-                return Ok(None);
+                return Ok(false);
             }
             self.job.advance(file.keys, file.bytes)?;
         }
-        Ok(Some(Segment { complete_for_w: now.complete_for_w, ..old.clone() }))
+        Ok(true)
     }
 
-    /// Reads the rest of a segment from the cluster. A segment that an earlier run has begun has no
-    /// observation, and gets no fingerprint.
-    fn read(&self, mut entry: Entry, mut observation: Option<Observation>) -> Result<Segment> {
-        entry.segment.fingerprint = None;
-        while let Some(from) = entry.next.take() {
-            let cursor = from
-                .parse()
-                .ok()
-                .ok_or_else(|| Error::failed("the journal has an invalid cursor"))?;
-            let (builder, next) = self.read_file(&mut entry, cursor, &mut observation)?;
-            entry.next = next.map(|cursor| cursor.to_string());
-            let before = observation.as_ref().and_then(Observation::fingerprint);
-            if next.is_none() && before.is_some() && !entry.segment.incomplete {
-                let range = entry.segment.from..entry.segment.to;
-                let after = self.database.fingerprint(&entry.namespace, Some(range))?.fingerprint;
-                entry.segment.fingerprint = after.filter(|after| Some(after.as_str()) == before);
+    /// Returns the entry with which the reading of a range begins.
+    fn observe(&self, namespace: &str, from: u16, to: u16) -> Result<Entry> {
+        let began_ms = self.place.now_ms();
+        let before = self.database.fingerprint(namespace, Some(from..to))?;
+        if let Some(empty) = empty_segment(&before, from, to) {
+            return Ok(Entry::finished(namespace, empty));
+        }
+        Ok(Entry {
+            next: Some(Cursor::start_of(from).to_string()),
+            observation: Some(Observation::new(before, began_ms)),
+            ..Entry::finished(namespace, Segment { from, to, ..Segment::default() })
+        })
+    }
+
+    /// Reads the rest of a segment from the cluster.
+    fn read(&self, mut entry: Entry) -> Result<Segment> {
+        while let Some(from) = entry.next.clone() {
+            let builder = self.read_file(&mut entry, |_, _| Ok(()))?;
+            if entry.next.is_none() {
+                self.set_fingerprint(&mut entry)?;
             }
-            if builder.keys > 0 {
-                self.upload(&mut entry, builder, from)?;
-            }
+            self.upload(&mut entry, builder, from, false)?;
         }
         Ok(entry.segment)
     }
 
-    /// Reads pages until they fill a file or the segment ends. Returns them with the next cursor.
+    /// Reads a range of a consistent namespace, and the writes that arrive meanwhile.
+    fn read_snapshot(&self, namespace: &str, from: u16, to: u16) -> Result<Segment> {
+        let mut attempts_left = SNAPSHOT_ATTEMPTS;
+        loop {
+            attempts_left -= 1;
+            let mut entry = self.observe(namespace, from, to)?;
+            let Some(start) = entry.next.clone() else { return Ok(entry.segment) };
+            let mut snapshot =
+                Snapshot::begin(self.database, (namespace, from..to), self.options, self.job)?;
+            // The journal must not show the segment as finished before its last patch.
+            let upload = |entry: &mut Entry, builder, from, is_patch| {
+                let next = entry.next.replace(start.clone());
+                self.upload(entry, builder, from, is_patch)?;
+                entry.next = next;
+                Ok(())
+            };
+            let patch = |entry: &mut Entry, builder| upload(entry, builder, start.clone(), true);
+            let gives_up = |snapshot: &Snapshot<'_>| snapshot.has_gap() && attempts_left > 0;
+            while let Some(from) = entry.next.clone().filter(|_| !gives_up(&snapshot)) {
+                let builder = self.read_file(&mut entry, |entry, page| {
+                    snapshot.follow(&page.records, &mut |builder| patch(entry, builder))
+                })?;
+                upload(&mut entry, builder, from, false)?;
+            }
+            snapshot.finish(&mut |builder| patch(&mut entry, builder))?;
+            if gives_up(&snapshot) {
+                continue;
+            }
+            // Release 3 ignores `is_patch`, and restores the files in this order.
+            entry.segment.files.sort_by_key(|file| file.is_patch);
+            snapshot.describe(&mut entry.segment);
+            self.set_fingerprint(&mut entry)?;
+            self.start.journal.append(&entry, 0)?;
+            return Ok(entry.segment);
+        }
+    }
+
+    /// Gives a finished segment its fingerprint, if the range did not change while it was read.
+    fn set_fingerprint(&self, entry: &mut Entry) -> Result<()> {
+        let before = entry.observation.as_ref().and_then(Observation::fingerprint);
+        let segment = &entry.segment;
+        if before.is_some() && !segment.incomplete && !segment.files.iter().any(|it| it.is_patch) {
+            let after = self.fingerprint(&entry.namespace, segment)?.fingerprint;
+            entry.segment.fingerprint = after.filter(|after| Some(after.as_str()) == before);
+        }
+        Ok(())
+    }
+
+    /// Reads pages until they fill a file or the segment ends, and moves the entry's cursor on.
     fn read_file(
         &self,
-        Entry { namespace, segment, .. }: &mut Entry,
-        from: Cursor,
-        observation: &mut Option<Observation>,
-    ) -> Result<(Builder, Option<Cursor>)> {
-        let (mut builder, mut next) = (Builder::default(), Some(from));
-        while let Some(from) = next.filter(|_| builder.record_bytes < self.options.file_bytes) {
+        entry: &mut Entry,
+        mut after_page: impl FnMut(&mut Entry, &Page) -> Result<()>,
+    ) -> Result<Builder> {
+        let mut builder = Builder::default();
+        while let Some(from) = &entry.next
+            && builder.record_bytes < self.options.file_bytes
+        {
+            let from: Option<Cursor> = from.parse().ok();
+            let from = from.ok_or_else(|| Error::failed("the journal has an invalid cursor"))?;
             self.job.progress.set_position(from.partition.into(), self.partitions.into());
             let request = PageRequest {
                 from,
-                to_partition: Some(segment.to),
+                to_partition: Some(entry.segment.to),
                 allow_incomplete: self.options.allow_incomplete,
                 ..PageRequest::default()
             };
-            let page = self.database.read_page(namespace, &request)?;
-            segment.complete_for_w = segment.complete_for_w.max(page.complete_for_w);
-            segment.incomplete |= page.is_incomplete;
+            let page = self.database.read_page(&entry.namespace, &request)?;
+            entry.segment.complete_for_w = entry.segment.complete_for_w.max(page.complete_for_w);
+            entry.segment.incomplete |= page.is_incomplete;
+            entry.next = page.next.map(|cursor| cursor.to_string());
             for record in &page.records {
                 builder.add(record);
-                if let Some(observation) = observation {
+                if let Some(observation) = &mut entry.observation {
                     observation.add(record);
                 }
             }
             let bytes: usize = page.records.iter().map(Record::bytes).sum();
             self.job.advance(page.records.len() as u64, bytes as u64)?;
-            next = page.next;
+            after_page(entry, &page)?;
         }
-        Ok((builder, next))
+        Ok(builder)
     }
 
     /// Adds a file to the segment and to the journal, and then uploads it.
-    fn upload(&self, entry: &mut Entry, builder: Builder, from: String) -> Result<()> {
-        let keys = builder.keys;
-        let mut content = builder.finish();
-        let mut name = sha256(&content);
-        // A prune may be about to remove an old file with this name, unless the base names it.
-        if !self.is_in_base(&name) && self.place.exists(Folder::Data, &name)? {
-            data_file::make_unique(&mut content);
-            name = sha256(&content);
+    fn upload(
+        &self,
+        entry: &mut Entry,
+        builder: Builder,
+        from: String,
+        is_patch: bool,
+    ) -> Result<()> {
+        let (keys, known_files) = (builder.keys, entry.segment.files.len());
+        if keys == 0 {
+            return Ok(());
         }
-        let bytes = content.len() as u64;
-        entry.segment.files.push(DataFile { sha256: name.clone(), bytes, keys, from });
-        entry.write(self.place, self.id)?;
-        self.place.put(Folder::Data, &name, content.into())
+        let mut bytes = builder.finish();
+        // The checksum of the plain records would let a reader of the manifest confirm a guess.
+        let content = self.options.recipients.is_empty().then(|| sha256(&bytes));
+        if let Some(&same) = content.as_ref().and_then(|it| self.base_contents.get(&**it))
+            && same.fetch(self.place)?.is_ok()
+        {
+            entry.segment.files.push(DataFile { from, is_patch, ..same.clone() });
+            return self.start.journal.append(entry, known_files);
+        }
+        // A prune may be about to remove an older file with the same records.
+        data_file::make_unique(&mut bytes);
+        let bytes = self.options.recipients.encrypt(bytes)?;
+        let name = sha256(&bytes);
+        let size = bytes.len() as u64;
+        let file = DataFile { sha256: name.clone(), bytes: size, keys, from, content, is_patch };
+        entry.segment.files.push(file);
+        self.start.journal.append(entry, known_files)?;
+        self.place.put(Folder::Data, &name, bytes.into())
     }
+}
+
+/// Returns a segment without files if all owners agree that the range is empty, and no node has a
+/// hint for it.
+fn empty_segment(range: &Fingerprint, from: u16, to: u16) -> Option<Segment> {
+    let segment = Segment { from, to, complete_for_w: range.complete_for_w, ..Segment::default() };
+    (range.values == 0 && range.fingerprint.is_some()).then_some(segment)
 }

@@ -9,10 +9,11 @@
 
 use moim_api::document::Fingerprint;
 use moim_api::record::Record;
+use serde::{Deserialize, Serialize};
 
 /// The state of a range before it is read, and a summary of the records that were read since.
-#[derive(Debug)]
-pub(super) struct Observation {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::backup) struct Observation {
     before: Fingerprint,
     /// When `before` was requested, in Unix milliseconds.
     began_ms: u64,
@@ -30,9 +31,13 @@ impl Observation {
         self.has_new_value |= record.versions.iter().any(|it| it.written_ms >= self.began_ms);
     }
 
-    /// The fingerprint that describes the records, provided that the range still has it.
+    /// The fingerprint that describes a part of the records, provided that the range still has it.
+    pub(super) fn fingerprint_so_far(&self) -> Option<&str> {
+        self.before.fingerprint.as_deref().filter(|_| !self.has_new_value)
+    }
+
+    /// The fingerprint that describes all records, provided that the range still has it.
     pub(super) fn fingerprint(&self) -> Option<&str> {
-        let is_exact = self.values_read == self.before.values && !self.has_new_value;
-        self.before.fingerprint.as_deref().filter(|_| is_exact)
+        self.fingerprint_so_far().filter(|_| self.values_read == self.before.values)
     }
 }

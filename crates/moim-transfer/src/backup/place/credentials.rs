@@ -12,10 +12,10 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key};
 use object_store::azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey};
 
-use crate::{Error, Result};
+use crate::{Error, Result, text};
 
-/// The timeout of one request, which transfers a whole file.
-const TIMEOUT: &str = "5m";
+/// The client's own timeout of a request. The timeouts in `retry.rs` end a request much earlier.
+const TIMEOUT: &str = "12h";
 
 /// The file that `gcloud auth application-default login` writes, below the home directory.
 const GCLOUD_FILE: &str = ".config/gcloud/application_default_credentials.json";
@@ -42,6 +42,14 @@ impl Environment {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         Self { variables: variables.collect(), instance_credentials }
+    }
+
+    /// Parses `NAME=value` pairs that spaces separate.
+    #[cfg(test)]
+    pub(super) fn of_text(variables: &str) -> Self {
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { variables, instance_credentials: false }
     }
 
     pub(super) fn s3(&self) -> Result<AmazonS3Builder> {
@@ -79,6 +87,8 @@ impl Environment {
         ];
         let has_credentials = sources.iter().any(|key| builder.get_config_value(key).is_some());
         self.require(has_credentials, "GOOGLE_APPLICATION_CREDENTIALS")?;
+        let file = builder.get_config_value(&GoogleKey::ApplicationCredentials);
+        file.as_deref().map(check_google_file).transpose()?;
         Ok(builder)
     }
 
@@ -126,6 +136,21 @@ impl Environment {
     }
 }
 
+/// Rejects the types of Google's credentials that the client cannot use.
+fn check_google_file(path: &str) -> Result<()> {
+    let file: Option<serde_json::Value> =
+        std::fs::read(path).ok().and_then(|file| serde_json::from_slice(&file).ok());
+    match file.as_ref().and_then(|file| file["type"].as_str()) {
+        None | Some("service_account" | "authorized_user") => Ok(()),
+        Some(kind) => Err(Error::usage(format!(
+            "Google credentials of the type {} are not supported. Stop using that file. Then set \
+             GOOGLE_BEARER_TOKEN to the output of `gcloud auth print-access-token`, use the key of \
+             a service account, or add --instance-credentials on Google Cloud",
+            text::visible(kind.as_bytes())
+        ))),
+    }
+}
+
 /// Rejects the endpoints of S3 for which the client would fail without naming the cause.
 fn check_endpoint(endpoint: &str, allows_http: bool) -> Result<()> {
     match endpoint.split_once("://") {
@@ -147,11 +172,20 @@ fn check_endpoint(endpoint: &str, allows_http: bool) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// Parses `NAME=value` pairs that spaces separate.
     fn environment(variables: &str) -> Environment {
-        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-        let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Environment { variables, instance_credentials: false }
+        Environment::of_text(variables)
+    }
+
+    #[test]
+    fn a_keyless_google_file_gets_an_error_with_a_remedy() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, r#"{"type": "external_account"}"#).unwrap();
+        let variables = format!("GOOGLE_APPLICATION_CREDENTIALS={}", file.path().display());
+        let error = environment(&variables).google().unwrap_err().to_string();
+        assert!(
+            error.contains("external_account") && error.contains("GOOGLE_BEARER_TOKEN"),
+            "{error}"
+        );
     }
 
     #[test]

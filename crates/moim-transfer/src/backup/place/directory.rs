@@ -9,7 +9,6 @@ use std::time::UNIX_EPOCH;
 use moim_api::record::Bytes;
 
 use super::{FileInfo, Folder, Store};
-use crate::backup::id;
 use crate::{Error, Result};
 
 /// The end of the name of a file that is being written.
@@ -61,10 +60,6 @@ impl Store for Directory {
         Ok(if_found(fs::read(self.folder(folder).join(name))).map_err(failed)?.map(Bytes::from))
     }
 
-    fn exists(&self, folder: Folder, name: &str) -> Result<bool> {
-        fs::exists(self.folder(folder).join(name)).map_err(failed)
-    }
-
     fn put(&self, folder: Folder, name: &str, content: Bytes) -> Result<()> {
         let folder = self.folder(folder);
         create_durably(&folder).map_err(failed)?;
@@ -93,7 +88,7 @@ impl Store for Directory {
     fn remove_leftovers(&self) -> Result<()> {
         for folder in [Folder::Data, Folder::Backups, Folder::Runs] {
             for file in self.files(folder).map_err(failed)? {
-                let age_ms = id::now_ms().saturating_sub(file.modified_ms);
+                let age_ms = (self.now_us() / 1_000).saturating_sub(file.modified_ms);
                 if file.name.ends_with(PARTIAL) && age_ms > PARTIAL_MS_MAX {
                     self.delete(folder, &file.name)?;
                 }
@@ -159,7 +154,7 @@ mod tests {
         create("old.moim-partial").set_modified(UNIX_EPOCH).unwrap();
         assert_eq!(directory.list(Folder::Data).unwrap().len(), 1);
         directory.remove_leftovers().unwrap();
-        assert_eq!(directory.exists(Folder::Data, "new.moim-partial"), Ok(true));
-        assert_eq!(directory.exists(Folder::Data, "old.moim-partial"), Ok(false));
+        assert!(directory.get(Folder::Data, "new.moim-partial").unwrap().is_some());
+        assert_eq!(directory.get(Folder::Data, "old.moim-partial"), Ok(None));
     }
 }

@@ -2,16 +2,22 @@
 
 #[cfg(feature = "full")]
 mod bucket;
+#[cfg(all(test, feature = "full"))]
+mod bucket_tests;
 #[cfg(feature = "full")]
 mod credentials;
 mod directory;
+mod name;
+#[cfg(feature = "full")]
+mod retry;
 
 use std::fmt;
 
 use moim_api::record::Bytes;
 
 use self::directory::Directory;
-use crate::{Error, Interrupt, Result, text};
+use super::id;
+use crate::{Error, Job, Result, text};
 
 /// A folder of a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +51,6 @@ pub(super) trait Store {
     fn list(&self, folder: Folder) -> Result<Vec<FileInfo>>;
     /// Reads a file, or returns `None` if it does not exist.
     fn get(&self, folder: Folder, name: &str) -> Result<Option<Bytes>>;
-    fn exists(&self, folder: Folder, name: &str) -> Result<bool>;
     /// Creates or replaces a file. It appears whole, and it is durable when this returns.
     fn put(&self, folder: Folder, name: &str, content: Bytes) -> Result<()>;
     /// Removes a file, if it exists.
@@ -53,6 +58,10 @@ pub(super) trait Store {
     /// Removes the remains of writes that were killed.
     fn remove_leftovers(&self) -> Result<()> {
         Ok(())
+    }
+    /// The time by which the age of files is judged, in Unix microseconds.
+    fn now_us(&self) -> u64 {
+        id::now_us()
     }
 }
 
@@ -68,13 +77,16 @@ impl Place {
     ///
     /// The credentials for a bucket come from the environment. The machine's metadata service is
     /// used only if `instance_credentials` is set.
-    pub fn open(name: &str, instance_credentials: bool, interrupt: &Interrupt) -> Result<Self> {
-        let store = match name.split_once("://") {
+    pub fn open(name: &str, instance_credentials: bool, job: &Job) -> Result<Self> {
+        let store: Box<dyn Store> = match name.split_once("://") {
             _ if name.is_empty() => return Err(Error::usage("the place of the backups is empty")),
-            None => Box::new(Directory::new(name.into())),
+            None => {
+                name::check_directory(name)?;
+                Box::new(Directory::new(name.into()))
+            }
             Some(("file", path)) if path.starts_with('/') => Box::new(Directory::new(path.into())),
             Some((scheme @ ("s3" | "gs" | "az"), path)) => {
-                open_bucket(scheme, path, instance_credentials, interrupt)?
+                open_bucket(scheme, path, instance_credentials, job)?
             }
             Some((scheme, _)) => {
                 return Err(Error::usage(format!(
@@ -106,8 +118,12 @@ impl Place {
         self.store.get(folder, name).map_err(self.failure("read", folder, name))
     }
 
-    pub(super) fn exists(&self, folder: Folder, name: &str) -> Result<bool> {
-        self.store.exists(folder, name).map_err(self.failure("look up", folder, name))
+    pub(super) fn now_us(&self) -> u64 {
+        self.store.now_us()
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_us() / 1_000
     }
 
     pub(super) fn put(&self, folder: Folder, name: &str, content: Bytes) -> Result<()> {
@@ -132,13 +148,14 @@ fn open_bucket(
     scheme: &str,
     path: &str,
     instance_credentials: bool,
-    interrupt: &Interrupt,
+    job: &Job,
 ) -> Result<Box<dyn Store>> {
-    Ok(Box::new(bucket::Bucket::open(scheme, path, instance_credentials, interrupt)?))
+    let environment = credentials::Environment::of_process(instance_credentials);
+    Ok(Box::new(bucket::Bucket::open((scheme, path), &environment, retry::Limits::default(), job)?))
 }
 
 #[cfg(not(feature = "full"))]
-fn open_bucket(scheme: &str, _: &str, _: bool, _: &Interrupt) -> Result<Box<dyn Store>> {
+fn open_bucket(scheme: &str, _: &str, _: bool, _: &Job) -> Result<Box<dyn Store>> {
     Err(Error::failed(format!(
         "this program was built without support for {scheme}://; use a directory, or build the \
          full program with `cargo build --release -p moim`"

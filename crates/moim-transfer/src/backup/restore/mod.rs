@@ -8,27 +8,36 @@
 //! 3. Write the files in order. A namespace's mark counts its files that are written, so the same
 //!    command can continue there. Writing a file twice does no harm.
 //! 4. Restore scripts, functions and users, and remove the marks.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `targets` | choosing, checking and preparing the namespaces |
+//! | `mark` | the progress in a namespace's mark, and its owner |
+//! | `writer` | writing records, and the list of missing data |
+//! | `selected` | restoring a prefix or one key, without a mark |
 
+mod mark;
+mod selected;
 mod targets;
+mod writer;
 
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use moim_api::document::SavedUser;
-use moim_api::record::{BATCH_RECORDS_MAX, Record, SCRIPTS};
 use serde::Serialize;
 
+use self::mark::{Claim, Stage};
 use self::targets::Target;
-use super::data_file::{self, DataFile};
+pub use self::writer::Missing;
+use self::writer::Writer;
+use super::choice::choose;
+use super::contents::{Contents, KeyFilter};
 use super::database::Database;
-use super::manifest::{Manifest, Shared, files_of};
+use super::encryption::Identities;
+use super::manifest::{Manifest, SavedNamespace, files_of};
 use super::place::Place;
-use super::verify::verify_files;
-use crate::{Error, Job, Result, text};
-
-/// The size of the payload of `FUNCTION DUMP` if there is no library.
-const NO_FUNCTIONS_BYTES: usize = 10;
+use super::verify::{Check, verify_files};
+use crate::{Error, Job, Result};
 
 const HOW_TO_CONTINUE: &str =
     "run the same command again to continue the restore; until then, clients get -LOADING";
@@ -36,22 +45,39 @@ const HOW_TO_CONTINUE: &str =
 /// The options of [`restore`].
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The backup's id, or `None` for the newest backup.
+    /// The backup's id, or `None` for the newest backup if no other can be meant.
     pub id: Option<String>,
     /// The only namespace to restore, or `None` for everything.
     pub namespace: Option<String>,
     /// Another name for that namespace.
     pub into: Option<String>,
+    /// The only keys of that namespace to restore. The namespace then stays open to clients.
+    pub keys: Option<KeyFilter>,
+    /// Whether those keys may exist already.
+    pub replace: bool,
     /// Whether to restore the users.
     pub users: bool,
+    /// Whether to leave out damaged files and rejected keys instead of stopping.
+    pub allow_incomplete: bool,
+    /// The keys of an encrypted backup.
+    pub identities: Identities,
     /// How often the position is saved. Each time, the cluster record changes.
     pub checkpoint_interval: Duration,
 }
 
 impl Default for RestoreOptions {
     fn default() -> Self {
-        let checkpoint_interval = Duration::from_secs(10);
-        Self { id: None, namespace: None, into: None, users: false, checkpoint_interval }
+        Self {
+            id: None,
+            namespace: None,
+            into: None,
+            keys: None,
+            replace: false,
+            users: false,
+            allow_incomplete: false,
+            identities: Identities::default(),
+            checkpoint_interval: Duration::from_secs(10),
+        }
     }
 }
 
@@ -66,10 +92,21 @@ pub struct Restored {
     pub keys: u64,
     /// How many of the keys that this run read had expired, and were left out.
     pub expired: u64,
+    /// How many keys expire earlier than in the backup, because of a namespace's `max_ttl_ms`.
+    pub shortened: u64,
     /// The number of restored users.
     pub users: usize,
     /// Whether an interrupted restore was continued.
     pub resumed: bool,
+    /// The data that [`RestoreOptions::allow_incomplete`] has left out.
+    pub missing: Missing,
+}
+
+impl Restored {
+    /// Whether nothing was left out.
+    pub fn is_complete(&self) -> bool {
+        self.missing.causes.is_empty()
+    }
 }
 
 /// Restores a backup, or continues a restore that was interrupted.
@@ -79,42 +116,27 @@ pub fn restore(
     options: &RestoreOptions,
     job: &Job,
 ) -> Result<Restored> {
-    let manifest = Manifest::choose(place, options.id.as_deref())?;
+    // The users are only in a backup of the whole cluster.
+    let only = options.namespace.as_deref();
+    let mut manifest = choose(place, options.id.as_deref(), only.filter(|_| !options.users))?;
+    let reader = manifest.unlock(place, &options.identities)?;
     let users = choose_users(&manifest, options.users)?;
-    // Restoring one namespace beside others in use must not replace their functions.
-    let shared = manifest.shared.as_ref().filter(|_| options.namespace.is_none());
-    let targets = targets::plan(database, &manifest, options, job)?;
-    let resumed = targets.iter().any(|target| target.is_marked);
-    if resumed {
-        job.progress.note(&format!("continuing the interrupted restore of {}", manifest.id));
-    }
+    let sources = manifest.namespaces_named(only)?;
     if !manifest.summary().complete {
         job.progress.note("warning: this backup is incomplete, so keys may be missing or old");
     }
-    let scripts = shared.into_iter().flat_map(|shared| files_of(&shared.scripts));
-    let files: Vec<_> =
-        targets.iter().flat_map(Target::files_left).copied().chain(scripts).collect();
-    verify_files(place, &manifest.id, &files, job)?;
-
-    targets::prepare(database, &targets, job)?;
-    let mut writer = Writer { database, place, options, job, expired: 0 };
+    let result = Restored { id: manifest.id.clone(), ..Restored::default() };
+    let mut writer = Writer { database, reader, options, job, result };
     // The command's own user comes last, because its old password or rules may end the command.
-    let (own, others): (Vec<_>, Vec<_>) =
+    let (own, mut others): (Vec<_>, Vec<_>) =
         users.iter().partition(|it| it.name == database.own_user());
-    writer
-        .write_all(&targets, shared, &others)
-        .map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
-    own.into_iter().try_for_each(|user| writer.write_user(user))?;
-
-    let with_keys = || targets.iter().filter(|target| !target.files.is_empty());
-    Ok(Restored {
-        id: manifest.id.clone(),
-        namespaces: with_keys().map(|target| target.policy.name.clone()).collect(),
-        keys: with_keys().flat_map(|target| &target.files).map(|file| file.keys).sum(),
-        expired: writer.expired,
-        users: users.len(),
-        resumed,
-    })
+    match (&options.keys, sources) {
+        (None, _) => restore_namespaces(&mut writer, (&manifest, sources), others.drain(..))?,
+        (Some(filter), [saved]) => selected::restore(&mut writer, saved, filter)?,
+        (Some(_), _) => return Err(Error::usage("name the namespace of the keys with -n")),
+    }
+    others.into_iter().chain(own).try_for_each(|user| writer.write_user(user))?;
+    Ok(writer.result)
 }
 
 fn choose_users(manifest: &Manifest, wanted: bool) -> Result<&[SavedUser]> {
@@ -122,89 +144,76 @@ fn choose_users(manifest: &Manifest, wanted: bool) -> Result<&[SavedUser]> {
         _ if !wanted => Ok(&[]),
         Some(shared) => Ok(&shared.users),
         None => Err(Error::failed(format!(
-            "backup {} has only one namespace and no users; omit --users, or choose another backup",
+            "backup {} has only keys and no users; omit --users, or choose another backup",
             manifest.id
         ))),
     }
 }
 
-struct Writer<'a> {
-    database: &'a dyn Database,
-    place: &'a Place,
-    options: &'a RestoreOptions,
-    job: &'a Job,
-    expired: u64,
+fn restore_namespaces<'u>(
+    writer: &mut Writer<'_>,
+    (manifest, sources): (&Manifest, &[SavedNamespace]),
+    mut users: impl Iterator<Item = &'u SavedUser>,
+) -> Result<()> {
+    let (database, reader, options, job) =
+        (writer.database, writer.reader, writer.options, writer.job);
+    // Restoring one namespace beside others in use must not replace their functions.
+    let shared = manifest.shared.as_ref().filter(|_| options.namespace.is_none());
+    let targets = targets::plan(writer, sources)?;
+    writer.result.resumed = targets.iter().any(|target| target.is_marked);
+    if writer.result.resumed {
+        job.progress.note(&format!("continuing the interrupted restore of {}", manifest.id));
+    }
+    if !options.allow_incomplete {
+        let scripts = shared.into_iter().flat_map(|shared| files_of(&shared.scripts));
+        let files: Vec<_> = targets.iter().flat_map(Target::files_to_read).chain(scripts).collect();
+        let remedy =
+            "use another copy or another backup, or restore the rest with --allow-incomplete";
+        verify_files(Check::Records(reader), (&manifest.id, &files), remedy, job)??;
+    }
+    for target in targets.iter().filter(|target| !target.files.is_empty()) {
+        writer.result.namespaces.push(target.policy.name.clone());
+        writer.result.keys += target.keys;
+    }
+
+    let mut claims = targets::prepare(database, &targets, job)?;
+    let mut write_all = || {
+        for (target, claim) in &mut claims {
+            write_namespace(writer, target, claim)?;
+        }
+        shared.map(|shared| writer.write_code(shared)).transpose()?;
+        users.try_for_each(|user| writer.write_user(user))?;
+        if claims.iter().any(|(_, claim)| claim.stage == Stage::OpeningWithGaps) {
+            writer.note_missing(0, "an earlier run has left out data, and has listed it");
+        }
+        let stage =
+            if writer.result.is_complete() { Stage::Opening } else { Stage::OpeningWithGaps };
+        claims.iter_mut().try_for_each(|(_, claim)| claim.advance(stage))?;
+        claims.iter().try_for_each(|(_, claim)| claim.release())
+    };
+    write_all().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))
 }
 
-impl Writer<'_> {
-    fn write_all(
-        &mut self,
-        targets: &[Target<'_>],
-        shared: Option<&Shared>,
-        users: &[&SavedUser],
-    ) -> Result<()> {
-        let loading = || targets.iter().filter(|target| target.needs_mark());
-        loading().try_for_each(|target| self.write_namespace(target))?;
-        if let Some(shared) = shared {
-            self.job.progress.begin("restoring the scripts");
-            files_of(&shared.scripts).try_for_each(|file| self.write_file(SCRIPTS, file))?;
-            let functions = STANDARD.decode(&shared.functions);
-            let functions = functions
-                .ok()
-                .ok_or_else(|| Error::failed("the manifest's functions are invalid"))?;
-            if functions.len() > NO_FUNCTIONS_BYTES {
-                let restored = self.database.restore_functions(&functions);
-                restored.map_err(|error| error.context("cannot restore the functions"))?;
-            }
+fn write_namespace(
+    writer: &mut Writer<'_>,
+    target: &Target<'_>,
+    claim: &mut Claim<'_>,
+) -> Result<()> {
+    let (name, total) = (&target.policy.name, target.files.len());
+    writer.job.progress.begin(format!("restoring namespace {name}"));
+    let contents = Contents::open(writer.reader, &target.files)?;
+    // The position stays before a file with missing or shortened keys. A later run then retries
+    // those keys, and reports them.
+    let (mut is_exact, mut saved_at) = (true, Instant::now());
+    for index in claim.stage.files(total)..total {
+        writer.job.progress.set_position(index as u64, total as u64);
+        is_exact &=
+            writer.write_file((name, Some(claim.position())), (&contents, index), |_| true)?;
+        if index + 1 == total || saved_at.elapsed() >= writer.options.checkpoint_interval {
+            let written = if is_exact { u32::try_from(index + 1).unwrap_or(0) } else { 0 };
+            claim.advance(Stage::Written(written))?;
+            saved_at = Instant::now();
         }
-        users.iter().try_for_each(|user| self.write_user(user))?;
-        loading().try_for_each(|target| self.database.remove_restore_mark(&target.policy.name))
     }
-
-    fn write_namespace(&mut self, target: &Target<'_>) -> Result<()> {
-        let (name, total) = (&target.policy.name, target.files.len());
-        self.job.progress.begin(format!("restoring namespace {name}"));
-        let mut saved_at = Instant::now();
-        for (done, file) in (target.position..).zip(target.files_left()) {
-            self.job.progress.set_position(done as u64, total as u64);
-            self.write_file(name, file)?;
-            if done + 1 == total || saved_at.elapsed() >= self.options.checkpoint_interval {
-                self.database.set_restore_mark(name, &target.mark, done as u64 + 1)?;
-                saved_at = Instant::now();
-            }
-        }
-        Ok(())
-    }
-
-    fn write_file(&mut self, namespace: &str, file: &DataFile) -> Result<()> {
-        let content = file.fetch(self.place)??;
-        for block in data_file::blocks(&content) {
-            let records = block.map_err(|cause| file.damaged(self.place, cause))?;
-            for batch in records.chunks(BATCH_RECORDS_MAX) {
-                self.write_batch(namespace, batch)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn write_batch(&mut self, namespace: &str, batch: &[Record]) -> Result<()> {
-        let written = self.database.write_records(namespace, batch)?;
-        if let Some(rejected) = written.rejected.first() {
-            let key = batch.get(rejected.index).map_or(&[][..], |record| &record.key[..]);
-            return Err(Error::failed(format!(
-                "namespace '{namespace}' rejects the key '{}': {}",
-                text::visible(&key[..key.len().min(200)]),
-                text::visible(rejected.detail.as_bytes())
-            )));
-        }
-        self.expired += written.expired;
-        let bytes: usize = batch.iter().map(Record::bytes).sum();
-        self.job.advance(batch.len() as u64, bytes as u64)
-    }
-
-    fn write_user(&self, user: &SavedUser) -> Result<()> {
-        let name = text::visible(user.name.as_bytes());
-        let restored = self.database.restore_user(user);
-        restored.map_err(|error| error.context(format!("cannot restore the user '{name}'")))
-    }
+    Ok(())
 }

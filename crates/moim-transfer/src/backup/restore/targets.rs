@@ -1,13 +1,16 @@
 //! Decides which namespaces a restore writes to, and prepares them.
 
 use moim_api::client::PageRequest;
-use moim_api::document::Namespace;
-use moim_api::record::Cursor;
+use moim_api::document::{Namespace, Restore};
+use moim_api::record::{Bytes, Cursor, Record};
 
-use super::{HOW_TO_CONTINUE, RestoreOptions};
+use super::HOW_TO_CONTINUE;
+use super::mark::{Claim, Stage};
+use super::writer::Writer;
+use crate::backup::contents::{Contents, KeyFilter};
 use crate::backup::data_file::DataFile;
 use crate::backup::database::Database;
-use crate::backup::manifest::{Manifest, SavedNamespace, files_of};
+use crate::backup::manifest::{SavedNamespace, files_of};
 use crate::{Error, ErrorKind, Job, Result, text};
 
 /// A namespace that is restored.
@@ -22,21 +25,29 @@ pub(super) struct Target<'a> {
     /// Whether the operator has named the namespace with `--into`.
     is_chosen: bool,
     pub(super) files: Vec<&'a DataFile>,
+    pub(super) keys: u64,
     /// The text of the restore mark. It names the source, so only the same command continues.
-    pub(super) mark: String,
+    mark: String,
     /// Whether an interrupted run has left the mark.
     pub(super) is_marked: bool,
-    /// The number of files that an interrupted run has written.
-    pub(super) position: usize,
+    /// How far an interrupted run has come.
+    stage: Stage,
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn files_left(&self) -> &[&'a DataFile] {
-        &self.files[self.position..]
+    fn files_left(&self) -> &[&'a DataFile] {
+        &self.files[self.stage.files(self.files.len())..]
+    }
+
+    /// The files that are left, and the patch files that decide which of their records count.
+    pub(super) fn files_to_read(&self) -> impl Iterator<Item = &'a DataFile> {
+        let written = self.stage.files(self.files.len());
+        let patches = self.files[..written].iter().filter(|file| file.is_patch);
+        patches.chain(self.files_left()).copied()
     }
 
     /// Whether the namespace is closed to clients during this run.
-    pub(super) fn needs_mark(&self) -> bool {
+    fn needs_mark(&self) -> bool {
         self.is_marked || !self.files_left().is_empty()
     }
 
@@ -61,18 +72,46 @@ impl<'a> Target<'a> {
     fn read_mark(&mut self, database: &dyn Database) -> Result<()> {
         let name = &self.policy.name;
         let found = database.restore_mark(name)?;
-        match found.backup {
-            None => return Ok(()),
-            Some(mark) if mark == self.mark => {}
-            Some(mark) => {
-                let flags = text::visible(mark.replacen('/', " -n ", 1).as_bytes());
-                return Err(Error::failed(format!(
-                    "another restore into namespace '{name}' is not finished; continue it with --id {flags}"
-                )));
-            }
+        let Some(mark) = &found.backup else { return Ok(()) };
+        // Release 3 wrote the mark without the suffix.
+        if *mark != self.mark && self.mark.strip_suffix(Restore::OWNED) != Some(mark) {
+            return Err(Error::failed(format!(
+                "another restore into namespace '{name}' is not finished; continue it with {}",
+                text::visible(found.flags(name).as_bytes())
+            )));
         }
-        self.is_marked = true;
-        self.position = usize::try_from(found.position).unwrap_or(usize::MAX).min(self.files.len());
+        self.stage = Stage::of(&found);
+        if found.position == self.files.len() as u64 && *mark != self.mark {
+            self.stage = Stage::Opening;
+        }
+        (self.mark, self.is_marked) = (mark.clone(), true);
+        Ok(())
+    }
+
+    /// Starts from the first file if the namespace has fewer keys than an interrupted run has written.
+    fn check_progress(&mut self, writer: &Writer<'_>) -> Result<()> {
+        let (name, written) = (&self.policy.name, self.stage.files(self.files.len()));
+        if !self.is_marked || written == 0 || self.stage == Stage::OpeningWithGaps {
+            return Ok(());
+        }
+        let values = writer.database.fingerprint(name, None)?.values;
+        if values >= self.files[..written].iter().map(|file| file.keys).sum() {
+            return Ok(());
+        }
+        // The difference may come from keys that have expired.
+        let (contents, mut lasting) = (Contents::open(writer.reader, &self.files)?, 0);
+        let now_ms = writer.reader.place.now_ms();
+        let is_live =
+            |it: &&Record| it.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
+        for index in 0..written {
+            lasting += contents.records(index)?.unwrap_or_default().iter().filter(is_live).count();
+            writer.job.throttle(self.files[index].bytes)?;
+        }
+        if values < lasting as u64 {
+            let note = format!("namespace '{name}' has lost restored keys, so it is written again");
+            writer.job.progress.note(&note);
+            self.stage = Stage::Written(0);
+        }
         Ok(())
     }
 
@@ -157,15 +196,15 @@ impl<'a> Target<'a> {
 
 /// Chooses and checks the targets. It changes nothing.
 pub(super) fn plan<'a>(
-    database: &dyn Database,
-    manifest: &'a Manifest,
-    options: &RestoreOptions,
-    job: &Job,
+    writer: &Writer<'_>,
+    sources: &'a [SavedNamespace],
 ) -> Result<Vec<Target<'a>>> {
+    let (database, options, job, id) =
+        (writer.database, writer.options, writer.job, &writer.result.id);
     job.progress.begin("checking the namespaces");
     let existing = database.namespaces()?;
     let mut targets = Vec::new();
-    for saved in sources(manifest, options.namespace.as_deref())? {
+    for saved in sources {
         let name = options.into.as_ref().unwrap_or(&saved.policy.name);
         let mut target = Target {
             policy: Namespace { name: name.clone(), ..saved.policy.clone() },
@@ -174,12 +213,13 @@ pub(super) fn plan<'a>(
             takes_policy: *name == saved.policy.name && name.parse::<u8>().is_ok(),
             is_chosen: options.into.is_some(),
             files: files_of(&saved.segments).collect(),
+            keys: saved.keys(),
             mark: match &options.namespace {
-                Some(source) => format!("{}/{source}", manifest.id),
-                None => manifest.id.clone(),
+                Some(source) => format!("{id}/{source}{}", Restore::OWNED),
+                None => format!("{id}{}", Restore::OWNED),
             },
             is_marked: false,
-            position: 0,
+            stage: Stage::Written(0),
         };
         if target.existing.is_some() && !target.files.is_empty() {
             target.read_mark(database)?;
@@ -190,59 +230,75 @@ pub(super) fn plan<'a>(
     // namespaces before the first marked one are finished.
     let first_marked = targets.iter().position(|target| target.is_marked).unwrap_or(0);
     let (opened, rest) = targets.split_at_mut(first_marked);
-    if rest.iter().all(|target| target.files_left().is_empty()) {
-        for target in opened.iter_mut().filter(|target| target.existing.is_some()) {
-            if !target.files.is_empty() && !is_empty(database, &target.policy.name, job)? {
-                target.position = target.files.len();
+    if rest.iter().all(|target| target.files.is_empty() || target.stage >= Stage::Opening) {
+        for target in opened.iter_mut().filter(|it| it.existing.is_some() && !it.files.is_empty()) {
+            // Another run may have marked the namespace after the first look.
+            target.read_mark(database)?;
+            if !target.is_marked && !is_empty(database, &target.policy.name, job)? {
+                target.stage = Stage::Opening;
             }
         }
     }
-    targets.iter_mut().try_for_each(|target| target.check(database, job))?;
+    for target in &mut targets {
+        target.check_progress(writer)?;
+        target.check(database, job)?;
+    }
     Ok(targets)
 }
 
-fn sources<'a>(manifest: &'a Manifest, only: Option<&str>) -> Result<&'a [SavedNamespace]> {
-    let Some(name) = only else { return Ok(&manifest.namespaces) };
-    manifest.namespace(name).map(std::slice::from_ref).ok_or_else(|| {
-        Error::failed(format!(
-            "backup {} has no namespace '{}'; `moim backup list` shows the contents of each backup",
-            manifest.id,
-            text::visible(name.as_bytes())
-        ))
-    })
+fn is_empty(database: &dyn Database, namespace: &str, job: &Job) -> Result<bool> {
+    Ok(find_key(database, namespace, &KeyFilter::Prefix(Vec::new()), job)?.is_none())
 }
 
-fn is_empty(database: &dyn Database, namespace: &str, job: &Job) -> Result<bool> {
+/// Returns a key of the namespace that the filter selects.
+pub(super) fn find_key(
+    database: &dyn Database,
+    namespace: &str,
+    filter: &KeyFilter,
+    job: &Job,
+) -> Result<Option<Bytes>> {
     let mut next = Some(Cursor::default());
     while let Some(from) = next {
         job.interrupt.check()?;
-        let page =
-            database.read_page(namespace, &PageRequest { from, ..PageRequest::default() })?;
-        if !page.records.is_empty() {
-            return Ok(false);
+        let request = PageRequest { from, prefix: filter.prefix(), ..PageRequest::default() };
+        let page = database.read_page(namespace, &request)?;
+        if let Some(record) = page.records.into_iter().find(|it| filter.matches(&it.key)) {
+            return Ok(Some(record.key));
         }
         next = page.next;
     }
-    Ok(true)
+    Ok(None)
 }
 
-/// Creates the missing namespaces, and marks the ones that get keys.
+/// Creates the missing namespaces, marks the ones that get keys, and takes the marks over.
 ///
 /// The cluster checks again that a namespace is empty when it sets the mark. If it rejects one, the
 /// marks that this run has set are removed.
-pub(super) fn prepare(database: &dyn Database, targets: &[Target<'_>], job: &Job) -> Result<()> {
+pub(super) fn prepare<'a>(
+    database: &'a dyn Database,
+    targets: &'a [Target<'a>],
+    job: &Job,
+) -> Result<Vec<(&'a Target<'a>, Claim<'a>)>> {
     job.progress.begin("preparing the namespaces");
     targets.iter().try_for_each(|target| target.define(database, job))?;
     let unmarked: Vec<_> = targets.iter().filter(|it| it.needs_mark() && !it.is_marked).collect();
     for (at, target) in unmarked.iter().enumerate() {
         let name = &target.policy.name;
-        let Err(error) = database.set_restore_mark(name, &target.mark, 0) else { continue };
+        let mark = Restore { backup: Some(target.mark.clone()), position: 0 };
+        let Err(error) = database.set_restore_mark(name, &mark, None) else { continue };
         let error = error.context(format!("cannot begin to restore namespace '{name}'"));
         if error.kind() != ErrorKind::Failed {
             return Err(error.with_remedy(HOW_TO_CONTINUE));
         }
-        unmarked[..at].iter().try_for_each(|it| database.remove_restore_mark(&it.policy.name))?;
+        unmarked[..at]
+            .iter()
+            .try_for_each(|it| database.remove_restore_mark(&it.policy.name, 0))?;
         return Err(error);
     }
-    Ok(())
+    let claim = |it: &'a Target<'a>| {
+        Ok((it, Claim::take(database, (&it.policy.name, &it.mark), it.stage)?))
+    };
+    let claims: Result<_> =
+        targets.iter().filter(|target| target.needs_mark()).map(claim).collect();
+    claims.map_err(|error| error.with_remedy(HOW_TO_CONTINUE))
 }

@@ -1,70 +1,38 @@
 //! A cluster and a place in memory. Each of their operations first passes a shared [`Gate`].
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use moim_api::client::{Page, PageRequest};
+use moim_api::client::{GroupDelta, Page, PageRequest};
 use moim_api::document::{
-    Fingerprint, Namespace, RecordsWritten, RejectedRecord, RejectionReason, Restore, SavedUser,
+    DeltaState, Fingerprint, GroupPosition, Namespace, RecordsWritten, RejectedRecord,
+    RejectionReason, Restore, SavedUser,
 };
 use moim_api::record::{Bytes, Cursor, Record, SCRIPTS, ValueType};
+use parking_lot::Mutex;
 use serde_json::json;
 
+use super::gate::{Gate, Variable};
 use crate::backup::place::{FileInfo, Folder, Store};
 use crate::backup::sealed::sha256;
-use crate::backup::{Database, Place, id};
+use crate::backup::{Database, Place};
 use crate::{Error, Result};
 
-const PARTITIONS: u16 = 8;
+pub(super) const PARTITIONS: u16 = 8;
 const PAGE_RECORDS: usize = 2;
 
-/// Lets a test act between any two operations of a command.
-#[derive(Default)]
-pub(super) struct Gate {
-    /// The number of operations before `action` runs.
-    countdown: Cell<usize>,
-    action: RefCell<Option<Box<dyn FnOnce()>>>,
-    is_killed: Cell<bool>,
-}
-
-impl Gate {
-    /// Runs `action` after this many operations.
-    pub(super) fn after(&self, operations: usize, action: impl FnOnce() + 'static) {
-        self.countdown.set(operations);
-        self.action.replace(Some(Box::new(action)));
-    }
-
-    /// Makes all operations fail after this many, as if the command had been killed.
-    pub(super) fn kill_after(self: &Rc<Self>, operations: usize) {
-        let gate = Rc::clone(self);
-        self.after(operations, move || gate.is_killed.set(true));
-    }
-
-    /// Lets all operations pass again. Returns whether the action has run.
-    pub(super) fn reset(&self) -> bool {
-        self.is_killed.set(false);
-        self.action.take().is_none()
-    }
-
-    fn pass(&self) -> Result<()> {
-        if self.countdown.replace(self.countdown.get().saturating_sub(1)) == 0
-            && let Some(action) = self.action.take()
-        {
-            action();
-        }
-        if self.is_killed.get() { Err(Error::unavailable("killed")) } else { Ok(()) }
-    }
-}
+/// The most groups that one request for deltas covers, and the most changes in one delta.
+const DELTA_GROUPS: usize = 3;
+const DELTA_CHANGES: usize = 3;
 
 /// The content and the modification time of each file.
 pub(super) type Files = BTreeMap<(Folder, String), (Bytes, u64)>;
 
 #[derive(Clone)]
 pub(super) struct MemoryStore {
-    pub(super) gate: Rc<Gate>,
-    pub(super) files: Rc<RefCell<Files>>,
+    pub(super) gate: Arc<Gate>,
+    pub(super) files: Arc<Mutex<Files>>,
 }
 
 impl MemoryStore {
@@ -73,12 +41,12 @@ impl MemoryStore {
     }
 
     pub(super) fn names(&self, folder: Folder) -> Vec<String> {
-        self.files.borrow().keys().filter(|it| it.0 == folder).map(|it| it.1.clone()).collect()
+        self.files.lock().keys().filter(|it| it.0 == folder).map(|it| it.1.clone()).collect()
     }
 
     /// Changes one bit of a file. A second call repairs the file.
     pub(super) fn flip_bit(&self, folder: Folder, name: &str) {
-        let mut files = self.files.borrow_mut();
+        let mut files = self.files.lock();
         let (content, _) = files.get_mut(&(folder, name.to_owned())).unwrap();
         let mut changed = content.to_vec();
         changed[content.len() / 2] ^= 1;
@@ -86,9 +54,7 @@ impl MemoryStore {
     }
 
     pub(super) fn age_by_hours(&self, hours: u64) {
-        for (_, modified_ms) in self.files.borrow_mut().values_mut() {
-            *modified_ms -= hours * 3_600_000;
-        }
+        self.gate.elapsed_ms.update(|ms| ms + hours * 3_600_000);
     }
 }
 
@@ -96,7 +62,7 @@ impl Store for MemoryStore {
     fn list(&self, folder: Folder) -> Result<Vec<FileInfo>> {
         self.gate.pass()?;
         let info = |name: String| {
-            let (content, modified_ms) = self.files.borrow()[&(folder, name.clone())].clone();
+            let (content, modified_ms) = self.files.lock()[&(folder, name.clone())].clone();
             FileInfo { name, bytes: content.len() as u64, modified_ms }
         };
         Ok(self.names(folder).into_iter().map(info).collect())
@@ -104,22 +70,24 @@ impl Store for MemoryStore {
 
     fn get(&self, folder: Folder, name: &str) -> Result<Option<Bytes>> {
         self.gate.pass()?;
-        Ok(self.files.borrow().get(&(folder, name.to_owned())).map(|file| file.0.clone()))
-    }
-
-    fn exists(&self, folder: Folder, name: &str) -> Result<bool> {
-        Ok(self.get(folder, name)?.is_some())
+        Ok(self.files.lock().get(&(folder, name.to_owned())).map(|file| file.0.clone()))
     }
 
     fn put(&self, folder: Folder, name: &str, content: Bytes) -> Result<()> {
-        self.gate.pass()?;
-        self.files.borrow_mut().insert((folder, name.to_owned()), (content, id::now_ms()));
+        self.gate.pass_as(folder == Folder::Backups)?;
+        let old =
+            self.files.lock().insert((folder, name.to_owned()), (content, self.gate.now_ms()));
+        assert!(old.is_none(), "{name} was written twice");
         Ok(())
+    }
+
+    fn now_us(&self) -> u64 {
+        self.gate.now_ms() * 1_000
     }
 
     fn delete(&self, folder: Folder, name: &str) -> Result<()> {
         self.gate.pass()?;
-        self.files.borrow_mut().remove(&(folder, name.to_owned()));
+        self.files.lock().remove(&(folder, name.to_owned()));
         Ok(())
     }
 }
@@ -134,16 +102,38 @@ pub(super) struct Contents {
     pub(super) functions: Vec<u8>,
 }
 
+impl Contents {
+    pub(super) fn has_keys(&self, namespace: &str) -> bool {
+        self.records.keys().any(|(name, _)| name == namespace)
+    }
+
+    fn check_owner(&self, namespace: &str, expected: Option<u64>) -> Result<()> {
+        if expected.is_none() || self.marks.get(namespace).map(|mark| mark.position) == expected {
+            return Ok(());
+        }
+        Err(Error::failed("another command has taken over"))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct MemoryCluster {
-    gate: Rc<Gate>,
-    pub(super) contents: RefCell<Contents>,
-    pub(super) lacks_quorum: Cell<bool>,
+    gate: Arc<Gate>,
+    pub(super) contents: Mutex<Contents>,
+    pub(super) number: Variable<u8>,
+    pub(super) lacks_quorum: Variable<bool>,
     /// The expired values that each fingerprint still counts.
-    pub(super) expired_values: Cell<u64>,
-    pub(super) records_read: Cell<usize>,
-    pub(super) records_written: Cell<usize>,
-    pub(super) reported_ms: Cell<Option<u64>>,
+    pub(super) expired_values: Variable<u64>,
+    pub(super) records_read: Variable<usize>,
+    pub(super) records_written: Variable<usize>,
+    pub(super) reported_ms: Variable<Option<u64>>,
+    /// The namespace and the position of each key that a client has changed, in order.
+    log: Mutex<Vec<(String, Cursor)>>,
+    /// The number of entries that the log has dropped.
+    log_start: Variable<usize>,
+    /// Makes every delta have this state.
+    pub(super) forced_state: Variable<Option<DeltaState>>,
+    pub(super) lacks_deltas: Variable<bool>,
+    pub(super) forbids_users: Variable<bool>,
 }
 
 pub(super) fn policy(name: &str) -> Namespace {
@@ -153,56 +143,89 @@ pub(super) fn policy(name: &str) -> Namespace {
 }
 
 /// Keys are decimal numbers.
-fn position(key: &[u8]) -> Cursor {
+pub(super) fn position(key: &[u8]) -> Cursor {
     let number: u16 = str::from_utf8(key).unwrap().parse().unwrap();
     Cursor { partition: number % PARTITIONS, hash: number.into() }
 }
 
 impl MemoryCluster {
     /// A cluster with the empty namespaces 0 and 1.
-    pub(super) fn new(gate: &Rc<Gate>) -> Rc<Self> {
-        let cluster = Self { gate: Rc::clone(gate), ..Self::default() };
-        cluster.contents.borrow_mut().policies =
-            ["0", "1"].map(|it| (it.into(), policy(it))).into();
-        Rc::new(cluster)
+    pub(super) fn new(gate: &Arc<Gate>) -> Arc<Self> {
+        let cluster = Self { gate: Arc::clone(gate), ..Self::default() };
+        cluster.contents.lock().policies = ["0", "1"].map(|it| (it.into(), policy(it))).into();
+        Arc::new(cluster)
     }
 
     pub(super) fn set(&self, namespace: &str, key: u16, value: &str) {
         let record =
             Record::new(key.to_string().into(), ValueType::String, value.to_owned().into(), 0);
+        self.write(namespace, record);
+    }
+
+    /// Stores a record as a client would. A record without a value deletes the key.
+    pub(super) fn write(&self, namespace: &str, record: Record) {
         let at = (namespace.to_owned(), position(&record.key));
-        self.contents.borrow_mut().records.insert(at, record);
+        self.log.lock().push(at.clone());
+        if record.versions.is_empty() {
+            self.contents.lock().records.remove(&at);
+        } else {
+            self.contents.lock().records.insert(at, record);
+        }
+    }
+
+    pub(super) fn drop_log(&self) {
+        self.log_start.set(self.log.lock().len());
+    }
+
+    fn delta(&self, namespace: &str, group: &GroupPosition) -> GroupDelta {
+        let (log, contents) = (self.log.lock(), self.contents.lock());
+        let after = group.after.as_ref().map_or(log.len(), |it| it.parse().unwrap());
+        if after < self.log_start.get() {
+            return GroupDelta { state: DeltaState::Gone, position: None, records: Vec::new() };
+        }
+        let is_own =
+            |at: &usize| log[*at].0 == namespace && log[*at].1.partition == group.partition;
+        let mut changes = (after..log.len()).filter(is_own);
+        let keys: BTreeSet<_> = changes.by_ref().take(DELTA_CHANGES).map(|at| &log[at]).collect();
+        let (state, position) = match changes.next() {
+            Some(next) => (DeltaState::Behind, next),
+            None => (self.forced_state.get().unwrap_or(DeltaState::Current), log.len()),
+        };
+        let current = |at: &(String, Cursor)| {
+            let deletion = || Record::deletion(at.1.hash.to_string().into());
+            contents.records.get(at).cloned().unwrap_or_else(deletion)
+        };
+        let records = keys.into_iter().map(current).collect();
+        GroupDelta { state, position: Some(position.to_string()), records }
     }
 
     /// Creates a key in namespace 0 with this write time, and deletes it after some operations.
-    pub(super) fn set_briefly(self: &Rc<Self>, key: u16, written_ms: u64, operations: usize) {
+    pub(super) fn set_briefly(self: &Arc<Self>, key: u16, written_ms: u64, operations: usize) {
         self.set("0", key, "brief");
         let at = ("0".to_owned(), position(key.to_string().as_bytes()));
-        self.contents.borrow_mut().records.get_mut(&at).unwrap().versions[0].written_ms =
-            written_ms;
-        let cluster = Rc::clone(self);
-        self.gate
-            .after(operations, move || drop(cluster.contents.borrow_mut().records.remove(&at)));
+        self.contents.lock().records.get_mut(&at).unwrap().versions[0].written_ms = written_ms;
+        let cluster = Arc::clone(self);
+        self.gate.after(operations, move || drop(cluster.contents.lock().records.remove(&at)));
     }
 
     pub(super) fn snapshot(&self) -> Contents {
-        self.contents.borrow().clone()
+        self.contents.lock().clone()
     }
 
     fn records(&self, namespace: &str, from: Cursor, to: u16) -> Vec<Record> {
         let range = (namespace.to_owned(), from)..(namespace.to_owned(), Cursor::start_of(to));
-        self.contents.borrow().records.range(range).map(|(_, record)| record.clone()).collect()
+        self.contents.lock().records.range(range).map(|(_, record)| record.clone()).collect()
     }
 
     fn with<T>(&self, operation: impl FnOnce(&mut Contents) -> T) -> Result<T> {
         self.gate.pass()?;
-        Ok(operation(&mut self.contents.borrow_mut()))
+        Ok(operation(&mut self.contents.lock()))
     }
 }
 
 impl Database for MemoryCluster {
     fn cluster_id(&self) -> Result<String> {
-        Ok("cluster".to_owned())
+        Ok(format!("cluster-{}", self.number.get()))
     }
 
     fn own_user(&self) -> String {
@@ -228,6 +251,7 @@ impl Database for MemoryCluster {
         let next = records.get(PAGE_RECORDS).map(|record| position(&record.key));
         records.truncate(PAGE_RECORDS);
         self.records_read.update(|count| count + records.len());
+        records.retain(|record| record.key.starts_with(request.prefix));
         Ok(Page { records, next, complete_for_w: 1, is_incomplete })
     }
 
@@ -243,47 +267,78 @@ impl Database for MemoryCluster {
         })
     }
 
-    fn write_records(&self, namespace: &str, records: &[Record]) -> Result<RecordsWritten> {
+    fn read_deltas(
+        &self,
+        namespace: &str,
+        groups: &[GroupPosition],
+    ) -> Result<Option<Vec<GroupDelta>>> {
+        self.gate.pass()?;
+        let deltas = groups.iter().take(DELTA_GROUPS).map(|group| self.delta(namespace, group));
+        Ok((!self.lacks_deltas.get()).then(|| deltas.collect()))
+    }
+
+    fn write_records(
+        &self,
+        namespace: &str,
+        records: &[Record],
+        expected: Option<u64>,
+    ) -> Result<RecordsWritten> {
         self.with(|it| {
-            assert!(namespace == SCRIPTS || it.marks.contains_key(namespace), "clients can write");
-            let bytes_max = it.policies.get(namespace).map_or(u64::MAX, |it| it.max_pair_bytes);
+            it.check_owner(namespace, expected)?;
+            let policy = it.policies.get(namespace).cloned();
+            assert!(namespace == SCRIPTS || policy.is_some(), "there is no namespace {namespace}");
             let mut written = RecordsWritten::default();
             for (index, record) in records.iter().enumerate() {
-                if record.bytes() as u64 > bytes_max {
+                if policy.as_ref().is_some_and(|it| record.bytes() as u64 > it.max_pair_bytes) {
                     let (reason, detail) = (RejectionReason::TooLarge, "too large".to_owned());
                     written.rejected.push(RejectedRecord { index, reason, detail });
                 } else {
+                    written.shortened +=
+                        u64::from(policy.as_ref().is_some_and(|it| it.max_ttl_ms.is_some()));
                     it.records
                         .insert((namespace.to_owned(), position(&record.key)), record.clone());
                 }
             }
             self.records_written.update(|count| count + records.len());
-            written
-        })
+            Ok(written)
+        })?
     }
 
     fn restore_mark(&self, namespace: &str) -> Result<Restore> {
         self.with(|it| it.marks.get(namespace).cloned().unwrap_or_default())
     }
 
-    fn set_restore_mark(&self, namespace: &str, backup: &str, position: u64) -> Result<()> {
+    fn set_restore_mark(
+        &self,
+        namespace: &str,
+        mark: &Restore,
+        expected: Option<u64>,
+    ) -> Result<Restore> {
         self.with(|it| {
-            let is_allowed = match it.marks.get(namespace) {
-                Some(mark) => mark.backup.as_deref() == Some(backup),
-                None => it.records.keys().all(|(name, _)| name != namespace),
-            };
-            let mark = Restore { backup: Some(backup.to_owned()), position };
-            is_allowed.then(|| drop(it.marks.insert(namespace.to_owned(), mark)))
+            it.check_owner(namespace, expected)?;
+            if !it.marks.contains_key(namespace) && it.has_keys(namespace) {
+                return Err(Error::failed("not empty"));
+            }
+            let stored = it.marks.entry(namespace.to_owned()).or_insert_with(|| mark.clone());
+            if stored.backup != mark.backup {
+                return Err(Error::failed("another backup is being restored"));
+            }
+            stored.position = stored.position.max(mark.position);
+            Ok(stored.clone())
         })?
-        .ok_or_else(|| Error::failed("not empty"))
     }
 
-    fn remove_restore_mark(&self, namespace: &str) -> Result<()> {
-        self.with(|it| drop(it.marks.remove(namespace)))
+    fn remove_restore_mark(&self, namespace: &str, expected: u64) -> Result<()> {
+        self.with(|it| {
+            it.check_owner(namespace, it.marks.contains_key(namespace).then_some(expected))?;
+            it.marks.remove(namespace);
+            Ok(())
+        })?
     }
 
     fn users(&self) -> Result<Vec<SavedUser>> {
-        self.with(|it| it.users.clone())
+        let users = self.with(|it| it.users.clone())?;
+        if self.forbids_users.get() { Err(Error::failed("forbidden")) } else { Ok(users) }
     }
 
     fn restore_user(&self, user: &SavedUser) -> Result<()> {

@@ -1,17 +1,24 @@
 //! Tests of whole commands, on a cluster and a place in memory.
 
+mod choosing;
 mod creating;
+#[cfg(feature = "full")]
+mod encrypting;
 mod fakes;
+mod gate;
 mod pruning;
+mod random;
 mod restoring;
+mod snapshots;
 
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use moim_api::document::SavedUser;
-use moim_api::record::SCRIPTS;
+use moim_api::document::{Restore, SavedUser};
+use moim_api::record::{Record, SCRIPTS};
 
-use self::fakes::{Contents, Gate, MemoryCluster, MemoryStore, policy};
+use self::fakes::{Contents, MemoryCluster, MemoryStore, policy};
+use self::gate::Gate;
 use super::place::Folder;
 use super::*;
 use crate::{ErrorKind, Job, Result};
@@ -22,15 +29,20 @@ const RECORDS: usize = 24 + 5 + 1;
 /// A source cluster with data, an empty target cluster and an empty place.
 #[derive(Clone)]
 struct World {
-    gate: Rc<Gate>,
+    gate: Arc<Gate>,
     store: MemoryStore,
-    source: Rc<MemoryCluster>,
-    target: Rc<MemoryCluster>,
+    source: Arc<MemoryCluster>,
+    target: Arc<MemoryCluster>,
 }
 
 /// Each page becomes a file, and namespace 0 has two segments.
 fn small_files() -> CreateOptions {
-    CreateOptions { file_bytes: 1, segment_keys: 12, ..CreateOptions::default() }
+    CreateOptions {
+        file_bytes: 1,
+        segment_keys: 12,
+        log_interval: Duration::ZERO,
+        ..CreateOptions::default()
+    }
 }
 
 fn everything() -> RestoreOptions {
@@ -39,20 +51,20 @@ fn everything() -> RestoreOptions {
 
 impl World {
     fn new() -> Self {
-        let gate = Rc::new(Gate::default());
+        let gate = Arc::new(Gate::default());
         let (source, target) = (MemoryCluster::new(&gate), MemoryCluster::new(&gate));
         for (namespace, count) in [("0", 24), ("carts", 5), (SCRIPTS, 1)] {
             for key in 0..count {
                 source.set(namespace, key, namespace);
             }
         }
-        let mut contents = source.contents.borrow_mut();
+        let mut contents = source.contents.lock();
         contents.policies.insert("carts".to_owned(), policy("carts"));
         contents.policies.get_mut("1").unwrap().ttl_ms = Some(1_000);
         contents.users = vec![SavedUser { name: "app".to_owned(), rules: vec!["on".to_owned()] }];
         contents.functions = b"a payload with a library".to_vec();
         drop(contents);
-        let store = MemoryStore { gate: Rc::clone(&gate), files: Rc::default() };
+        let store = MemoryStore { gate: Arc::clone(&gate), files: Arc::default() };
         Self { gate, store, source, target }
     }
 
@@ -69,13 +81,26 @@ impl World {
     }
 
     fn verify(&self) -> Result<Summary> {
-        verify(&self.store.place(), None, &Job::default())
+        self.verify_id(None)
+    }
+
+    fn verify_id(&self, id: Option<&str>) -> Result<Summary> {
+        verify(&self.store.place(), id, &Identities::default(), &Job::default())
+    }
+
+    /// Runs a backup, and kills it when it has uploaded this many files.
+    fn kill_backup_after(&self, uploads: usize, options: &CreateOptions) {
+        let (world, files) = (self.clone(), self.store.names(Folder::Data).len() + uploads);
+        self.gate.kill_when(move || world.store.names(Folder::Data).len() >= files);
+        self.create_with(options).unwrap_err();
+        self.gate.reset();
     }
 
     /// Removes all backups but the newest.
-    fn prune(&self) -> Result<()> {
+    fn prune(&self) -> Result<PrunePlan> {
         let (place, job) = (self.store.place(), Job::default());
-        plan_prune(&place, Retention::default(), &job)?.execute(&place, &job)
+        let plan = plan_prune(&place, Retention::default(), &job)?;
+        plan.execute(&place, &job).map(|()| plan)
     }
 
     fn list(&self) -> Listing {
@@ -84,9 +109,20 @@ impl World {
 
     /// Restores the newest backup into a new cluster.
     fn contents_of_backup(&self) -> Contents {
+        self.contents_of(&self.list().backups.pop().unwrap().id).unwrap()
+    }
+
+    fn contents_of(&self, id: &str) -> Result<Contents> {
         let world = Self { target: MemoryCluster::new(&self.gate), ..self.clone() };
-        world.restore(&everything()).unwrap();
-        world.target.snapshot()
+        world.restore(&RestoreOptions { id: Some(id.to_owned()), ..everything() })?;
+        Ok(world.target.snapshot())
+    }
+
+    /// Makes the namespace `carts` consistent.
+    fn with_groups(self) -> Self {
+        self.source.contents.lock().policies.get_mut("carts").unwrap().mode =
+            "consistent".to_owned();
+        self
     }
 
     fn assert_backup_equals_source(&self) {

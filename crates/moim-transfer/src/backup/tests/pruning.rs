@@ -17,7 +17,7 @@ fn a_killed_prune_leaves_whole_backups_and_the_next_one_finishes() {
         drop(world.prune());
         let was_killed = world.gate.reset();
         for backup in world.list().backups {
-            verify(&world.store.place(), Some(&backup.id), &Job::default()).unwrap();
+            world.verify_id(Some(&backup.id)).unwrap();
         }
         world.prune().unwrap();
         assert_eq!(world.list().backups.len(), 1);
@@ -31,7 +31,7 @@ fn a_prune_during_a_backup_removes_none_of_its_files() {
     at_every_operation(|world, operations| {
         create_two_backups(world);
         let other = world.clone();
-        world.gate.after(operations, move || other.prune().unwrap());
+        world.gate.after(operations, move || drop(other.prune().unwrap()));
         world.create().unwrap();
         let has_acted = world.gate.reset();
         world.assert_backup_equals_source();
@@ -64,9 +64,7 @@ fn the_files_of_an_interrupted_backup_stay_until_it_is_abandoned() {
     let world = World::new();
     let files = world.create().unwrap().backup.files;
     world.source.set("0", 0, "new");
-    world.gate.kill_after(25);
-    world.create().unwrap_err();
-    world.gate.reset();
+    world.kill_backup_after(1, &small_files());
     world.prune().unwrap();
     assert_eq!(world.store.names(Folder::Data).len(), files + 1);
     world.store.age_by_hours(49);
@@ -83,7 +81,40 @@ fn nothing_is_removed_if_the_manifests_are_damaged_or_missing() {
         (world.store.names(Folder::Data), world.store.names(Folder::Backups).remove(1));
     world.store.flip_bit(Folder::Backups, &newest);
     assert!(world.prune().unwrap_err().to_string().contains(&newest));
-    world.store.files.borrow_mut().retain(|(folder, _), _| *folder == Folder::Data);
+    world.store.files.lock().retain(|(folder, _), _| *folder == Folder::Data);
     assert!(world.prune().unwrap_err().to_string().contains("no finished backup"));
     assert_eq!(world.store.names(Folder::Data), files);
+}
+
+#[test]
+fn an_old_plan_does_not_remove_a_new_file_with_the_same_records() {
+    let world = World::new();
+    create_two_backups(&world);
+    let (place, job) = (world.store.place(), Job::default());
+    let old_plan = plan_prune(&place, Retention::default(), &job).unwrap();
+    world.prune().unwrap();
+    world.create().unwrap();
+    old_plan.execute(&place, &job).unwrap();
+    world.assert_backup_equals_source();
+}
+
+#[test]
+fn the_last_undamaged_backup_stays() {
+    let world = World::new();
+    let oldest = world.create().unwrap().backup.id;
+    let (good, contents) = (world.create().unwrap().backup.id, world.source.snapshot());
+    let shared = world.store.names(Folder::Data);
+    world.source.set("0", 0, "new");
+    world.create().unwrap();
+    let own = world.store.names(Folder::Data).into_iter().find(|it| !shared.contains(it)).unwrap();
+    world.store.flip_bit(Folder::Data, &own);
+    let plan = world.prune().unwrap();
+    assert!(plan.removed == [oldest] && plan.damaged[0].contains(&own), "{plan:?}");
+    assert_eq!(world.contents_of(&good), Ok(contents));
+
+    // If every backup is damaged, each may have keys that the others lack.
+    for name in &shared {
+        world.store.flip_bit(Folder::Data, name);
+    }
+    assert!(world.prune().unwrap().removed.is_empty());
 }

@@ -157,8 +157,8 @@ impl Collection {
         Self(Arc::new(State { head: head.clone(), rank, digest, outline, storage }))
     }
 
-    /// Returns the form that holds the elements.
-    pub(super) fn whole(&self) -> &Self {
+    /// Returns the form that holds the elements. They must be in memory.
+    pub fn whole(&self) -> &Self {
         let Some(large) = self.large() else { return self };
         large.whole.as_ref().expect("the caller has checked that the elements are in memory")
     }

@@ -1,0 +1,118 @@
+//! Returns the keys that have changed since a position in the log, with their values at one moment. A backup needs that to
+//! turn pages from different moments into a snapshot.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use moim_core::clock::Hlc;
+use moim_core::object::{Header, Object};
+
+use super::keys::Key;
+use super::{Batch, KEYS_MAX};
+use crate::api::{Failure, Outcome};
+use crate::consensus::log::Log;
+use crate::consensus::shared::Context;
+use crate::group::LoggedChange;
+use crate::objects::{Delta, KeyState, Objects};
+
+/// A delta takes no further entry once it has this many keys, or once its entries have this many bytes.
+const CHANGED_KEYS_MAX: usize = 16_384;
+const ENTRIES_BYTES_MAX: u64 = 32 << 20;
+
+/// The size limit of a delta's values. The answer must fit into a frame.
+const VALUES_BYTES_MAX: u64 = 40 << 20;
+
+/// The approximate bytes that the encoding adds to each element of a collection.
+const ELEMENT_BYTES: u64 = 16;
+
+impl Batch {
+    /// Returns `None` if the request has to wait for keys.
+    pub(super) fn delta(
+        &mut self,
+        after: Option<Hlc>,
+        log: &Log,
+        cx: &mut Context<'_>,
+    ) -> Option<Outcome> {
+        let Some((keys, stopped_at)) = self.changed_keys(after.unwrap_or(self.time), log) else {
+            return Some(Outcome::Failed(Failure::HistoryGone));
+        };
+        for key in &keys {
+            self.want(key, cx);
+            if self.awaited >= KEYS_MAX {
+                return None;
+            }
+        }
+        if self.awaited > 0 {
+            return None;
+        }
+        let (mut room_bytes, mut memory_bytes) = (VALUES_BYTES_MAX, cx.turn.options.step_bytes_max);
+        let mut included = Vec::new();
+        for key in &keys {
+            let large_bytes = self.keys.get(key).map_or(0, Key::large_bytes);
+            let bytes = self.value_bytes(key).filter(|bytes| *bytes <= room_bytes);
+            if let Some(bytes) = bytes.filter(|_| large_bytes <= memory_bytes) {
+                (room_bytes, memory_bytes) = (room_bytes - bytes, memory_bytes - large_bytes);
+                self.want_elements(key, cx.turn);
+                included.push(key.clone());
+            }
+        }
+        if self.lacks_elements() {
+            self.keep_elements(&included, cx.turn);
+            return None;
+        }
+        self.bytes += VALUES_BYTES_MAX - room_bytes;
+        let state = |key: Bytes| {
+            let fits = included.binary_search(&key).is_ok();
+            let state = if fits { self.state_of(&key) } else { KeyState::Omitted };
+            (key, state)
+        };
+        Some(Outcome::Objects(Box::new(Objects::Delta(Delta {
+            keys: keys.into_iter().map(state).collect(),
+            position: stopped_at.unwrap_or(self.time),
+            has_more: stopped_at.is_some(),
+        }))))
+    }
+
+    /// Returns the keys that have changed since `after`, and the position at which a limit has ended the search. Returns
+    /// `None` if the log does not reach back.
+    fn changed_keys(&self, after: Hlc, log: &Log) -> Option<(BTreeSet<Bytes>, Option<Hlc>)> {
+        let first = log.later_than(after).next();
+        if after < first.map_or(self.base.time, |entry| entry.before) || after > self.time {
+            return None;
+        }
+        let later = |change: &LoggedChange| (change.stamp > after).then(|| change.key.clone());
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        for entry in log.later_than(after) {
+            if keys.len() >= CHANGED_KEYS_MAX || bytes >= ENTRIES_BYTES_MAX {
+                return Some((keys, Some(entry.before)));
+            }
+            keys.extend(entry.changes.iter().filter_map(later));
+            bytes += entry.memory_bytes();
+        }
+        keys.extend(self.changes.iter().filter_map(later));
+        Some((keys, None))
+    }
+
+    /// The approximate size of a loaded key's encoding, or `None` if the batch does not hold its value.
+    fn value_bytes(&self, key: &[u8]) -> Option<u64> {
+        let slot = self.keys.get(key).filter(|slot| !slot.is_omitted())?;
+        Some(slot.current.as_ref().map_or(0, |current| match &current.header {
+            Header::Collection(it) if it.is_large() || slot.is_changed => {
+                it.size().bytes + it.size().elements * ELEMENT_BYTES
+            }
+            _ => current.encoded.len() as u64,
+        }))
+    }
+
+    fn state_of(&self, key: &[u8]) -> KeyState {
+        let Some(current) = self.keys.get(key).and_then(|slot| slot.current.as_ref()) else {
+            return KeyState::Deleted;
+        };
+        KeyState::Object(match &current.header {
+            Header::Collection(it) if it.is_large() || current.encoded.is_empty() => {
+                Object::Collection(it.whole().clone()).encode()
+            }
+            _ => current.encoded.clone(),
+        })
+    }
+}
