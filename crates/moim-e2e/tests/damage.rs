@@ -486,3 +486,19 @@ fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> 
     })?;
     await_all_keys(&cluster)
 }
+
+#[test]
+fn the_removal_of_a_dead_server_ends_the_wait_after_a_power_failure() -> Result<()> {
+    let cluster = start(3, |server| server.set("node.durability", "interval"))?;
+    let dead = cluster.node_id(3)?;
+    cluster.kill(&ALL)?;
+    ALL.into_iter().try_for_each(|server| change_boot_id(&cluster, server))?;
+    launch(&cluster, &[1, 2])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    let reply = cluster.redis(1)?.call(&["GET", &key(1)])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    eventually("the dead server is removed", || {
+        cluster.moim(&["node", "remove", &dead, "--force"])?.successful()
+    })?;
+    await_all_keys(&cluster)
+}
