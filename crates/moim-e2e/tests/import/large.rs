@@ -152,8 +152,8 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
         server.set("node.memory_bytes", 800 << 20);
         server.set("node.dc", format!("dc-{}", server.number));
         server.set("node.far_delay_ms", 75);
+        server.flag("--namespace", "1:mode=consistent,slots=one");
     })?;
-    cluster.moim(&["namespace", "set", "1", "mode=consistent", "slots=one"])?.successful()?;
     let select = |database: &str| {
         let mut connection = cluster.redis(1)?;
         connection.expect(&["SELECT", database])?;
