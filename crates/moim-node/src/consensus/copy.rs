@@ -337,17 +337,17 @@ impl Group {
             }
             last = Some(Arc::clone(entry));
         }
-        let others = self.voters(cx.turn).reachable_others(cx.turn);
         let Some(copy) = &mut self.copy else { return };
         if let Some(last) = last {
             let replayed = copy.last.insert(last).state.index;
             self.advance_copy(Copied { replayed, ..copied }, cx);
         } else if entries.is_empty() {
-            // The pages are useless if an owner is ahead, and none has the entries since them.
+            // The pages are useless if an owner is ahead, and none has the entries since them. The owners are asked in turn,
+            // so a second such answer from one owner means that all reachable ones have been asked.
             let is_ahead = index > start;
             let is_repeated = is_ahead && copy.without_entries.contains(&from);
             copy.without_entries.extend(is_ahead.then_some(from));
-            if is_repeated || others.iter().all(|owner| copy.without_entries.contains(owner)) {
+            if is_repeated {
                 self.restart_copy(cx);
             } else {
                 self.change_source(cx);

@@ -214,7 +214,10 @@ impl Group {
         };
         let Some(&owner) = owners.get(self.asked.1 / 2 % owners.len().max(1)) else { return };
         self.asked = (cx.turn.now.mono_ms, self.asked.1 + 1);
-        cx.send(owner, self.place, message);
+        // A copy that continues would take the answer for a sign that the owner's log does not reach back.
+        if self.hard.copied.is_none() {
+            cx.send(owner, self.place, message);
+        }
         if self.hard.is_copying && self.hard.damaged.is_none() {
             self.want_copy(owner, false, cx);
         }

@@ -4,8 +4,9 @@
 //! request runs only if enough of its time is left for the write. So a slow load fails a request without any effect.
 //!
 //! A load must not hold up the other keys of its slot. A step that waits long for one is *set aside* with the requests that
-//! name its key, and the queue goes on with the others. Later requests for the key join that step. When the load has
-//! ended, they all return to the front of the queue, and a new step reads their keys again.
+//! name its key, and the queue goes on with the others. Later requests for the key join that step. Each request is rejected
+//! when its own time becomes too short. When the load has ended, the others return to the front of the queue, and a new
+//! step reads their keys again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use super::{Event, QueueId, StepPart};
 use crate::admitted::{AdmittedRequest, unavailable};
 use crate::api::{Intent, Outcome, ReplicaError};
 use crate::coordinator::Coordinator;
+use crate::coordinator::owner_loads::SLOW_MS;
 use crate::message::OpId;
 use crate::options::Mutation;
-use crate::turn::Turn;
+use crate::turn::{Timer, Turn};
 
 /// A request that may write a large collection needs this part of its timeout for the write.
 const WRITE_TIME_PART: u64 = 3;
@@ -64,6 +66,24 @@ pub(super) struct WaiterLoads {
 pub(super) struct Aside {
     key: Bytes,
     pub(super) step: Box<Step>,
+    /// The earliest time at which one of the step's requests stops waiting.
+    until_mono_ms: u64,
+}
+
+impl Waiter {
+    /// The time after which too little of the request's timeout is left to run it on a large collection.
+    fn latest_start_mono_ms(&self) -> u64 {
+        let AdmittedRequest { started_mono_ms, deadline_mono_ms, .. } = self.admitted;
+        let timeout_ms = deadline_mono_ms.saturating_sub(started_mono_ms);
+        let needed_ms_max = if self.may_write() { WRITE_MS_MAX } else { SLOW_MS };
+        deadline_mono_ms - (timeout_ms / WRITE_TIME_PART).min(needed_ms_max)
+    }
+
+    /// The failure of a request that has not run because of a load.
+    fn still_loading(&self, turn: &Turn) -> Outcome {
+        let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
+        unavailable(Intent::Read, self.admitted.w, (self.admitted.needs_w(), 0), missing)
+    }
 }
 
 impl Aside {
@@ -72,6 +92,7 @@ impl Aside {
         let Some(aside) = all.iter_mut().find(|aside| waiter.names(&aside.key)) else {
             return Some(waiter);
         };
+        aside.until_mono_ms = aside.until_mono_ms.min(waiter.latest_start_mono_ms());
         aside.step.pending.push_back(waiter);
         None
     }
@@ -106,13 +127,7 @@ impl Step {
         if self.loads.asked.is_empty() || self.attempts > 1 || !waiter.may_write() {
             return None;
         }
-        let AdmittedRequest { started_mono_ms, deadline_mono_ms, w, .. } = waiter.admitted;
-        let timeout_ms = deadline_mono_ms.saturating_sub(started_mono_ms);
-        let write_ms = (timeout_ms / WRITE_TIME_PART).min(WRITE_MS_MAX);
-        (turn.now.mono_ms + write_ms > deadline_mono_ms).then(|| {
-            let missing = std::iter::once((turn.own(), ReplicaError::CatchUp));
-            unavailable(Intent::Read, w, (waiter.admitted.needs_w(), 0), missing)
-        })
+        (turn.now.mono_ms > waiter.latest_start_mono_ms()).then(|| waiter.still_loading(turn))
     }
 
     pub(super) fn note_rejection(&mut self) {
@@ -201,8 +216,36 @@ impl Coordinator {
         finder.into_iter().for_each(|finder| staying.push_front(finder));
         others.into_iter().rev().for_each(|waiter| queue.waiting.push_front(waiter));
         step.pending = staying;
-        queue.aside.push(Aside { key, step });
+        queue.aside.push(Aside { key, step, until_mono_ms: 0 });
         None
+    }
+
+    /// Rejects the requests of a queue that cannot wait any longer for their loads, and sets the timer for the next one.
+    pub(super) fn watch_aside(&mut self, id: QueueId, turn: &mut Turn) {
+        let Some(queue) = self.updates.queues.get_mut(&id) else { return };
+        let (now_ms, mut late) = (turn.now.mono_ms, Vec::new());
+        for aside in queue.aside.iter_mut().filter(|aside| aside.until_mono_ms <= now_ms) {
+            let pending = &mut aside.step.pending;
+            for waiter in std::mem::take(pending) {
+                if waiter.latest_start_mono_ms() <= now_ms {
+                    late.push(waiter);
+                } else {
+                    pending.push_back(waiter);
+                }
+            }
+            let starts = pending.iter().map(Waiter::latest_start_mono_ms);
+            aside.until_mono_ms = starts.min().unwrap_or(u64::MAX);
+        }
+        let next_ms = queue.aside.iter().map(|aside| aside.until_mono_ms).min();
+        if let Some(at_ms) = next_ms.filter(|&at_ms| at_ms < u64::MAX)
+            && self.updates.aside_timers.insert((at_ms, id))
+        {
+            turn.timers.set(at_ms, Timer::Updates);
+        }
+        for waiter in late {
+            let failed = waiter.still_loading(turn);
+            self.answer_waiter(waiter, failed, turn);
+        }
     }
 
     /// Passes an event to a step that was set aside, and ends that step after its last one.

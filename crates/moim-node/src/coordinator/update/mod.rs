@@ -44,7 +44,7 @@ pub(super) use forward::{ForwardOp, RecentForwards};
 pub(super) use group::Outbox;
 pub(super) use handover::Handover;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use moim_commands::program::ScriptEngine;
 use moim_core::clock::Hlc;
@@ -167,6 +167,8 @@ pub(crate) struct Updates {
     last_step: u32,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
+    /// When a queue has a request that must stop waiting for a load.
+    aside_timers: BTreeSet<(u64, QueueId)>,
     budget: Budget,
     /// The memory of the large collections that steps hold. Each step has a share of it.
     memory: memory::Share,
@@ -271,10 +273,14 @@ impl Coordinator {
         scripts: &mut dyn ScriptEngine,
         turn: &mut Turn,
     ) -> bool {
-        let Updates { budget, paused, events, .. } = &mut self.updates;
+        let Updates { budget, paused, aside_timers, events, .. } = &mut self.updates;
         if budget.mono_ms != turn.now.mono_ms {
             *budget = Budget { mono_ms: turn.now.mono_ms, ..Budget::default() };
             paused.drain(..).rev().for_each(|id| events.push_front(wake(id)));
+            while let Some(&(_, id)) = aside_timers.first().filter(|it| it.0 <= turn.now.mono_ms) {
+                aside_timers.pop_first();
+                events.push_back(wake(id));
+            }
         }
         let has_work = !self.updates.events.is_empty() || !self.outbox.is_empty();
         while let Some((part, event)) = self.updates.events.pop_front() {
@@ -287,6 +293,7 @@ impl Coordinator {
                 (None, event) => self.take_aside_event(part, event, turn),
             }
             self.advance_queue(part.queue, step, scripts, turn);
+            self.watch_aside(part.queue, turn);
         }
         self.outbox.flush(turn);
         has_work

@@ -33,6 +33,8 @@ const ITEMS: u64 = 100;
 pub(super) struct Stage {
     pub(super) world: World,
     namespace: NamespaceId,
+    /// The timeout of the next requests.
+    timeout_ms: Option<u32>,
     /// The owners of the keys with the tag `{t}`.
     pub(super) nodes: [usize; 3],
 }
@@ -74,11 +76,11 @@ impl Stage {
         let record = world.latest_record().unwrap();
         let owners = record.ring.owners_of(record.partition_of(namespace, b"{t}"), 3);
         let nodes: Vec<_> = owners.map(|owner| world.index_of(owner).unwrap()).collect();
-        Self { world, namespace, nodes: nodes.try_into().unwrap() }
+        Self { world, namespace, timeout_ms: None, nodes: nodes.try_into().unwrap() }
     }
 
     fn send(&mut self, node: usize, key: Bytes, action: Action) -> u64 {
-        let (namespace, r, w, timeout_ms) = (self.namespace, None, None, None);
+        let (namespace, r, w, timeout_ms) = (self.namespace, None, None, self.timeout_ms);
         self.world.begin_request(node, Request { namespace, key, action, r, w, timeout_ms })
     }
 
@@ -238,6 +240,26 @@ fn a_slot_serves_its_other_keys_while_a_collection_loads() {
 }
 
 #[test]
+fn a_request_that_waits_for_a_load_is_answered_within_its_own_timeout() {
+    let mut stage = Stage::new(AVAILABLE, |_| {});
+    let nodes = stage.nodes;
+    stage.fill(nodes[0], "{t}list");
+    stage.restart(&nodes);
+    stage.slow_pages(600);
+    stage.timeout_ms = Some(20_000);
+    let patient = stage.begin(nodes[0], "lpop {t}list");
+    stage.timeout_ms = Some(500);
+    for line in ["lpop {t}list", "lindex {t}list 0"] {
+        for node in nodes {
+            let began_us = stage.world.now_us();
+            assert_eq!(stage.call(node, line), Err(true), "{line}");
+            assert!(stage.world.now_us() - began_us <= 500 * MS, "{line}");
+        }
+    }
+    assert_eq!(stage.end(patient).map(|job| number(&job)), Ok(0));
+}
+
+#[test]
 fn a_leader_that_is_loading_keeps_its_ballot_and_serves_the_other_keys() {
     let mut stage = Stage::new(consistent::namespace(), |_| {});
     let [a, b, c] = stage.nodes;
@@ -355,21 +377,20 @@ fn a_copy_continues_after_a_cut_a_restart_and_the_loss_of_its_source() {
         assert_copied(&mut stage);
         stage.tally("pages of groups")
     };
-    let mut stage = begin_copy(300);
-    let [_, b, c] = stage.nodes;
-    for quarter in 1..=3 {
-        assert!(
-            write_until(&mut stage, |stage| stage.tally("pages of groups") >= pages * quarter / 4)
-        );
-        match quarter {
-            1 => stage.world.cut_off(c, 6 * SECOND_US),
-            2 => stage.restart_now(c),
+    for fault in ["a cut", "a restart", "a restart of A", "a restart of B"] {
+        let mut stage = begin_copy(300);
+        let [a, b, c] = stage.nodes;
+        assert!(write_until(&mut stage, |stage| stage.tally("pages of groups") >= pages / 2));
+        match fault {
+            "a cut" => stage.world.cut_off(c, 6 * SECOND_US),
+            "a restart" => stage.restart_now(c),
+            "a restart of A" => stage.restart_now(a),
             _ => stage.restart_now(b),
         }
+        assert_copied(&mut stage);
+        let sent = stage.tally("pages of groups");
+        assert!(sent <= pages + 3, "{sent} pages were sent for a group of {pages} after {fault}");
     }
-    assert_copied(&mut stage);
-    let sent = stage.tally("pages of groups");
-    assert!(sent <= pages + 6, "{sent} pages were sent for a group of {pages}");
 }
 
 #[test]
