@@ -133,7 +133,7 @@ fn a_value_that_expires_during_a_refill_still_supersedes_the_older_one() {
     let key = Key::strict(Use::Register, "k");
     let expires_ms = world.wall_ms(0) + 72_000;
     write_everywhere(&mut world, "k", put(2, expires_ms));
-    let newest = world.copies_of(&key, "k").remove(0).1.unwrap().header().written();
+    let newest = world.copies_of(&key, "k").remove(0).1.unwrap().written();
     wait(&mut world, 3 * SECOND_US);
     world.crash_now(RECEIVER, false);
     world.servers[RECEIVER].disk.replace(old);
@@ -143,7 +143,7 @@ fn a_value_that_expires_during_a_refill_still_supersedes_the_older_one() {
     assert!(poll(&mut world, 600, is_refilled), "{}", world.unready());
     assert!(world.wall_ms(0) > expires_ms, "the refill was too short for this test");
     let (_, copy) = world.copies_of(&key, "k").into_iter().find(|it| it.0 == RECEIVER).unwrap();
-    assert_eq!(copy.map(|it| it.header().written()), Some(newest));
+    assert_eq!(copy.map(|it| it.written()), Some(newest));
 }
 
 #[test]
