@@ -10,7 +10,7 @@ use moim_e2e::{Cluster, Connection, eventually, needs};
 /// A Redis server. It has the ports of a spare server of the cluster, and is killed when it is dropped.
 pub(crate) struct Redis {
     pub(crate) address: SocketAddr,
-    _process: Background,
+    process: Background,
 }
 
 impl Redis {
@@ -39,7 +39,7 @@ impl Redis {
             Ok(())
         })
         .map_err(|error| error.context(process.stdout().unwrap_or_default()))?;
-        Ok(Self { address, _process: process })
+        Ok(Self { address, process })
     }
 
     pub(crate) fn connect(&self) -> Result<Connection> {
@@ -49,6 +49,13 @@ impl Redis {
     /// Runs a command whose words are separated by spaces.
     pub(crate) fn run(&self, command: &str) -> Result<()> {
         self.connect()?.expect(&command.split(' ').collect::<Vec<_>>()).map(drop)
+    }
+
+    /// Shuts the server down, and returns its log.
+    pub(crate) fn shut_down(self) -> Result<String> {
+        // The server closes the connection instead of replying.
+        drop(self.connect()?.call(&["SHUTDOWN", "NOSAVE"]));
+        Ok(self.process.wait(moim_e2e::TIMEOUT)?.stdout)
     }
 
     pub(crate) fn url(&self) -> String {

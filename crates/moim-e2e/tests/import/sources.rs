@@ -79,6 +79,19 @@ fn a_followed_master_sends_no_keys_in_its_snapshot_and_can_fail_over() -> Result
 }
 
 #[test]
+fn a_master_that_shuts_down_does_not_wait_in_vain_for_the_import() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let master = Redis::start(&cluster, 10, "--shutdown-timeout 25")?;
+    let mut following = start_import(&cluster, &master.url(), "--follow")?;
+    await_following(&mut following)?;
+    master.run("SET last-write 1")?;
+    await_key(&cluster, "last-write")?;
+    let log = master.shut_down()?;
+    ensure!(log.contains("1 of 1 replicas are in sync"), "{log}");
+    Ok(())
+}
+
+#[test]
 fn a_restart_of_the_source_deletes_nothing_without_consent() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;

@@ -149,3 +149,23 @@ fn records_that_the_maximum_ttl_shortens_are_counted() {
         assert_eq!([&result["written"], &result["shortened"]], [3, 2]);
     });
 }
+
+#[test]
+fn in_random_sequences_of_abandoned_writes_a_reader_sees_the_last_finished_value_or_none() {
+    let values = [list(0..640), list(3..645), list(1_000..1_400), list(0..200), string("k", "v")];
+    in_short_requests(async |server, namespace| {
+        for step in 0_u64..100 {
+            let draw = usize::from(moim_core::fingerprint(&step.to_le_bytes()).to_le_bytes()[0]);
+            let record = &values[draw % values.len()];
+            for _ in 0..=draw / 64 {
+                let finished = send(server, namespace, record).await.then_some(record);
+                let found = read(server, namespace, "").await.remove(&b"k"[..]);
+                let value = |record: &Record| record.versions[0].value.clone();
+                assert!(found.as_ref().map(value) == finished.map(value), "step {step}");
+            }
+            if draw.is_multiple_of(7) {
+                post(server, namespace, &[Record::deletion("k".into())]).await;
+            }
+        }
+    });
+}
