@@ -33,10 +33,10 @@ spec:
             runAsUser: 65532
             seccompProfile:
               type: RuntimeDefault
-          # Old backups are removed only after the new one has succeeded.
+          # Old backups are removed only after the new one has been read back without damage.
           initContainers:
             - name: create
-              command: ["moim","backup","create","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
+              command: ["moim","backup","create","--verify","--to","s3://YOUR_BUCKET/moim","--bytes-per-second=50MB"]
               image: "moim:0.1.0"
               imagePullPolicy: IfNotPresent
               securityContext:

@@ -94,7 +94,7 @@ autoscaling:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
 
-# A CronJob that runs `moim backup create` and then `moim backup prune`. See docs/operations/backups.md.
+# A CronJob that runs `moim backup create --verify` and then `moim backup prune`. See docs/operations/backups.md.
 backup:
   # A place such as s3://BUCKET/moim, or /backups together with `claim`. If empty, there is no CronJob.
   place: ""

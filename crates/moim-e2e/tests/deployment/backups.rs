@@ -19,6 +19,7 @@ fn start_server() -> Result<Cluster> {
 
 /// Runs a script that makes a backup in the directory `backups`.
 fn ensure_backs_up(cluster: &Cluster, script: &str) -> Result<()> {
+    ensure!(script.contains("backup create --verify "), "{script}");
     cluster.shell(1, script)?.successful()?;
     let backup = cluster.moim(&["backup", "verify", "--from", "backups", "--json"])?.json()?;
     ensure!(backup["keys"] == 1, "{backup}");
