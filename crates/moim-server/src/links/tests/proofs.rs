@@ -24,6 +24,13 @@ async fn exposed_on(disk: &Path, id: u64, secrets: &str) -> Rc<End> {
     End::with(trust, (id, id), "127.0.0.1:0").await
 }
 
+/// An end with a secret and with `node.encrypt_peer_links` off, so that a proxy can read its proofs.
+async fn unencrypted(id: u64) -> Rc<End> {
+    let disk = tempfile::tempdir().unwrap();
+    let trust = Trust::in_secrets(&["s"], Proven::read(disk.path()).unwrap());
+    End::with(trust.encrypting(false), (id, id), "127.0.0.1:0").await
+}
+
 /// Makes this end a member of a cluster of 1, 2 and 3.
 fn in_cluster(end: &End) {
     in_cluster_at(end, FeatureLevel::BASE);
@@ -117,7 +124,7 @@ fn who_has_another_secret_or_none_is_not_and_both_sides_say_why() {
 #[test]
 fn reflected_and_replayed_proofs_are_rejected() {
     run(async {
-        let (a, b) = (exposed(1, "s").await, exposed(2, "s").await);
+        let (a, b) = (unencrypted(1).await, unencrypted(2).await);
         // A proxy records the handshake of `b`, up to its codes.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         b.links.dial(&[(listener.local_addr().unwrap().to_string(), None)]);
