@@ -274,9 +274,9 @@ fn is_enough(
     (is_move, accepts_loss): (bool, bool),
 ) -> bool {
     let namespaces = placement.namespaces();
-    namespaces.every().filter_map(|id| namespaces.get(id)).all(|policy| {
+    namespaces.every().filter_map(|id| Some((id, namespaces.get(id)?))).all(|(id, policy)| {
         // Clients load a missing script again, and a consistent group does not depend on a refill.
-        let accepts_loss = accepts_loss || policy.id() == SCRIPTS || policy.is_consistent();
+        let accepts_loss = accepts_loss || id == SCRIPTS || policy.is_consistent();
         let counts =
             |peer: &NodeId| compared.get(peer).is_some_and(|&had_all| had_all || accepts_loss);
         let others = placement.other_owners(partition, policy);
