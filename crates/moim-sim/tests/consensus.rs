@@ -85,6 +85,12 @@ fn the_seeds_that_found_a_bug_pass() {
     }
 }
 
+/// The group has nine owners during a ring change, and no log reaches back to the copy's last page.
+#[test]
+fn a_copy_starts_again_after_it_has_asked_many_owners_for_entries() {
+    assert_eq!(run(Settings { operations: 600, ..settings(24) }).violations, []);
+}
+
 #[test]
 fn a_seed_repeats_its_run() {
     let trace = || run(Settings { trace: true, operations: 200, ..settings(2) }).trace;

@@ -36,7 +36,8 @@ const ANSWER_MS: u64 = 1_000;
 /// The time doubles, up to this many milliseconds, whenever no reachable owner has answered within it.
 const ANSWER_MS_MAX: u64 = 32_000;
 
-/// A copy gives up its slot after this many questions in a row have failed. It continues when an owner is heard from.
+/// A copy gives up its slot after this many questions in a row have failed, or two for each owner if that is more. It
+/// continues when an owner is heard from.
 const FAILURES_MAX: usize = 8;
 
 /// A copy pauses while this part of `unsynced_bytes_max` waits for the disk.
@@ -265,7 +266,7 @@ impl Group {
         copy.failures += 1;
         let after = others.iter().position(|&owner| owner == copy.source).map_or(0, |at| at + 1);
         match others.get(after).or_else(|| others.first()) {
-            Some(&source) if copy.failures < FAILURES_MAX => {
+            Some(&source) if copy.failures < FAILURES_MAX.max(2 * others.len()) => {
                 (copy.source, copy.step) = (source, Step::Paused);
                 cx.tick(self.place);
             }
