@@ -253,7 +253,11 @@ impl Journey {
         wait_until("the old manifest is gone", || Ok(self.storage.files("backups")?.len() == 1))?;
         pruning.signal(Signal::KILL)?;
         self.json(&self.source, &format!("{prune} --yes"))?;
-        ensure!(second["files"] == self.storage.files("data")?.len(), "unused files are left");
+        // The journals of the two interrupted runs keep their files for two days.
+        let unused =
+            self.storage.files("data")?.len() as u64 - second["files"].as_u64().unwrap_or(0);
+        let entries = (self.storage.files("runs")?.len() as u64).saturating_sub(2);
+        ensure!(unused <= entries, "{unused} unused files are left");
         ensure!(self.json(&self.source, "verify --from PLACE")?["id"] == second["id"]);
         Ok(())
     }

@@ -93,12 +93,23 @@ impl<'a> Journal<'a> {
 
     /// Records a step. Earlier steps have recorded the first `known_files` files of the segment.
     pub(super) fn append(&self, entry: &Entry, known_files: usize) -> Result<()> {
-        self.check_active()?;
         let mut step = entry.clone();
         step.after_file = step.segment.files.drain(..known_files).next_back().map(|it| it.sha256);
+        self.write(sealed::encode(&step))
+    }
+
+    /// Shows that the run is active while it only reads files.
+    pub(super) fn keep_alive(&self) -> Result<()> {
+        let is_due = self.place.now_ms().saturating_sub(self.active_ms.get()) >= HOUR_MS;
+        if is_due { self.write(sealed::encode(&"active")) } else { Ok(()) }
+    }
+
+    fn write(&self, content: Vec<u8>) -> Result<()> {
+        let now_ms = self.place.now_ms();
+        self.check_active()?;
+        self.active_ms.set(now_ms);
         let name = format!("{}-{:010}.json", self.id, self.steps.replace(self.steps.get() + 1));
-        self.active_ms.set(self.place.now_ms());
-        self.place.put(Folder::Runs, &name, sealed::encode(&step).into())
+        self.place.put(Folder::Runs, &name, content.into())
     }
 
     /// Fails if the run was suspended for so long that a prune may be removing its files.

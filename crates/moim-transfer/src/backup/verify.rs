@@ -58,10 +58,22 @@ pub(super) fn verify_files(
     remedy: &str,
     job: &Job,
 ) -> Result<Result<()>> {
+    verify_files_with(check, (id, files), remedy, job, || Ok(()))
+}
+
+/// Like [`verify_files`], and calls `before_file` before it reads each file.
+pub(super) fn verify_files_with(
+    check: Check<'_>,
+    (id, files): (&str, &[&DataFile]),
+    remedy: &str,
+    job: &Job,
+    before_file: impl Fn() -> Result<()>,
+) -> Result<Result<()>> {
     job.progress.begin("verifying");
     let (mut done, total) = (0, files.iter().map(|file| file.bytes).sum());
     let mut damaged = Vec::new();
     for file in files {
+        before_file()?;
         job.progress.set_position(done, total);
         let error = match check {
             Check::Checksum(place) => file.fetch(place)?.err(),

@@ -29,7 +29,7 @@ use super::encryption::Recipients;
 use super::journal::Journal;
 use super::manifest::{self, Manifest, SavedNamespace, Scope, Shared, Summary};
 use super::place::{Folder, Place};
-use super::verify::{Check, verify_files};
+use super::verify::{Check, verify_files_with};
 use crate::{Error, ErrorKind, Job, Result, text};
 
 const HOW_TO_CONTINUE: &str = "run the same command again to continue the backup";
@@ -186,7 +186,8 @@ fn commit(
     if options.verify {
         let files: Vec<_> = manifest.files().collect();
         let check = Check::without_key(place, manifest);
-        verify_files(check, (&manifest.id, &files), "check the disk or the bucket", job)??;
+        let remedy = "check the disk or the bucket";
+        verify_files_with(check, (&manifest.id, &files), remedy, job, || journal.keep_alive())??;
     }
     check_files(place, manifest)??;
     journal.check_active()?;

@@ -165,6 +165,7 @@ impl<'a> Copier<'a> {
 
     fn are_undamaged(&self, files: &[DataFile]) -> Result<bool> {
         for file in files {
+            self.start.journal.keep_alive()?;
             if let Err(error) = file.fetch(self.place)? {
                 self.job.progress.note(&format!("warning: {error}; reading its keys again"));
                 return Ok(false);

@@ -69,6 +69,19 @@ fn a_backup_that_was_suspended_for_a_day_gives_up() {
 }
 
 #[test]
+fn a_backup_that_only_reads_files_for_days_does_not_give_up() {
+    let world = World::new();
+    world.create().unwrap();
+    let store = world.store.clone();
+    // Each operation takes two hours.
+    world.gate.kill_when(move || {
+        store.age_by_hours(2);
+        false
+    });
+    world.create_with(&CreateOptions { verify: true, ..small_files() }).unwrap();
+}
+
+#[test]
 fn a_verifying_backup_is_not_finished_with_a_damaged_file() {
     let (world, options) = (World::new(), CreateOptions { verify: true, ..small_files() });
     let store = world.store.clone();
