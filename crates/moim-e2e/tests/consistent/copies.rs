@@ -48,16 +48,19 @@ fn a_copy_is_reported_while_it_is_stalled_and_continues_after_a_restart() -> Res
     let written = || cluster.metric(3, WRITTEN).unwrap_or(0.0);
     wait_until("half of the group is copied", || Ok(written() > BYTES * 0.6))?;
 
-    slow_sources(&cluster, "read=40s")?;
+    cluster.pause(1)?;
+    cluster.pause(2)?;
     eventually_within(Duration::from_mins(3), "the stall is reported", || {
         ensure!(cluster.metric(3, STALLED)? > 0.0, "the metric is 0");
-        let doctor = cluster.moim(&["doctor"])?.output();
+        let doctor = cluster.moim_at(3, &["doctor"])?.output();
         ensure!(doctor.contains("copy of consistent groups has made no progress"), "{doctor}");
         ensure!(cluster.log(3).contains("ALARM: the group job"), "the log has no alarm");
         Ok(())
     })?;
 
     cluster.kill(&[3])?;
+    cluster.resume(1)?;
+    cluster.resume(2)?;
     slow_sources(&cluster, "")?;
     cluster.launch(3)?;
     wait_until("the copy ends", || {
