@@ -154,6 +154,9 @@ fn a_refill_that_outlasts_its_horizon_ends() -> Result<()> {
 
 fn refill_and_join(data: Data, bytes: u32, delays: &str) -> Result<()> {
     let cluster = start(data)?;
+    // The sources then read from their disks.
+    cluster.kill(&[1, 2, 3])?;
+    cluster.restart(&[1, 2, 3])?;
     let writer = Writer::start(&cluster, &[1], Workload::default());
     cluster.kill(&[3])?;
     cluster.slow_disks(delays)?;
