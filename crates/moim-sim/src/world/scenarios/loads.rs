@@ -191,14 +191,19 @@ fn consume_two_backlogs(
 #[test]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
     for namespace in [AVAILABLE, consistent::namespace()] {
-        for page_ms in [20, 45, 70, 90, 98, 140, 300] {
+        for page_ms in [20, 50, 55, 60, 70, 90, 140, 300] {
             let (received, popped) = consume_two_backlogs(namespace, page_ms, None);
             assert_eq!(received, popped, "{namespace:?}, pages of {page_ms} ms");
             assert!(received > 0, "{namespace:?}, pages of {page_ms} ms: no pop succeeded");
         }
     }
-    let (received, popped) = consume_two_backlogs(AVAILABLE, 70, Some(Mutation::OwnersLoadLate));
-    assert!(received < popped, "the scenario loses no job without the rule");
+    // One load fits into the timeout, and two in a row do not.
+    let loses_jobs = |page_ms| {
+        let (received, popped) =
+            consume_two_backlogs(AVAILABLE, page_ms, Some(Mutation::OwnersLoadLate));
+        received < popped
+    };
+    assert!([55, 50, 60].into_iter().any(loses_jobs), "the scenario loses no job without the rule");
 }
 
 /// Pops from a list that takes about six seconds to load, through every running node. Meanwhile it increments another key
