@@ -119,10 +119,13 @@ async fn keep_probing(server: Weak<RedisServer>) {
     }
 }
 
-/// Asks a key's owner for a wake-up, and wakes the key's waiters at once if it has a value or must have one.
+/// Asks a key's owner for a wake-up, and wakes this queue at once if the key has a value or must have one.
+///
+/// Each consumer group has its own probe. If a probe woke all groups, their cost would grow with the square of their number.
 pub(crate) fn probe(server: &Rc<RedisServer>, waited: &WaitedKey) {
-    let WaitedKey { hash, namespace, key, group } = waited.clone();
-    let must_exist = group.is_some();
+    let waited = waited.clone();
+    let (namespace, key) = (waited.namespace, waited.key.clone());
+    let must_exist = waited.group.is_some();
     let code = Code::single(OwnedArguments::of(&[b"exists", &*key]));
     let action = Action::Run(Box::new(Program::of(Code { wants_wake_up: true, ..code }, [])));
     let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
@@ -135,7 +138,7 @@ pub(crate) fn probe(server: &Rc<RedisServer>, waited: &WaitedKey) {
             _ => false,
         };
         if let Some(server) = asker.upgrade().filter(|_| is_due) {
-            server.waits.wake(hash);
+            server.waits.change(|queues| queues.wake_queue(&waited));
         }
     };
     server.store.submit(request, Box::new(answer));

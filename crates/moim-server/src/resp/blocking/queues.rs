@@ -111,8 +111,13 @@ impl Queues {
         let first = WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), group: None };
         let keys = self.by_key.range(first..).map(|(key, _)| key);
         for key in keys.take_while(|key| key.hash == hash).cloned().collect::<Vec<_>>() {
-            self.advance(&key, |sweep| sweep.is_woken = true);
+            self.wake_queue(&key);
         }
+    }
+
+    /// Starts a sweep in one queue. Other groups that wait for the same stream are not woken.
+    pub(super) fn wake_queue(&mut self, key: &WaitedKey) {
+        self.advance(key, |sweep| sweep.is_woken = true);
     }
 
     /// The keys for which a waiter has a turn, if it has any.
@@ -225,6 +230,22 @@ mod tests {
         queues.leave(2, &keys);
         queues.leave(1, &keys);
         assert!(queues.by_key.is_empty() && queues.turns.is_empty());
+    }
+
+    #[test]
+    fn a_probe_wakes_one_group_and_a_wake_up_wakes_all_groups() {
+        let mut queues = Queues::default();
+        let stream = WaitedKey::new(NamespaceId(0), b"events");
+        let groups = ["a", "b", "c"]
+            .map(|name| [WaitedKey { group: Some(Bytes::from(name)), ..stream.clone() }]);
+        for (id, keys) in (1..).zip(&groups) {
+            queues.join(id, keys, Instant::now());
+        }
+        queues.wake_queue(&groups[1][0]);
+        assert_eq!(queues.take_called(), [2]);
+        queues.end_turn(2, &groups[1][0], Finding::Empty);
+        queues.wake(stream.hash);
+        assert_eq!(queues.take_called(), [1, 2, 3]);
     }
 
     #[test]
