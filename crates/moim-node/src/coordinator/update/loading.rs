@@ -162,7 +162,9 @@ impl Coordinator {
         let target = step.target_at(at);
         let held = turn.store.peek_header(&target.data_key);
         let Some(own) = held.as_ref().and_then(Header::large) else { return };
-        let is_in_use = turn.store.large.find(own.digest()).is_some_and(|it| it.is_indexed());
+        // An exclusive step keeps only the collections that it has reserved.
+        let is_in_use = !step.memory.is_exclusive
+            && turn.store.large.find(own.digest()).is_some_and(|it| it.is_indexed());
         if (step.parts[at].is_reserved || is_in_use) && turn.placement.owns(&target) {
             self.load_at_owners(step, at, own, turn);
         }

@@ -22,9 +22,6 @@ const HOLD_MS_MAX: u64 = 10_000;
 /// A collection is held for this many milliseconds after its request has expired, so that a retry finds it.
 const RETRY_MS: u64 = 1_000;
 
-/// No load starts while the held collections take more than the cache, and more than this many bytes.
-const HELD_BYTES_MIN: u64 = 4 << 20;
-
 /// The collections that are held, by data key.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
@@ -48,9 +45,10 @@ impl Holds {
         self.by_key.is_empty()
     }
 
-    /// Whether further loads must wait until a collection is released.
-    pub(super) fn is_full(&self, turn: &Turn) -> bool {
-        self.bytes > turn.options.cache_bytes.max(HELD_BYTES_MIN)
+    /// Whether a load of `bytes` must wait until a collection is released. The limit is that of a step, because a step
+    /// holds each of its collections while it loads the next.
+    pub(super) fn is_full(&self, bytes: u64, turn: &Turn) -> bool {
+        self.bytes > 0 && self.bytes.saturating_add(bytes) > turn.options.step_bytes_max
     }
 
     /// Holds a collection whose load has outlasted its request.

@@ -149,7 +149,7 @@ impl Replica {
         if !self.catch_ups.room.reserve(
             key,
             memory,
-            self.catch_ups.holds.is_full(turn),
+            self.catch_ups.holds.is_full(stub.size().memory_bytes(), turn),
             turn.now.mono_ms,
         ) {
             return;
