@@ -185,7 +185,10 @@ fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
         with_small_cache(server);
         server.program.clone_from(&old);
     })?;
-    let Some(&first) = cluster.owners("{backlog}")?.first() else { bail!("the key has no owner") };
+    let replicas = cluster.replicas(1, "{backlog}")?;
+    let is_first =
+        |&server: &u16| cluster.node_id(server).is_ok_and(|id| replicas[0]["node"] == id);
+    let Some(first) = ALL.into_iter().find(is_first) else { bail!("the key has no owner") };
     let new = moim_e2e::moim_binary()?;
     cluster.stop(first)?;
     cluster.configure(first, |server| server.program = new);
