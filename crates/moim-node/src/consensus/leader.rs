@@ -316,8 +316,12 @@ impl Group {
             return self.resign(cx);
         }
         let is_slow = now_ms - lead.since_mono_ms >= RESEND_MS;
+        let is_reading = matches!(lead.phase, Phase::Running(_));
         if now_ms >= lead.resend_mono_ms {
             self.ask(cx);
+        }
+        if is_slow && is_reading {
+            self.keep_ballot_alive(cx);
         }
         if is_slow {
             self.drop_expired_requests(cx.turn);

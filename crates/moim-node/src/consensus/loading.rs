@@ -84,6 +84,12 @@ impl Waiter {
         self.asker.until_mono_ms <= turn.now.mono_ms + needed_ms
     }
 
+    /// Whether the request has waited here so long that its votes would probably come after its deadline.
+    pub(super) fn has_waited_too_long(&self, turn: &Turn) -> bool {
+        let left_ms = self.asker.until_mono_ms.saturating_sub(turn.now.mono_ms);
+        left_ms + SLOW_MS <= u64::from(self.submission.budget_ms) && self.is_short_of_time(turn)
+    }
+
     fn reject_as_loading(self, turn: &mut Turn) {
         let missing = vec![(turn.own(), ReplicaError::CatchUp)];
         let (intent, level) = (Intent::Read, Level::Count(1));

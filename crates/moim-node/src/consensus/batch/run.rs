@@ -114,6 +114,10 @@ impl Batch {
             let outcome = outcome.unwrap_or(Outcome::Failed(Failure::Undecided { waited_ms }));
             return Some(Answer::Done(self.time, Reply::Outcome(outcome)));
         }
+        if waiter.has_waited_too_long(turn) {
+            // The write could take effect after its client has been told of a timeout.
+            return Some(Answer::Refused);
+        }
         let is_too_old = stamp <= log.start() && turn.keeps(Rule::HistoryReaches);
         let is_too_new =
             stamp > self.clock.max(self.time.next()) && turn.keeps(Rule::EntryAfterStamps);
