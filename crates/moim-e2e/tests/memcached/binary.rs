@@ -17,6 +17,7 @@ const FLUSH: u8 = 0x08;
 const NOOP: u8 = 0x0a;
 const VERSION: u8 = 0x0b;
 const GET_KEY_QUIETLY: u8 = 0x0d;
+const APPEND: u8 = 0x0e;
 const SET_QUIETLY: u8 = 0x11;
 const TOUCH: u8 = 0x1c;
 const SASL_LIST: u8 = 0x20;
@@ -188,7 +189,7 @@ fn binary_clients_log_in_with_sasl_and_obey_their_users_rules() -> Result<()> {
     Ok(())
 }
 
-/// A valid request with random arguments, followed by the request that it needs to stay comparable.
+/// A valid request with random arguments, together with the requests that it needs to stay comparable.
 fn random_requests(random: &mut fastrand::Rng) -> Vec<Packet> {
     let key = ["a", "b", "c d"][random.usize(..3)];
     let value = ["", "1", "7", "x"][random.usize(..4)];
@@ -212,7 +213,9 @@ fn random_requests(random: &mut fastrand::Rng) -> Vec<Packet> {
     first.opaque = random.u32(..);
     // memcached pads a number that gets shorter, so the next request replaces it.
     let replacement = (kind == 5).then(|| request(SET, &FLAGS_7, key, value));
-    [first].into_iter().chain(replacement).collect()
+    // If an item is empty and has another token, memcached reports the first fault and Moim the second.
+    let filling = (kind == 5 && first.cas != 0).then(|| request(APPEND, &[], key, "1"));
+    filling.into_iter().chain([first]).chain(replacement).collect()
 }
 
 #[test]
