@@ -46,6 +46,7 @@ fn files_are_shared_only_between_backups_with_the_same_keys() {
     world.kill_backup_after(2, &small_files());
     let created = world.create_with(&encrypted_to(&[&second])).unwrap();
     assert_eq!((created.reused_files, created.resumed), (0, false));
+    world.store.age_by_hours(49);
     assert_eq!(world.prune().unwrap().removed.len(), 3);
     world.restore(&RestoreOptions { identities, ..everything() }).unwrap();
     assert_eq!(world.target.snapshot(), world.source.snapshot());
