@@ -125,7 +125,9 @@ pub fn create(
     if backup.complete
         && let Err(error) = database.report_backup(backup.started_ms)
     {
-        job.progress.note(&format!("warning: cannot update the cluster's backup metric: {error}"));
+        job.progress.note(&format!(
+            "warning: the backup is finished, but the cluster's metric is not updated: {error}"
+        ));
     }
     if let Err(error) = start.journal.remove() {
         job.progress.note(&format!("warning: the backup is finished, but: {error}"));
