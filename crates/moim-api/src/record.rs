@@ -52,6 +52,13 @@ pub const INCOMPLETE_HEADER: &str = "x-moim-incomplete";
 /// The header of a restore's request that holds the position which the namespace's mark must have.
 pub const RESTORE_HEADER: &str = "x-moim-restore";
 
+/// The header of a batch that holds the time at which its client stops waiting, in Unix milliseconds. The node starts no
+/// write after that time. A paused node could otherwise overwrite later writes when it continues.
+pub const DEADLINE_HEADER: &str = "x-moim-deadline";
+
+/// The header of a batch's response that holds the node's time, in Unix milliseconds. The client bases its deadlines on it.
+pub const TIME_HEADER: &str = "x-moim-time";
+
 /// The type of a key's value. A counter is a string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ValueType {

@@ -10,7 +10,8 @@ mod retry;
 mod tls;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -47,6 +48,8 @@ pub struct Client {
     user: Option<String>,
     password: Option<String>,
     reply_bytes_max: u64,
+    /// How far the node's clock is ahead of this machine's clock.
+    clock_offset_ms: AtomicI64,
 }
 
 impl std::fmt::Debug for Client {
@@ -68,6 +71,8 @@ pub struct Call<'a> {
     pub token: Option<&'a str>,
     /// The value of the header [`RESTORE_HEADER`](crate::record::RESTORE_HEADER).
     pub restore_position: Option<u64>,
+    /// Whether to send the header [`DEADLINE_HEADER`](crate::record::DEADLINE_HEADER).
+    pub has_deadline: bool,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -98,7 +103,15 @@ impl Client {
             .max_response_header_size(REPLY_HEAD_BYTES_MAX)
             .build()
             .new_agent();
-        Self { agent, tls: None, address, user: None, password, reply_bytes_max: REPLY_BYTES_MAX }
+        Self {
+            agent,
+            tls: None,
+            address,
+            user: None,
+            password,
+            reply_bytes_max: REPLY_BYTES_MAX,
+            clock_offset_ms: AtomicI64::new(0),
+        }
     }
 
     /// Logs in as this user. With `None`, the user is `default`.
@@ -161,14 +174,32 @@ impl Client {
         if let Some(context) = call.context {
             request = request.header("X-Moim-Context", context);
         }
-        let request = request.body(call.body).map_err(Error::Http)?;
-        let extra = EXTRA_PER_MIB * u32::try_from(request.body().len() >> 20).unwrap_or(u32::MAX);
+        let extra = EXTRA_PER_MIB * u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let timeout = self.agent.config().timeouts().global.map(|it| it.saturating_add(extra));
+        if let Some(timeout) = timeout.filter(|_| call.has_deadline) {
+            let node_ms = now_ms().saturating_add(self.clock_offset_ms.load(Ordering::Relaxed));
+            let deadline_ms = node_ms.saturating_add(millis(timeout)).max(0);
+            request = request.header(crate::record::DEADLINE_HEADER, deadline_ms.to_string());
+        }
+        let request = request.body(call.body).map_err(Error::Http)?;
         let request = self.agent.configure_request(request).timeout_global(timeout).build();
         let (head, mut body) = self.agent.run(request)?.into_parts();
         let body = body.with_config().limit(self.reply_bytes_max).read_to_vec()?;
-        Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
+        let reply = Reply { status: head.status.as_u16(), headers: head.headers, body };
+        if let Some(Ok(node_ms)) = reply.header(crate::record::TIME_HEADER).map(str::parse::<i64>) {
+            self.clock_offset_ms.store(node_ms.saturating_sub(now_ms()), Ordering::Relaxed);
+        }
+        Ok(reply)
     }
+}
+
+/// This machine's time in Unix milliseconds.
+fn now_ms() -> i64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 impl Reply {

@@ -182,8 +182,8 @@ impl Client {
         decoded.collect::<Result<_, _>>().map(Some)
     }
 
-    /// Replaces or deletes the keys of these records, also while the namespace is being restored. If a key occurs twice,
-    /// its last record wins. After an error, any part of the batch may have been written.
+    /// Replaces or deletes the keys of these records. If a key occurs twice, its last record wins. After an error, any
+    /// part of the batch may have been written. It fails with status 409 while `moim backup restore` owns the namespace.
     pub fn write_records(
         &self,
         namespace: &str,
@@ -200,11 +200,14 @@ impl Client {
         expected: Option<u64>,
     ) -> Result<RecordsWritten, RequestError> {
         let path = path(&[b"objects", namespace.as_bytes()], &[]);
-        document(&self.send_for_restore(
-            (Method::POST, path),
-            Record::encode_all(records),
-            expected,
-        )?)
+        document(&self.send_call(Call {
+            method: Method::POST,
+            path,
+            restore_position: expected,
+            has_deadline: true,
+            body: Record::encode_all(records),
+            ..Call::default()
+        })?)
     }
 
     /// The mark of a namespace. It names no backup unless the namespace is being restored.
@@ -317,7 +320,10 @@ impl Client {
         body: Vec<u8>,
         restore_position: Option<u64>,
     ) -> Result<Reply, RequestError> {
-        let call = Call { method, path, restore_position, body, ..Call::default() };
+        self.send_call(Call { method, path, restore_position, body, ..Call::default() })
+    }
+
+    fn send_call(&self, call: Call<'_>) -> Result<Reply, RequestError> {
         let reply = self.call(call).map_err(RequestError::NoResponse)?;
         if (200..300).contains(&reply.status) {
             return Ok(reply);

@@ -57,6 +57,21 @@ fn a_killed_import_of_a_large_list_is_repeated_at_once_and_no_reader_sees_a_part
 }
 
 #[test]
+fn a_resumed_import_deletes_an_unfinished_key_that_the_source_has_deleted() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let source = Redis::start(&cluster, 10, "")?;
+    let script = "for item = 1, 100000 do redis.call('RPUSH', 'jobs', item) end";
+    source.connect()?.expect(&["EVAL", script, "0"])?;
+    // With --follow, the import cannot finish before the kill.
+    kill_after_first_part(&cluster, start_import(&cluster, &source.url(), "--follow")?)?;
+    source.run("DEL jobs")?;
+    start_import(&cluster, &source.url(), "")?.wait(PATIENCE)?.successful()?;
+    wait_until_within(moim_e2e::TIMEOUT, "the key is gone", || {
+        Ok(cluster.call(1, &["DBSIZE"])? == Reply::Integer(0))
+    })
+}
+
+#[test]
 #[ignore = "long"]
 fn a_killed_import_of_a_large_list_is_repeated_beside_release_3() -> Result<()> {
     let (old, cluster) = (needs::release(3)?, Cluster::new(3)?);

@@ -43,6 +43,11 @@ impl Identities {
     /// Reads a file that `age-keygen` has written.
     pub fn read(path: &Path) -> Result<Self> {
         let name = text::visible(path.as_os_str().as_encoded_bytes());
+        if name.contains("AGE-SECRET-KEY-") && !path.exists() {
+            return Err(Error::usage(
+                "--identity needs the name of a file, and not the key itself",
+            ));
+        }
         let file = std::fs::read_to_string(path).map_err(|error| Error::usage(error.to_string()));
         file.and_then(|file| Self::parse(&file))
             .map_err(|error| error.context(format!("cannot read the identity file {name}")))

@@ -47,6 +47,9 @@ pub(super) struct Header {
     /// The entries that this run has taken over from another run.
     #[serde(default)]
     pub(super) inherited: Vec<Entry>,
+    /// The start time of the oldest run from which those entries may come.
+    #[serde(default)]
+    pub(super) inherited_since_ms: Option<u64>,
 }
 
 /// The state of a segment after a step.

@@ -32,7 +32,8 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const ATTEMPTS_MAX: usize = 10;
 
 /// Which backups to keep. The rules apply separately to each cluster, and to each namespace that was
-/// backed up alone. The newest backup and the newest complete backup are always kept.
+/// backed up alone. The newest backup and the newest complete backup are always kept. So is the newest
+/// complete backup that has keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
     /// Keep this many of the newest backups.
@@ -140,7 +141,12 @@ impl Planner<'_> {
     /// returns all ids, because each backup may then have keys that the others lack.
     fn find_undamaged(&mut self, newest_first: &[&Summary]) -> Result<Option<Vec<String>>> {
         let has_complete = newest_first.iter().any(|backup| backup.complete);
-        for Summary { id, .. } in newest_first.iter().filter(|it| it.complete || !has_complete) {
+        let mut candidates = newest_first.to_vec();
+        candidates.retain(|backup| backup.complete || !has_complete);
+        // An empty backup is always undamaged, but it cannot replace one that has keys.
+        let has_keys = candidates.iter().any(|backup| backup.keys > 0);
+        candidates.retain(|backup| backup.keys > 0 || !has_keys);
+        for Summary { id, .. } in candidates {
             if !self.verdicts.contains_key(id) {
                 let Some(manifest) = self.read(id)? else { return Ok(None) };
                 let files: Vec<_> = manifest.files().collect();
@@ -211,6 +217,7 @@ impl Retention {
             let complete = || newest_first.iter().copied().filter(|backup| backup.complete);
             kept.extend(newest_first.iter().copied().take(self.last.max(1)));
             kept.extend(complete().next());
+            kept.extend(complete().find(|backup| backup.keys > 0));
             let (mut days, mut weeks) = (BTreeSet::new(), BTreeSet::new());
             kept.extend(complete().filter(|it| days.insert(day(it))).take(self.daily));
             // The first day of Unix time was a Thursday.

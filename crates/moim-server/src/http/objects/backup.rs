@@ -64,6 +64,20 @@ pub(super) fn check_owner(site: &Site, scope: &Scope, request: &Parts) -> Result
     )))
 }
 
+/// Checks that a batch may write to the namespace. Only its owner writes during a restore, because the restore would
+/// overwrite the keys of an import. A restore of release 3 has no owner.
+pub(super) fn check_writer(site: &Site, scope: &Scope, request: &Parts) -> Result<(), Refusal> {
+    if !request.headers.contains_key(RESTORE_HEADER)
+        && mark(site, scope).is_some_and(|mark| mark.backup.ends_with(Restore::OWNED))
+    {
+        return Err(Kind::NamespaceRefused.because(format!(
+            "namespace '{}' is being restored; finish the restore first",
+            scope.name
+        )));
+    }
+    check_owner(site, scope, request)
+}
+
 /// Answers `GET /v1/backup/source`.
 pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;

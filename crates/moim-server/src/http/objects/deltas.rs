@@ -18,7 +18,7 @@ use moim_node::objects::{self, KeyState, Objects};
 use moim_node::{Outcome, Request};
 
 use super::backup::document;
-use super::read::record_of;
+use super::read::{SHOWN_KEY_BYTES, record_of};
 use super::{Scope, TIMEOUT_MS};
 use crate::http::access::{Caller, check_command};
 use crate::http::document::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition};
@@ -157,26 +157,34 @@ async fn describe(
     }
     let wall_ms = site.context.handle.now().wall_ms;
     let records = if keys.is_empty() {
-        Some(String::new())
+        String::new()
     } else {
-        tokio::task::spawn_blocking(move || encode(keys, wall_ms)).await.ok().flatten()
+        tokio::task::spawn_blocking(move || encode(keys, wall_ms)).await.or(Err(unexpected()))??
     };
     let position = Some(delta.position.as_u64().to_string());
-    Ok(Delta { state, position, records: records.ok_or_else(unexpected)? })
+    Ok(Delta { state, position, records })
 }
 
-/// Returns `None` if an object cannot be decoded.
-fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Option<String> {
+/// Fails if an import is replacing one of the keys, because a backup would save that key as deleted.
+fn encode(keys: Vec<(Bytes, KeyState, Option<Found>)>, wall_ms: u64) -> Result<String, Refusal> {
     let mut out = Vec::new();
     for (key, value, fetched) in keys {
         let found = match value {
-            KeyState::Object(encoded) => Some(objects::decode_found(encoded, wall_ms)?),
+            KeyState::Object(encoded) => {
+                Some(objects::decode_found(encoded, wall_ms).ok_or_else(unexpected)?)
+            }
             KeyState::Deleted | KeyState::Omitted => fetched,
         };
+        if found.as_ref().and_then(Found::unfinished).is_some_and(|mark| mark.replaces_value) {
+            let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
+            return Err(Kind::Unfinished.because(format!(
+                "an import is replacing the key '{shown}'; let it finish, or delete the key"
+            )));
+        }
         let record = found.and_then(|found| record_of((key.clone(), found), wall_ms));
         record.unwrap_or_else(|| Record::deletion(key)).encode(&mut out);
     }
-    Some(STANDARD.encode(out))
+    Ok(STANDARD.encode(out))
 }
 
 fn refusal(site: &Site, outcome: Outcome) -> Refusal {

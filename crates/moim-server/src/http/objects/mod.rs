@@ -72,6 +72,8 @@ struct Scope {
     partitions: PartitionCount,
     /// The time after which a batch returns, and leaves its remaining work to the next request.
     work_until: Option<Instant>,
+    /// The time at which a batch's client stops waiting, in Unix milliseconds.
+    deadline_ms: Option<u64>,
 }
 
 /// Answers a request for one of this module's routes.
@@ -159,6 +161,7 @@ impl Scope {
                 is_consistent: policy.is_consistent(),
                 is_restoring: record.backups.restores.contains_key(&policy.id()),
                 work_until: None,
+                deadline_ms: None,
                 cluster: record.cluster,
                 partitions: record.ring.partitions(),
             })

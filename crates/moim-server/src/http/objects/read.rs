@@ -29,8 +29,8 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// The most bytes of a key that a header shows.
-const SHOWN_KEY_BYTES: usize = 100;
+/// The most bytes of a key that a header or an error shows.
+pub(super) const SHOWN_KEY_BYTES: usize = 100;
 
 /// A larger collection is encoded on another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;

@@ -169,6 +169,10 @@ impl KeyWriter<'_> {
     }
 
     pub(super) async fn send(&self, action: Action) -> Result<Outcome, NotWritten> {
+        if self.scope.deadline_ms.is_some_and(|ms| self.site.context.handle.now().wall_ms > ms) {
+            let why = "the deadline of the batch has passed; retry the batch";
+            return Err(NotWritten::Stopped(Kind::Unfinished.because(why)));
+        }
         let (namespace, key) = (self.scope.id, self.record.key.clone());
         let timeout_ms = Some(TIMEOUT_MS);
         let request = Request { namespace, key, action, r: None, w: None, timeout_ms };

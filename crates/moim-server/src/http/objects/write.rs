@@ -4,6 +4,7 @@
 //! of records in flight. It shrinks while clients use the node, so that their requests wait behind few records.
 //!
 //! A request works for a limited time. If it ends before its last record, its error says where the client continues.
+//! It starts no write after its client's deadline, because the client may have continued with another node.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -11,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
+use hyper::header::HeaderName;
 use hyper::http::request::Parts;
-use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Record};
+use moim_api::record::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, DEADLINE_HEADER, Record, TIME_HEADER};
 use moim_commands::Expiry;
 use moim_commands::acl::{self, Rights};
 use moim_node::namespace::{Namespace, SCRIPTS};
@@ -24,7 +26,7 @@ use crate::http::access::{Caller, check_command};
 use crate::http::body;
 use crate::http::document::{BatchProgress, RecordsWritten, RejectedRecord, RejectionReason};
 use crate::http::operation::unexpected;
-use crate::http::problem::{Kind, Refusal};
+use crate::http::problem::{Kind, Refusal, respond};
 use crate::http::query::Query;
 use crate::http::reply::{self, HttpResult};
 use crate::http::site::Site;
@@ -54,6 +56,7 @@ pub(super) async fn batch(
         caller
             .check(site, "a write during a restore", |it| it.check_action(acl::Action::RESTORE))?;
     }
+    scope.deadline_ms = deadline_ms(request)?;
     let _room = site.gather()?;
     let large = LargeBatch::admit(site, body)?;
     let body = read(site, body, large.is_some()).await?;
@@ -67,7 +70,7 @@ pub(super) async fn batch(
     let ttl = site.context.handle.view(policy).unwrap_or_default();
     let mut writer = Writer::new(site, scope, records.len());
     for (index, mut record) in records.into_iter().enumerate() {
-        super::backup::check_owner(site, &writer.scope, request)?;
+        super::backup::check_writer(site, &writer.scope, request)?;
         let (was_deletion, wall_ms) =
             (record.versions.is_empty(), site.context.handle.now().wall_ms);
         record.versions.retain(|version| !(1..=wall_ms).contains(&version.expires_ms));
@@ -89,7 +92,21 @@ pub(super) async fn batch(
             break;
         }
     }
-    Ok(reply::json(&writer.finish().await?))
+    let mut reply = match writer.finish().await {
+        Ok(written) => reply::json(&written),
+        Err(refusal) => respond(&refusal),
+    };
+    let wall_ms = site.context.handle.now().wall_ms;
+    reply::set(&mut reply, HeaderName::from_static(TIME_HEADER), wall_ms.to_string());
+    Ok(reply)
+}
+
+fn deadline_ms(request: &Parts) -> Result<Option<u64>, Refusal> {
+    let Some(value) = request.headers.get(DEADLINE_HEADER) else { return Ok(None) };
+    let ms = value.to_str().ok().and_then(|text| text.parse::<u64>().ok());
+    ms.map(Some).ok_or_else(|| {
+        Kind::BadRequest.because("X-Moim-Deadline must be a time in Unix milliseconds")
+    })
 }
 
 fn check_rights(

@@ -94,6 +94,54 @@ fn a_key_is_unavailable_while_a_large_value_replaces_another() {
 }
 
 #[test]
+fn a_delta_does_not_report_a_key_as_deleted_while_an_import_replaces_it() {
+    let settings = Settings { batch_work_time: Duration::ZERO, ..Settings::default() };
+    with(Setup { settings, ..Setup::default() }, |server| async move {
+        super::consistent::create(&server).await;
+        let delta = async |after: &Value| {
+            let body = json!({ "groups": [{ "partition": 242, "after": after }] }).to_string();
+            server.ask("POST /v1/deltas/c", "", body).await
+        };
+        // This key is in partition 242.
+        let old = Record { key: "{a}".into(), ..list(0..640) };
+        let new = Record { key: "{a}".into(), ..list(1_000..1_640) };
+        finish(&server, "c", &old).await;
+        let position = delta(&Value::Null).await.json()["groups"][0]["position"].clone();
+        assert!(!send(&server, "c", &new).await);
+        delta(&position).await.problem(503, "unfinished");
+        finish(&server, "c", &new).await;
+        assert_eq!(delta(&position).await.status, 200);
+    });
+}
+
+#[test]
+fn a_batch_writes_nothing_after_its_deadline() {
+    with_server(|server| async move {
+        let ask = async |deadline_ms: u64| {
+            let header = format!("X-Moim-Deadline: {deadline_ms}\r\n");
+            server.ask("POST /v1/objects/0", &header, Record::encode_all(&[string("k", "v")])).await
+        };
+        let late = ask(1).await;
+        late.problem(503, "unfinished");
+        assert_eq!(status(&server, "0").await, 404);
+        let node_ms: u64 = late.header("x-moim-time").unwrap().parse().unwrap();
+        assert_eq!(ask(node_ms + 600_000).await.json()["written"], 1);
+    });
+}
+
+#[test]
+fn only_the_owner_of_a_restore_writes_to_its_namespace() {
+    with_server(|server| async move {
+        let mark = r#"{"backup": "b@2", "position": 7}"#;
+        assert_eq!(server.ask("PUT /v1/restores/0", "", mark).await.status, 200);
+        let batch = || Record::encode_all(&[string("k", "v")]);
+        server.ask("POST /v1/objects/0", "", batch()).await.problem(409, "namespace-refused");
+        let owned = server.ask("POST /v1/objects/0", "X-Moim-Restore: 7\r\n", batch()).await;
+        assert_eq!(owned.json()["written"], 1);
+    });
+}
+
+#[test]
 fn overlapping_requests_leave_exactly_one_of_their_values() {
     with_server(|server| async move {
         super::consistent::create(&server).await;

@@ -33,6 +33,7 @@ impl<'a> Start<'a> {
             base: base.as_ref().map(|base| base.id.clone()),
             recipients: options.recipients.names(),
             inherited: Vec::new(),
+            inherited_since_ms: None,
         };
         let unfinished = runs.iter().rev().filter(|run| !ids.contains(&run.id));
         let continued = inherit(place, unfinished, &mut header)?;
@@ -60,7 +61,7 @@ impl<'a> Start<'a> {
 }
 
 /// Copies the entries of the newest journal that fits into the header. That journal's run may still
-/// be working. Returns the run and its start time.
+/// be working. Returns the run, and the time since which its files were read.
 fn inherit<'r>(
     place: &Place,
     newest_first: impl Iterator<Item = &'r Run>,
@@ -76,7 +77,9 @@ fn inherit<'r>(
         {
             header.inherited = steps.segments(&Sizes::list(place)?);
             if !header.inherited.is_empty() {
-                return Ok(Some((run, other.started_ms)));
+                let since_ms = other.inherited_since_ms.unwrap_or(other.started_ms);
+                header.inherited_since_ms = Some(since_ms);
+                return Ok(Some((run, since_ms)));
             }
         }
     }

@@ -60,6 +60,20 @@ fn a_backup_that_may_be_stale_keeps_changed_files_and_the_first_start_time() {
 }
 
 #[test]
+fn a_stale_backup_has_the_start_time_of_the_oldest_run_whose_files_it_keeps() {
+    let world = World::new();
+    world.kill_backup_after(2, &small_files());
+    let killed_ms = world.gate.now_ms();
+    world.store.age_by_hours(1);
+    let (store, journal_files) = (world.store.clone(), world.store.names(Folder::Runs).len());
+    world.gate.kill_when(move || store.names(Folder::Runs).len() > journal_files);
+    world.create().unwrap_err();
+    world.gate.reset();
+    let created = world.create_with(&CreateOptions { allow_stale: true, ..small_files() }).unwrap();
+    assert!(created.resumed && created.backup.started_ms < killed_ms);
+}
+
+#[test]
 fn a_backup_that_was_suspended_for_a_day_gives_up() {
     let world = World::new();
     let store = world.store.clone();

@@ -58,6 +58,7 @@ fn a_wrong_key_is_a_usage_error_that_does_not_show_it() {
     let errors = [
         Recipients::parse(std::slice::from_ref(&secret)).unwrap_err(),
         Identities::parse(&format!("{secret}x")).unwrap_err(),
+        Identities::read(std::path::Path::new(&secret)).unwrap_err(),
         Identities::parse("# no key").unwrap_err(),
     ];
     for error in errors {

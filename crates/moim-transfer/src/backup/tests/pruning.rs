@@ -118,3 +118,14 @@ fn the_last_undamaged_backup_stays() {
     }
     assert!(world.prune().unwrap().removed.is_empty());
 }
+
+#[test]
+fn the_backups_of_a_flushed_cluster_do_not_displace_the_last_one_with_keys() {
+    let world = World::new();
+    let (full, contents) = (world.create().unwrap().backup.id, world.source.snapshot());
+    world.source.contents.lock().records.clear();
+    let first_empty = world.create().unwrap().backup.id;
+    world.create().unwrap();
+    assert_eq!(world.prune().unwrap().removed, [first_empty]);
+    assert_eq!(world.contents_of(&full), Ok(contents));
+}

@@ -322,6 +322,8 @@ impl Copier<'_> {
             match (finding.difference, finding.is_in_ledger) {
                 // Keys that others have written stay.
                 (_, false) if !finding.is_in_source => Ok(()),
+                // Neither side shows the key, but a killed import may have left a part of it in Moim.
+                (None, true) if !finding.is_in_source => expiring.push(finding.id.to_vec()),
                 (None, true) => Ok(()),
                 (Some(Difference::ExpiredField), _) => expiring.push(finding.id.to_vec()),
                 (
