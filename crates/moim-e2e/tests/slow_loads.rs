@@ -196,3 +196,35 @@ fn an_upgraded_owner_loses_no_job_beside_release_3() -> Result<()> {
     cluster.await_all_up(&ALL)?;
     consume_two_backlogs(&cluster, "0", ["{backlog}one", "{backlog}two"])
 }
+
+/// Each read of a key takes almost half of the timeout, so a pop can reach its turn just before its deadline.
+#[test]
+#[ignore = "long"]
+fn a_consistent_pop_that_waits_for_slow_reads_loses_no_job() -> Result<()> {
+    let cluster = Cluster::start_with(3, with_namespaces)?;
+    let lists = ["a", "b", "c", "d"];
+    let mut client = connect(&cluster, 1, CONSISTENT)?;
+    let before = lists.iter().map(|key| fill(&mut client, key, 4_000, 200)).sum::<Result<i64>>()?;
+    cluster.kill(&ALL)?;
+    cluster.restart(&ALL)?;
+    cluster.await_all_up(&ALL)?;
+    cluster.slow_disks("read=400ms")?;
+    let consume = |key, server| -> Result<()> {
+        let mut client = connect(&cluster, server, CONSISTENT)?;
+        eventually("the consumer gets a job", || {
+            ensure!(pop(&mut client, key)?, "the pop has failed");
+            Ok(())
+        })
+    };
+    thread::scope(|scope| {
+        let pairs = lists.into_iter().flat_map(|key| [(key, 1), (key, 2)]);
+        let consumers: Vec<_> =
+            pairs.map(|(key, server)| scope.spawn(move || consume(key, server))).collect();
+        consumers.into_iter().try_for_each(|it| it.join().expect("no consumer panics"))
+    })?;
+    cluster.slow_disks("")?;
+    let mut client = connect(&cluster, 1, CONSISTENT)?;
+    let popped = before - lists.iter().map(|key| length(&mut client, key)).sum::<Result<i64>>()?;
+    ensure!(popped == 8, "{popped} jobs left the lists and 8 reached the clients");
+    Ok(())
+}
