@@ -235,6 +235,20 @@ fn an_upgrade_keeps_the_generated_secret_and_waits_for_a_server_that_is_down() -
 
 #[test]
 #[ignore = "long"]
+fn an_upgrade_finishes_although_new_pods_reject_the_tls_clients_of_old_pods() -> Result<()> {
+    let host = Host::enter()?;
+    let mut kubernetes = Kubernetes::start(&host)?;
+    host.step(&documented("moim certificate")?)?;
+    let values = "deploy/helm/moim --set tls.secret=moim-tls";
+    host.step(&format!("helm install moim {values}"))?;
+    let members = kubernetes.await_size(3)?;
+    host.step(&format!("helm upgrade moim {values},tls.clientCerts=required"))?;
+    ensure!(kubernetes.await_size(3)? == members, "the upgrade changed the members");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cluster_without_a_peer_secret_gets_one_only_in_the_documented_steps() -> Result<()> {
     let host = Host::enter()?;
     let mut kubernetes = Kubernetes::start(&host)?;

@@ -95,19 +95,34 @@ struct Context {
 }
 
 impl Context {
-    /// A client of a pod's server. Each call reads the certificates again, because they get renewed.
+    /// A client of this pod's server. Each call reads the certificates again, because they get renewed.
     ///
-    /// A pod's name can lead to an IP address that another pod has taken over. So the clients of other
-    /// pods have no password, and this pod's name is used only with TLS, which verifies it.
-    fn server(&self, ordinal: u32) -> Result<Node, Trouble> {
-        let name = format!("{}:{}", self.pod.host(ordinal), self.listen_http.port());
+    /// A pod's name can lead to an IP address that another pod has taken over. So the password goes to
+    /// this pod's name only with TLS, which verifies the name.
+    fn server(&self) -> Result<Node, Trouble> {
+        let name = self.http_address(self.pod.ordinal);
         let connection = Connection { addr: Some(name.clone()), ..self.connection.clone() };
         let node = Node::choose(&connection)?;
-        Ok(match node.client().tls().cloned() {
-            tls if ordinal != self.pod.ordinal => Node::at(name, REQUEST_TIMEOUT).with_tls(tls),
-            Some(_) => node.beside(name, REQUEST_TIMEOUT),
-            None => node.beside(on_this_machine(self.listen_http).to_string(), REQUEST_TIMEOUT),
-        })
+        let has_tls = node.client().tls().is_some();
+        let address = if has_tls { name } else { on_this_machine(self.listen_http).to_string() };
+        Ok(node.beside(address, REQUEST_TIMEOUT))
+    }
+
+    /// Whether a pod's server is ready. The request has no password.
+    ///
+    /// It uses no TLS either, like the kubelet's probe. During an upgrade, the other pods can have TLS
+    /// settings that reject this pod's client.
+    fn is_ready(&self, ordinal: u32) -> bool {
+        let address = if ordinal == self.pod.ordinal {
+            on_this_machine(self.listen_http).to_string()
+        } else {
+            self.http_address(ordinal)
+        };
+        Node::at(address, REQUEST_TIMEOUT).probe("/readyz").is_ok_and(|reply| reply.status == 200)
+    }
+
+    fn http_address(&self, ordinal: u32) -> String {
+        format!("{}:{}", self.pod.host(ordinal), self.listen_http.port())
     }
 
     /// Makes a founder join instead. Returns whether the server was a founder.

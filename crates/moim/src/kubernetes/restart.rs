@@ -25,18 +25,18 @@ pub(super) fn wait_for_other_members(context: &Context) {
     let pod = &context.pod;
     let (mut log, mut listed) = (WarningLog::default(), Instant::now());
     // A server that is not ready helps nobody, and the restart may be its remedy.
-    while is_ready(context, pod.ordinal) {
+    while context.is_ready(pod.ordinal) {
         match context.api.replicas(&pod.set) {
             // The whole cluster is being stopped or deleted.
             Ok(replicas) if replicas < pod.founders => return,
             Err(ApiError::Rejected(_)) => return,
             Ok(_) | Err(ApiError::Unavailable(_)) => {}
         }
-        match context.server(pod.ordinal).and_then(|server| server.get::<Nodes>("/v1/nodes")) {
+        match context.server().and_then(|server| server.get::<Nodes>("/v1/nodes")) {
             Ok(members) => {
                 listed = Instant::now();
                 let is_serving = |member: &document::Node| {
-                    pod.ordinal_of(&member.addresses.http).is_none_or(|it| is_ready(context, it))
+                    pod.ordinal_of(&member.addresses.http).is_none_or(|it| context.is_ready(it))
                 };
                 match awaited(&members, is_serving) {
                     None => return,
@@ -59,12 +59,6 @@ pub(super) fn wait_for_other_members(context: &Context) {
         }
         sleep(RETRY_INTERVAL);
     }
-}
-
-fn is_ready(context: &Context, ordinal: u32) -> bool {
-    context
-        .server(ordinal)
-        .is_ok_and(|server| server.probe("/readyz").is_ok_and(|it| it.status == 200))
 }
 
 /// A member that delays the restart, by its address.

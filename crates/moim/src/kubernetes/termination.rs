@@ -93,7 +93,7 @@ enum Leave {
 
 /// Asks the server itself, so that a queued request is dropped if the server stops.
 fn request_leave(context: &Context) -> Result<Leave, Trouble> {
-    let server = context.server(context.pod.ordinal)?;
+    let server = context.server()?;
     if server.probe("/healthz").is_ok_and(|reply| probes::has_halted(&reply)) {
         return Ok(Leave::Impossible);
     }

@@ -51,7 +51,7 @@ pub(super) fn start(context: Arc<Context>, remove_after_ms: u64) {
 
 fn check(context: &Context, remove_after_ms: u64) -> Result<(), Trouble> {
     let pod = &context.pod;
-    let server = context.server(pod.ordinal)?;
+    let server = context.server()?;
     let status: Status = server.get("/v1/status")?;
     let outsiders = status.server.map(|it| it.outsiders).unwrap_or_default();
     if status.cluster.is_none() {
