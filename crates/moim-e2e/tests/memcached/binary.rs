@@ -178,8 +178,12 @@ fn binary_clients_log_in_with_sasl_and_obey_their_users_rules() -> Result<()> {
     let touched = client.expect(request(TOUCH, &[0; 4], "log:1", ""), 0)?;
     ensure!(touched.cas == 0 && touched.extras == [0; 4], "{touched:?}");
 
-    // No value may follow the error of a quiet read.
     client.expect(request(SET, &FLAGS_7, "app:1", "v"), 0)?;
+    // The token is a hash of the whole value, so only a user who may read the key gets it.
+    ensure!(client.expect(request(APPEND, &[], "log:1", "x"), 0)?.cas == 0);
+    ensure!(client.expect(request(APPEND, &[], "app:1", "x"), 0)?.cas != 0);
+
+    // No value may follow the error of a quiet read.
     client.send(&["app:1", "log:1", "app:1"].map(|key| request(GET_KEY_QUIETLY, &[], key, "")))?;
     for status in [Some(0), Some(0x20), None] {
         let response = client.receive()?;

@@ -10,6 +10,7 @@
 
 use std::rc::Rc;
 
+use moim_commands::acl::Rights;
 use moim_commands::memcached::{Kind, Operation};
 use moim_commands::program::Access;
 use moim_commands::{Arguments, Expiry};
@@ -116,7 +117,7 @@ fn check_access(connection: &Connection, redis_name: &str, key: &[u8]) -> Result
 }
 
 pub(super) fn item(connection: &Connection, request: ItemRequest<'_>, data: Data<'_>) -> Decided {
-    let ItemRequest { key, operation, style } = request;
+    let ItemRequest { key, mut operation, style } = request;
     let pair_bytes_max = select_namespace(connection)?;
     // `EXPIRE` needs no right to read the key, so its reply must not describe the item.
     let redis_name = match operation.redis_name() {
@@ -124,6 +125,11 @@ pub(super) fn item(connection: &Connection, request: ItemRequest<'_>, data: Data
         name => name,
     };
     check_access(connection, redis_name, &key)?;
+    // `APPEND` needs no right to read the key either, and the CAS token is a hash of the whole value.
+    if matches!(operation.kind, Kind::Append | Kind::Prepend) {
+        let session = connection.session.borrow();
+        operation.wants_cas &= session.user.permissions.check_key(&key, Rights::READ).is_ok();
+    }
     match data {
         Data::Block(data) if (key.len() + data.len()) as u64 <= pair_bytes_max => {
             Ok(Step::One(job(connection, (&key, data), operation, style)))
