@@ -2,7 +2,8 @@
 //!
 //! Each wrong proof counts against its source, and against a limit for all sources together. While
 //! a limit is reached, proofs are not checked, so even a right guess fails. Sources that have given
-//! a right proof are exempt from the shared limit. Strangers therefore cannot lock members out.
+//! a right proof since this server started are exempt from the shared limit. Strangers therefore
+//! cannot keep a member from reconnecting from the same address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
