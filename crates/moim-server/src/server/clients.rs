@@ -40,6 +40,9 @@ type Acceptor = Box<dyn Fn(TcpStream)>;
 /// How often it is looked whether all clients have gone.
 const LOOK: Duration = Duration::from_millis(5);
 
+/// The polls, [`LOOK`] apart, for which clients wait until a starting member is ready.
+const REJOIN_POLLS: u32 = 200;
+
 /// How often it is looked whether a node has come back.
 const LOOK_AT_PEERS: Duration = Duration::from_millis(250);
 
@@ -205,7 +208,12 @@ impl Clients {
 /// Waits until a starting node has heard what its peers remember of it, which takes at most a second. Clients are
 /// accepted only then, because their first commands would otherwise fail for want of a few milliseconds.
 async fn rejoined(handle: NodeHandle) {
-    while handle.view(Node::is_rejoining) {
+    // If this thread stalls, that second can pass before any handshake with a peer has ended. So a member that is not
+    // ready also gets a number of polls, which a stall does not use up.
+    let is_waiting = |node: &Node| node.record().is_some() && node.readiness().is_err();
+    let mut polls = 0;
+    while handle.view(Node::is_rejoining) || (polls < REJOIN_POLLS && handle.view(is_waiting)) {
+        polls += 1;
         tokio::time::sleep(LOOK).await;
     }
 }
