@@ -74,7 +74,7 @@ fn temporary_errors_are_retried() {
 
 #[test]
 fn a_rejection_is_not_retried() {
-    let address = node("a", &[], &[(403, "forbidden"), OK]);
+    let address = node("a", &[], &[(400, "bad-request"), OK]);
     let cluster = connect(&address, &Job::default());
     assert_eq!(cluster.retry(work), Err(Error::failed("why")));
 }

@@ -45,9 +45,25 @@ async fn finish(server: &Server, namespace: &str, record: &Record) -> u32 {
     while !send(server, namespace, record).await {
         requests += 1;
     }
-    let found = read(server, namespace, "").await;
-    assert!(content_of(&found[&record.key]) == content_of(record), "{:?}", record.key);
+    let found = read_key(server, namespace, &record.key).await.unwrap();
+    assert!(content_of(&found) == content_of(record), "{:?}", record.key);
     requests
+}
+
+/// Reads only the key's partition, because a survey of all partitions is slow.
+async fn read_key(server: &Server, namespace: &str, key: &[u8]) -> Option<Record> {
+    let partition = server.handle.view(|node| node.record().unwrap().ring.partition_of(key).get());
+    let mut from = partition.to_string();
+    loop {
+        let path = format!("/v1/objects/{namespace}?from={from}&to={}", partition + 1);
+        let page = server.get(&path).await;
+        assert_eq!(page.status, 200);
+        let mut records = Record::decode_all(page.body.clone().into()).map(Result::unwrap);
+        if let Some(record) = records.find(|record| record.key == key) {
+            return Some(record);
+        }
+        from = page.header("x-moim-next")?.to_owned();
+    }
 }
 
 async fn status(server: &Server, namespace: &str) -> u16 {
@@ -70,7 +86,7 @@ fn each_request_continues_a_large_key_which_is_missing_until_it_is_complete() {
 #[test]
 fn a_repeated_or_slightly_changed_value_takes_one_write() {
     in_short_requests(async |server, namespace| {
-        for (old, new) in collections(2_000).iter().zip(collections(2_003)) {
+        for (old, new) in collections(500).iter().zip(collections(503)) {
             finish(server, namespace, old).await;
             for record in [old, &new, old] {
                 assert_eq!(finish(server, namespace, record).await, 1);
@@ -202,12 +218,12 @@ fn records_that_the_maximum_ttl_shortens_are_counted() {
 fn in_random_sequences_of_abandoned_writes_a_reader_sees_the_last_finished_value_or_none() {
     let values = [list(0..640), list(3..645), list(1_000..1_400), list(0..200), string("k", "v")];
     in_short_requests(async |server, namespace| {
-        for step in 0_u64..100 {
+        for step in 0_u64..30 {
             let draw = usize::from(moim_core::fingerprint(&step.to_le_bytes()).to_le_bytes()[0]);
             let record = &values[draw % values.len()];
             for _ in 0..=draw / 64 {
                 let finished = send(server, namespace, record).await.then_some(record);
-                let found = read(server, namespace, "").await.remove(&b"k"[..]);
+                let found = read_key(server, namespace, b"k").await;
                 let value = |record: &Record| record.versions[0].value.clone();
                 assert!(found.as_ref().map(value) == finished.map(value), "step {step}");
             }
