@@ -44,6 +44,13 @@ pub use self::server::{Mode, ServerFiles, ServerPaths, ServerTls};
 pub use self::throwaway::ThrowawayTls;
 pub use self::x509::{Validity, format_time, now_s};
 
+/// Seeds the random number generator of the ciphers. With aws-lc-rs, the first call in a process takes
+/// about 140 ms of CPU time, which would otherwise delay the first handshake.
+pub fn seed_random() {
+    // A failure is reported by the handshakes.
+    provider().secure_random.fill(&mut [0]).ok();
+}
+
 /// Returns the implementation of the ciphers.
 #[cfg(feature = "aws-lc-rs")]
 fn provider() -> Arc<CryptoProvider> {

@@ -116,6 +116,8 @@ pub(super) async fn serve(
     let former_address = boot.former_peer_address();
     let is_former_member =
         boot.stored_record.is_none() && notes.as_ref().is_some_and(Notes::is_former_member);
+    // The checks of a starting node wait for peers only briefly, so this must come before them.
+    moim_tls::seed_random();
     let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
         NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping), transport)?;
