@@ -113,8 +113,12 @@ fn a_user_without_rules_gets_only_the_static_pages() {
 fn only_admins_change_the_cluster() {
     with_password(|server| async move {
         let app = create_app(&server, &["~*", "+@all", "-@admin"]).await;
-        let of_keys =
-            ["/v1/kv/{namespace}/{key}", "/v1/lock/{namespace}/{key}", "/v1/objects/{namespace}"];
+        let of_keys = [
+            "/v1/kv/{namespace}/{key}",
+            "/v1/lock/{namespace}/{key}",
+            "/v1/objects/{namespace}",
+            "/v1/deltas/{namespace}",
+        ];
         for route in ROUTES.iter().filter(|route| !of_keys.contains(&route.template)) {
             let changes = route.methods.iter().filter(|method| !method.is_safe());
             for method in changes.filter(|_| route.template != "/v1/batch") {
