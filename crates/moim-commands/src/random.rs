@@ -56,7 +56,7 @@ pub(crate) fn distinct(keys: &mut Keys, length: usize, count: usize) -> Vec<usiz
     }
     // These are the first steps of a Fisher-Yates shuffle.
     if count >= length / SHUFFLED_PART {
-        let mut all = Vec::from_iter(0..length);
+        let mut all = (0..length).collect::<Vec<_>>();
         (0..count).for_each(|at| all.swap(at, at + below(keys, length - at)));
         all.truncate(count);
         return all;

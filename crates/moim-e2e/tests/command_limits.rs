@@ -211,7 +211,7 @@ fn one_entry_does_not_wake_all_consumers_of_a_group() -> Result<()> {
 #[test]
 fn a_flush_resumes_after_a_failure() -> Result<()> {
     const KEYS: usize = 3_000;
-    let cluster = Cluster::start_with(3, |server| server.long_timeouts())?;
+    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
     let mut client = cluster.redis_at(1, "ALL")?;
     fill(&mut client, "MSET", (KEYS, 500), |at| format!("{{{}}}{at} value", at % 30))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == KEYS);

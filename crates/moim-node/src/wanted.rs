@@ -58,7 +58,7 @@ impl Wanted {
                 *at == 0 || bytes <= room_bytes
             };
             let keys = candidates.into_iter().enumerate().take_while(fits);
-            Vec::from_iter(keys.map(|(_, key)| key.clone()))
+            keys.map(|(_, key)| key.clone()).collect::<Vec<_>>()
         };
         let whole = fitting(with(Want::Elements).collect(), room_bytes);
         if whole.len() < with(Want::Elements).count() {

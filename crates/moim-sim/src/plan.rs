@@ -304,7 +304,8 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
 }
 
 /// In half of the runs with collections, a few elements make a collection large. Slow loads always need that.
-fn draw_threshold(profile: Profile, workload: Workload, random: &mut Random) -> Option<u64> {
+fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Option<u64> {
+    let mut random = random.fork("large collections");
     let has_collections = matches!(workload, Workload::Collections | Workload::Consistent);
     (has_collections && (random.chance(500) || profile == Profile::SlowLoads))
         .then(|| *random.pick(&[0, 30, 60]))
@@ -393,11 +394,7 @@ impl Plan {
             ]),
             sync_us: *random.pick(&[(150, 2_000), (500, 10_000), (5_000, 100_000)]),
             cache_bytes: *random.pick(&[1_000, 4_000, 256 << 20]),
-            large_collection_bytes: draw_threshold(
-                profile,
-                workload,
-                &mut random.fork("large collections"),
-            ),
+            large_collection_bytes: draw_threshold(profile, workload, random),
             clock_pairs_max: *random.fork("clocks").pick(&[4, 8, 32, 32]),
             logged: random.fork("logged").chance(LOGGED),
             upgrades,

@@ -158,6 +158,14 @@ const MIXED_FAULTS: &[(u32, Fault)] = &[
     (1, Fault::ClockSet),
 ];
 
+const CRASH_FAULTS: &[(u32, Fault)] = &[
+    (6, Fault::Crash),
+    (2, Fault::PowerCut),
+    (2, Fault::Restart),
+    (2, Fault::SlowDisk),
+    (1, Fault::DiskFailure),
+];
+
 const LOST_DISK_FAULTS: &[(u32, Fault)] = &[
     (4, Fault::LostDisk),
     (2, Fault::OldDisk),
@@ -390,16 +398,7 @@ impl Profile {
                 ..USUAL
             },
             Self::Restarts => Shape { faults: &[(1, Fault::Restart)], pace: ROLLING, ..USUAL },
-            Self::Crashes => Shape {
-                faults: &[
-                    (6, Fault::Crash),
-                    (2, Fault::PowerCut),
-                    (2, Fault::Restart),
-                    (2, Fault::SlowDisk),
-                    (1, Fault::DiskFailure),
-                ],
-                ..USUAL
-            },
+            Self::Crashes => Shape { faults: CRASH_FAULTS, ..USUAL },
             Self::Blackouts => Shape {
                 faults: &[
                     (2, Fault::Blackout),

@@ -139,7 +139,9 @@ pub fn salvage(
                 owner.redo(&meta)
             }
         };
-        batch.iter().for_each(|write| note_meta(&mut meta, write));
+        for write in &batch {
+            note_meta(&mut meta, write);
+        }
         owner.replayed(&batch);
         owner.progress(batch.iter().map(|write| write.bytes() as u64).sum());
         engine.exchange(&mut [batch], Durability::Written)

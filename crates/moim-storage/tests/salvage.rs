@@ -168,9 +168,9 @@ fn a_truncated_or_missing_segment_keeps_the_earlier_records() {
     let home = killed();
     let (segment, at) = locate(home.path(), 100);
     edit(&segment, |content| content.truncate(at));
-    assert_eq!(run(home.path()).1, Vec::from_iter(100..2 * FLUSHED));
+    assert_eq!(run(home.path()).1, (100..2 * FLUSHED).collect::<Vec<_>>());
     fs::remove_file(segment).unwrap();
-    assert_eq!(run(home.path()).1, Vec::from_iter(FLUSHED..2 * FLUSHED));
+    assert_eq!(run(home.path()).1, (FLUSHED..2 * FLUSHED).collect::<Vec<_>>());
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn a_truncated_or_missing_table_keeps_the_earlier_blocks() {
     let (_, missing) = run(home.path());
     assert!((24..=30).contains(&missing[0]) && missing.last() == Some(&59), "{missing:?}");
     fs::remove_file(table).unwrap();
-    assert_eq!(run(home.path()).1, Vec::from_iter(0..FLUSHED));
+    assert_eq!(run(home.path()).1, (0..FLUSHED).collect::<Vec<_>>());
 }
 
 #[test]

@@ -13,7 +13,7 @@ const WRITTEN: &str = "moim_storage_log_bytes_total";
 
 fn start() -> Result<Cluster> {
     Cluster::start_with(3, |server| {
-        server.flag("--namespace", format!("{NAMESPACE}:mode=consistent,slots=one"))
+        server.flag("--namespace", format!("{NAMESPACE}:mode=consistent,slots=one"));
     })
 }
 

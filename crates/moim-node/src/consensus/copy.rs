@@ -71,15 +71,15 @@ pub(super) struct CopyProgress {
 }
 
 impl CopyProgress {
-    pub(super) fn new(now_ms: u64) -> Box<Self> {
+    pub(super) fn new(now_ms: u64) -> Self {
         let (furthest, answer_ms) = (Bytes::new(), ANSWER_MS);
-        Box::new(Self {
+        Self {
             began_mono_ms: now_ms,
             moved_mono_ms: now_ms,
             furthest,
             answer_ms,
             dropped: Vec::new(),
-        })
+        }
     }
 
     /// Records a page that ends before `next`.
@@ -136,7 +136,7 @@ impl Group {
 
     pub(super) fn start_copy(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &mut self.copy else { return cx.shared.copies.release(self.place) };
-        self.copy_progress.get_or_insert_with(|| CopyProgress::new(cx.turn.now.mono_ms));
+        self.copy_progress.get_or_insert_with(|| Box::new(CopyProgress::new(cx.turn.now.mono_ms)));
         if let Some(copied) = &mut self.hard.copied {
             // The last entry is applied again, because the log must end with it.
             copied.until = copied.until.max(copied.replayed);
@@ -275,8 +275,8 @@ impl Group {
     }
 
     pub(super) fn on_page(&mut self, op: OpId, page: Option<Page>, cx: &mut Context<'_>) {
-        let is_awaited = |copy: &Box<Copy>| matches!(copy.step, Step::Page(it, _) if it == op);
-        if !self.copy.as_ref().is_some_and(is_awaited) {
+        let is_awaited = |copy: &Copy| matches!(copy.step, Step::Page(it, _) if it == op);
+        if !self.copy.as_deref().is_some_and(is_awaited) {
             return;
         }
         let (place, applied) = (self.place, self.hard.applied);
@@ -322,7 +322,8 @@ impl Group {
     ) {
         let is_awaited =
             |copy: &&Copy| copy.source == from && matches!(copy.step, Step::Entries(_));
-        let Some(copied) = self.copy.as_deref().filter(is_awaited).and(self.hard.copied.clone())
+        let Some(copied) =
+            self.copy.as_deref().filter(is_awaited).and_then(|_| self.hard.copied.clone())
         else {
             return;
         };

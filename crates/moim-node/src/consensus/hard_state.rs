@@ -97,7 +97,9 @@ impl HardState {
         // Earlier releases reject the value 2, and then trust neither the votes nor the keys.
         out.put_u8(if self.damaged.is_some() { 2 } else { self.is_copying.into() });
         if let Some(DamagedKeys { record, keys, newest }) = self.damaged {
-            [record, keys, newest.as_u64()].into_iter().for_each(|field| out.put_varint(field));
+            for field in [record, keys, newest.as_u64()] {
+                out.put_varint(field);
+            }
         }
         put_option(&mut out, self.accepted.as_ref(), |out, (ballot, entry)| {
             put_ballot(out, *ballot);

@@ -144,7 +144,8 @@ impl Consensus {
             turn.stats.undecodable += 1;
             (group.hard.is_copying, group.hard.lost_until) = (true, turn.placement.version() + 1);
         }
-        group.copy_progress = group.hard.is_copying.then(|| CopyProgress::new(turn.now.mono_ms));
+        group.copy_progress =
+            group.hard.is_copying.then(|| Box::new(CopyProgress::new(turn.now.mono_ms)));
         self.groups.insert(place, group);
     }
 

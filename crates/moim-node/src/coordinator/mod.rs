@@ -494,7 +494,7 @@ impl Coordinator {
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
             Some(Operation::Submission(_)) => self.submission_lost(id, turn),
             Some(Operation::Load(_)) => {
-                self.on_load_reply(node, id, WriteResult::Refused(why), turn)
+                self.on_load_reply(node, id, WriteResult::Refused(why), turn);
             }
             None => return false,
         }

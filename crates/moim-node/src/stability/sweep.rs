@@ -117,12 +117,11 @@ impl Stability {
     pub(crate) fn end_page(&mut self, page: &Result<ListedPage, String>, turn: &mut Turn) {
         let sweep = &mut self.sweep;
         let from = sweep.from.take().unwrap_or_default();
-        let next = match page {
-            Ok(page) => page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0)),
-            Err(_) => {
-                sweep.skipped.0 += 1;
-                next_partition(&from, turn.placement.partition_count())
-            }
+        let next = if let Ok(page) = page {
+            page.entries.last().filter(|_| page.more).map(|it| keyspace::after(&it.0))
+        } else {
+            sweep.skipped.0 += 1;
+            next_partition(&from, turn.placement.partition_count())
         };
         debug_assert!(next.as_ref().is_none_or(|next| *next > from), "the sweep would never end");
         let goes_on = next.is_some();

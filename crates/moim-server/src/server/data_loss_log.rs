@@ -25,7 +25,7 @@ pub(super) async fn watch(handle: NodeHandle, is_former_member: bool) {
                 logged_at = Some(Instant::now());
             }
             None if logged_at.take().is_some() => {
-                info!("the refill no longer waits for the operator")
+                info!("the refill no longer waits for the operator");
             }
             Some(_) | None => {}
         }

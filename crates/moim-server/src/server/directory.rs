@@ -329,6 +329,7 @@ pub(super) fn draw(directory: &Path) -> Result<u64, ServerError> {
 /// What is in the engine's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Format {
+    #[expect(clippy::struct_field_names, reason = "the key in the file has this name")]
     disk_format: u32,
     /// Whether nodes of other servers hold copies of it.
     has_others: bool,

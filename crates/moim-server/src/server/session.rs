@@ -100,7 +100,6 @@ pub(super) async fn serve(
     parts: Parts,
     stop: impl Future<Output = Stop>,
 ) -> Result<(), ServerError> {
-    let mut stop = pin!(stop);
     let Parts {
         config,
         mut ports,
@@ -114,14 +113,14 @@ pub(super) async fn serve(
         stopping,
     } = parts;
     let former_address = boot.former_peer_address();
-    let is_former_member =
-        boot.stored_record.is_none() && notes.as_ref().is_some_and(Notes::is_former_member);
+    let was_member = notes.as_ref().is_some_and(Notes::is_former_member);
+    let is_former_member = was_member && boot.stored_record.is_none();
     // The checks of a starting node wait for peers only briefly, so this must come before them.
     moim_tls::seed_random();
     let transport = Transport::new(certificates, Memory::of(&config.node).clients_bytes);
     let (mut session, mut turning) =
         NodeSession::begin((config, engine), boot, notes.clone(), (shard, stopping), transport)?;
-    let mut is_useless = false;
+    let (mut stop, mut is_useless) = (pin!(stop), false);
     if session.handle.view(Node::has_left) {
         is_useless = session.hints().await == 0 && session.handle.view(Node::removal).is_none();
         // Another node of this server may have something left.
@@ -134,15 +133,13 @@ pub(super) async fn serve(
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
     session.meet();
     session.check_move(former_address).await?;
-    let (shard_inbox, shard_handle) =
+    let (inbox, shard) =
         ShardInbox::new(session.handle.view(Node::hello), session.handle.mailbox());
-    let mut clients = Clients::open(&session, ports, shard_inbox)?;
-    let _present = session.shard.enter(shard_handle);
+    let mut clients = Clients::open(&session, ports, inbox)?;
+    let _present = session.shard.enter(shard);
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), passed));
-    if let Some(notes) = notes.clone() {
-        spawn_local(chores::note_others(session.handle.clone(), session.shard.count(), notes));
-    }
+    session.note_others(notes.clone());
     let ended = tokio::select! {
         how = &mut stop => {
             if matches!(how, Stop::Gently) {
@@ -325,6 +322,13 @@ impl NodeSession {
         let original = (members > self.shard.count()).then_some(former.as_str());
         let checked = self.links.check_move(original).await;
         checked.map_err(|duplicate| ServerError::Copy { data: self.server_directory(), duplicate })
+    }
+
+    /// Keeps the data directory's note about other servers current, if the node has a directory.
+    fn note_others(&self, notes: Option<Notes>) {
+        if let Some(notes) = notes {
+            spawn_local(chores::note_others(self.handle.clone(), self.shard.count(), notes));
+        }
     }
 
     fn start_chores(&self) {

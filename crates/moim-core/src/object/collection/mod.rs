@@ -233,7 +233,7 @@ impl Collection {
         let stored = self.elements();
         let start = stored.partition_point(|it| it.kind().is_some_and(|other| other < kind));
         let end = stored.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
-        let of_kind = || Vec::from_iter(stored.range(start..end).cloned());
+        let of_kind = || stored.range(start..end).cloned().collect::<Vec<_>>();
         if kind == Kind::Stream {
             return stream::read(&of_kind(), self.expires_ms(), stored);
         }
@@ -241,10 +241,10 @@ impl Collection {
         let mut neighbours = stored.range(start..end).zip(stored.range(start + 1..end));
         // Unless concurrent writes have left several elements with one key, readers share the stored tree.
         let visible = if neighbours.any(|(a, b)| a.id != b.id && is_same_key(a, b)) {
-            Vec::from_iter(of_kind().chunk_by(is_same_key).map(sum::resolve)).into()
+            of_kind().chunk_by(is_same_key).map(sum::resolve).collect::<Vec<_>>().into()
         } else {
             let mut visible = stored.clone();
-            visible.remove_ranks(&Vec::from_iter((0..start).chain(end..stored.len())), |_| {});
+            visible.remove_ranks(&(0..start).chain(end..stored.len()).collect::<Vec<_>>(), |_| {});
             visible
         };
         Contents::read(kind, visible, self.expires_ms(), stored)

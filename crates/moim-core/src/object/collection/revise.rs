@@ -189,7 +189,7 @@ impl Revision {
     }
 
     fn remove(&mut self, ranks: Range<usize>) {
-        self.remove_ranks(&Vec::from_iter(ranks));
+        self.remove_ranks(&ranks.collect::<Vec<_>>());
     }
 
     fn remove_ranks(&mut self, ranks: &[usize]) {

@@ -476,7 +476,7 @@ mod tests {
         let marker = Arc::new(());
         let tree = Tree::from(vec![Arc::clone(&marker); 50_000]);
         let mut clone = tree.clone();
-        clone.remove_ranks(&Vec::from_iter(1_000..31_000), |_| {});
+        clone.remove_ranks(&(1_000..31_000).collect::<Vec<_>>(), |_| {});
         assert_eq!(clone.len(), 20_000);
         assert!(Arc::strong_count(&marker) <= 1 + tree.len() + 3 * WIDTH_MAX);
     }

@@ -74,7 +74,7 @@ impl Batch {
             is_chosen
         };
         let prefetched = self.keys.iter().filter(is_prefetched).map(|(key, _)| key.clone());
-        for key in Vec::from_iter(prefetched).iter().chain(&needed) {
+        for key in prefetched.collect::<Vec<_>>().iter().chain(&needed) {
             self.want_elements(key, cx.turn);
         }
         None

@@ -62,6 +62,7 @@ pub(super) enum Progress {
 
 /// See the module's documentation.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Batch {
     number: u64,
     place: Place,

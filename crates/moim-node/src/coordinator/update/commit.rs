@@ -153,8 +153,7 @@ impl Coordinator {
         // Even a write that only removes elements of a collection needs room.
         let frees_room = turn.is_any_full() && only_shrinks_collections(&edits);
         step.awaited = edits.len();
-        let is_alone = edits.len() == 1;
-        let mut siblings = Vec::new();
+        let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
         for (at, edit) in edits.into_iter().enumerate() {
             let runs_again = is_alone && !edit.independent && !is_collection(&edit);
             let mut job = step.job(&edit.key, runs_again);

@@ -215,7 +215,9 @@ impl Coordinator {
         let finder = step.pending.pop_front_if(|it| step.rounds > 0 || !it.wanted.is_empty());
         let (mut staying, others): (VecDeque<_>, VecDeque<_>) =
             step.pending.drain(..).partition(|waiter| waiter.names(&key));
-        finder.into_iter().for_each(|finder| staying.push_front(finder));
+        if let Some(finder) = finder {
+            staying.push_front(finder);
+        }
         others.into_iter().rev().for_each(|waiter| queue.waiting.push_front(waiter));
         step.pending = staying;
         queue.aside.push(Aside { key, step, until_mono_ms: 0 });

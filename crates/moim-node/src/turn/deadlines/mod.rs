@@ -87,7 +87,7 @@ impl Deadlines {
 
     /// Returns the due rows that there is room to examine.
     fn begin_checks(&mut self, wall_ms: u64) -> Vec<Bytes> {
-        let Deadlines { window, checking, last_failed, .. } = self;
+        let Self { window, checking, last_failed, .. } = self;
         let room = CHECKS_MAX - checking.len();
         let is_due = |row: &&Bytes| keyspace::split_deadline_row(row).0 <= wall_ms;
         let take_after = |start: Option<&Bytes>| -> Vec<Bytes> {

@@ -159,7 +159,9 @@ async fn describe(
     let records = if keys.is_empty() {
         String::new()
     } else {
-        tokio::task::spawn_blocking(move || encode(keys, wall_ms)).await.or(Err(unexpected()))??
+        tokio::task::spawn_blocking(move || encode(keys, wall_ms))
+            .await
+            .map_err(|_panic| unexpected())??
     };
     let position = Some(delta.position.as_u64().to_string());
     Ok(Delta { state, position, records })

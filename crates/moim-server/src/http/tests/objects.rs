@@ -320,7 +320,7 @@ fn a_delta_has_the_current_values_of_the_changed_keys() {
         assert_eq!(first["state"], "current");
         let records = STANDARD.decode(first["records"].as_str().unwrap()).unwrap();
         let mut found =
-            by_key(&Vec::from_iter(Record::decode_all(records.into()).map(Result::unwrap)));
+            by_key(&Record::decode_all(records.into()).map(Result::unwrap).collect::<Vec<_>>());
         assert_eq!(found.remove(&b"{a}gone"[..]), Some(Record::deletion("{a}gone".into())));
         changed.sort_by_key(|record| record.key.clone());
         assert!(found.values().map(content_of).eq(changed.iter().map(content_of)));

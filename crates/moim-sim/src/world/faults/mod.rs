@@ -155,7 +155,9 @@ impl World {
             Sequel::Quiet => self.network.quiet(),
             Sequel::DiskQuicken(node) => self.servers[node].disk_slow_us = 0,
             Sequel::PagesQuicken(nodes) => {
-                nodes.into_iter().for_each(|node| self.servers[node].page_slow_us = 0);
+                for node in nodes {
+                    self.servers[node].page_slow_us = 0;
+                }
             }
             Sequel::DiskExhausted(node) if self.servers[node].room.low => self.exhaust_disk(node),
             Sequel::DiskRoom(node) => self.make_room(node),

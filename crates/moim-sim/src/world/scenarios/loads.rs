@@ -64,7 +64,7 @@ impl Stage {
             let plan = &world.plan;
             plan.nodes == 3 && plan.latency_us.1 <= 10 * MS && plan.sync_us.1 <= 10 * MS
         };
-        let mut world = (1..).map(|seed| World::new(&settings(seed))).find(is_plain).unwrap();
+        let mut world = (1..1_000).map(|seed| World::new(&settings(seed))).find(is_plain).unwrap();
         world.servers.iter_mut().for_each(|server| server.clock = Clock::new(0, 0));
         world.plan.large_collection_bytes = None;
         let options = &mut world.common.options;

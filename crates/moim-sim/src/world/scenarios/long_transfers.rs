@@ -97,7 +97,9 @@ fn a_slow_refill_ends_although_the_sources_or_the_receiver_keep_restarting() {
         slow_pages(&mut world, &[0, 1], PAGE_US);
         lose_disk(&mut world);
         let restarts = (0..40).position(|_| {
-            victims.iter().for_each(|&victim| restart(&mut world, victim));
+            for &victim in victims {
+                restart(&mut world, victim);
+            }
             poll(&mut world, 11, is_refilled)
         });
         assert!(restarts.is_some_and(|restarts| restarts > 2), "{restarts:?}: {}", world.unready());

@@ -96,7 +96,7 @@ fn uploads_have_a_checksum_if_the_bucket_demands_one() {
         locked.put(Folder::Data, name, "content".into()).unwrap();
     }
     assert_eq!(
-        Vec::from_iter(requests.lock().iter().map(|it| has_checksum(it))),
+        requests.lock().iter().map(|it| has_checksum(it)).collect::<Vec<_>>(),
         [false, true, true]
     );
 }

@@ -2,7 +2,8 @@
 
 #[cfg(feature = "full")]
 mod bucket;
-#[cfg(all(test, feature = "full"))]
+#[cfg(test)]
+#[cfg(feature = "full")]
 mod bucket_tests;
 #[cfg(feature = "full")]
 mod credentials;

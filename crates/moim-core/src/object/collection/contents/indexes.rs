@@ -40,12 +40,16 @@ impl Contents {
             if self.kind == Kind::Stream {
                 let mut pending: Vec<_> = indexed.map(|it| (owner_key(it), it)).collect();
                 pending.sort_by_key(|(owner, _)| *owner);
-                return Vec::from_iter(pending.into_iter().map(|(_, it)| Arc::clone(it))).into();
+                return pending
+                    .into_iter()
+                    .map(|(_, it)| Arc::clone(it))
+                    .collect::<Vec<_>>()
+                    .into();
             }
             // The elements are in the order of names, so a stable sort compares only numbers.
             let mut members: Vec<_> = indexed.map(|it| (sort_key(it), Arc::clone(it))).collect();
             members.sort_by_key(|(key, _)| *key);
-            Vec::from_iter(members.into_iter().map(|(_, member)| member)).into()
+            members.into_iter().map(|(_, member)| member).collect::<Vec<_>>().into()
         })
     }
 

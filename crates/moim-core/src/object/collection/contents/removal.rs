@@ -15,7 +15,7 @@ const REMOVED_SINGLY_MAX: usize = 16;
 impl Contents {
     /// Removes the elements with these ranks. Ranks beyond the end are ignored.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        self.remove_ranks(&Vec::from_iter(ranks.start..ranks.end.min(self.len())));
+        self.remove_ranks(&(ranks.start..ranks.end.min(self.len())).collect::<Vec<_>>());
     }
 
     /// Removes the elements with these ranks, which must ascend and exist.
@@ -63,7 +63,7 @@ impl Contents {
         }
         let removed = self.take(&ranks);
         if let Some(index) = Arc::make_mut(&mut self.by_score).get_mut() {
-            index.remove_ranks(&Vec::from_iter(score_ranks), |_| {});
+            index.remove_ranks(&score_ranks.collect::<Vec<_>>(), |_| {});
         }
         self.note_removed(removed);
     }

@@ -83,5 +83,5 @@ fn the_index_by_score_orders_negative_scores_and_both_zeros() {
     for (number, score) in scores.into_iter().enumerate() {
         set.put_score(name(number), score, None);
     }
-    assert_eq!(names(set.range_by_score(0..8)), Vec::from_iter((0..8).map(name)));
+    assert_eq!(names(set.range_by_score(0..8)), (0..8).map(name).collect::<Vec<_>>());
 }
