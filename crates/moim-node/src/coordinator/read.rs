@@ -33,10 +33,23 @@ use crate::turn::Turn;
 
 impl Coordinator {
     /// Starts a read at the request's level.
-    pub(crate) fn begin_read(&mut self, mut job: Job, turn: &mut Turn) {
+    pub(crate) fn begin_read(&mut self, job: Job, turn: &mut Turn) {
+        self.begin_read_at(job, None, turn);
+    }
+
+    /// Starts a read that asks the `preferred` owner first.
+    pub(super) fn begin_read_at(
+        &mut self,
+        mut job: Job,
+        preferred: Option<NodeId>,
+        turn: &mut Turn,
+    ) {
         Self::follow_ring(&mut job.admitted, turn);
         let own = Self::own_copy_of(&job, turn);
-        let owners = self.read_order(job.admitted.read_owners(), own.is_some(), turn);
+        let mut owners = self.read_order(job.admitted.read_owners(), own.is_some(), turn);
+        if preferred.is_some() {
+            owners.sort_by_key(|&(_, owner)| (Some(owner) != own, Some(owner) != preferred));
+        }
         let watched = Self::may_seek_fallbacks(&job.admitted, turn);
         let sampled_wall_ms = self.sample_staleness(&job.origin, turn);
         let owners = owners.into_iter().map(|(_, owner)| owner);

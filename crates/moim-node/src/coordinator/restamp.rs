@@ -155,7 +155,8 @@ impl Coordinator {
         Self::place_anew(&mut admitted, turn);
         let policy = turn.placement.policy(admitted.target.namespace);
         admitted.sloppy = policy.is_some_and(|policy| policy.sloppy);
-        self.begin_read(Job { origin, admitted }, turn);
+        // Repair cannot bring the later version to full owners, so asking them again would never find it.
+        self.begin_read_at(Job { origin, admitted }, op.slots.later_than_full(), turn);
     }
 }
 

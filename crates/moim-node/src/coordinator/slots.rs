@@ -449,6 +449,12 @@ impl Slots {
         }
     }
 
+    /// Returns an owner that holds a later version, if another owner has no room for any version.
+    pub(crate) fn later_than_full(&self) -> Option<NodeId> {
+        let later = self.by_owner.iter().find(|slot| matches!(slot.vote, Vote::Superseded))?;
+        self.missing().any(|(_, why)| why == ReplicaError::DiskFull).then_some(later.owner)
+    }
+
     /// The nodes that failed, with the reasons. Owners come first.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, ReplicaError)> {
         let owners = self.by_owner.iter().filter_map(|slot| match &slot.vote {
