@@ -170,8 +170,8 @@ fn updates_travel_in_every_form_and_steps_in_groups() {
     }
 }
 
-/// Rules of revisions, and a seed of contention at which each is missed. Another workload draws other stories: look for new
-/// seeds then (`moim-sim sweep --profile contention --mutation NAME`), in some hundred runs.
+/// Rules of revisions, and a seed of contention from which to look for a run that misses each. A change to the nodes' timing
+/// can move that run by some hundred seeds. `moim-sim sweep --profile contention --ring fixed --mutation NAME` finds it again.
 const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
@@ -278,12 +278,13 @@ fn a_ring_that_changes_needs_its_rules() {
 
 #[test]
 fn commands_that_depend_on_reads_need_revisions() {
-    for (mutation, seed) in REVISIONS {
-        let profile = Some(Profile::Contention);
-        let ring_changes = Some(false);
-        let settings = Settings { profile, ring_changes, ..Settings::of_seed(seed) };
-        let report = run(Settings { mutation: Some(mutation), ..settings });
-        assert!(!report.violations.is_empty(), "{mutation:?} went unnoticed");
+    for (mutation, first) in REVISIONS {
+        let (profile, ring_changes) = (Some(Profile::Contention), Some(false));
+        let caught = (first..first + 500).any(|seed| {
+            let settings = Settings { profile, ring_changes, ..Settings::of_seed(seed) };
+            !run(Settings { mutation: Some(mutation), ..settings }).violations.is_empty()
+        });
+        assert!(caught, "{mutation:?} went unnoticed");
     }
 }
 
