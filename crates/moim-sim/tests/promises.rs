@@ -175,7 +175,7 @@ fn updates_travel_in_every_form_and_steps_in_groups() {
 const REVISIONS: [(Mutation, u64); 5] = [
     (Mutation::RevisionsAsWrites, 1),
     (Mutation::WatchedIgnored, 1),
-    (Mutation::RestampAtOnce, 83),
+    (Mutation::RestampAtOnce, 72),
     (Mutation::DisplacedForgotten, 17),
     (Mutation::ReadsContent, 486),
 ];

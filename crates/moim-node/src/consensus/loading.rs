@@ -49,7 +49,11 @@ pub(super) struct Lack {
 
 /// The loads of one group.
 #[derive(Debug, Default)]
-pub(super) struct Loads(BTreeMap<LoadedKeys, Load>);
+pub(super) struct Loads {
+    by_keys: BTreeMap<LoadedKeys, Load>,
+    /// An attempt that arrives before this time may belong to a request that has spent its time on a slow load.
+    recent_until_mono_ms: u64,
+}
 
 #[derive(Debug, Default)]
 struct Load {
@@ -64,13 +68,18 @@ struct Load {
 }
 
 impl Loads {
+    /// Whether a slow load has just ended.
+    pub(super) fn is_recent(&self, turn: &Turn) -> bool {
+        turn.now.mono_ms < self.recent_until_mono_ms
+    }
+
     /// The number of attempts that wait.
     pub(super) fn waiters(&self) -> usize {
-        self.0.values().map(|load| load.waiters.len()).sum()
+        self.by_keys.values().map(|load| load.waiters.len()).sum()
     }
 
     pub(super) fn refuse_all(&mut self, turn: &mut Turn) {
-        for (_, waiter) in self.0.values_mut().flat_map(|load| load.waiters.drain(..)) {
+        for (_, waiter) in self.by_keys.values_mut().flat_map(|load| load.waiters.drain(..)) {
             waiter.refuse(Answer::Refused, turn);
         }
     }
@@ -90,12 +99,23 @@ impl Waiter {
         left_ms + SLOW_MS <= u64::from(self.submission.budget_ms) && self.is_short_of_time(turn)
     }
 
-    fn reject_as_loading(self, turn: &mut Turn) {
-        let missing = vec![(turn.own(), ReplicaError::CatchUp)];
-        let (intent, level) = (Intent::Read, Level::Count(1));
-        let failure = Failure::Unavailable { intent, level, needed: 1, got: 0, missing };
-        self.refuse(Answer::Rejected(failure), turn);
+    /// Whether a slow load has left the request too little time for its votes. The budget of the attempt does not show
+    /// that, because the coordinator sends new attempts until the deadline.
+    pub(super) fn is_late_after_load(&self, turn: &Turn) -> bool {
+        let votes_ms = u64::from(turn.options.request_timeout_ms / 4);
+        self.follows_load && self.asker.until_mono_ms <= turn.now.mono_ms + votes_ms
     }
+
+    fn reject_as_loading(self, turn: &mut Turn) {
+        self.refuse(still_loading(turn), turn);
+    }
+}
+
+/// The answer that ends a request without effect, because a load has taken its time.
+pub(super) fn still_loading(turn: &Turn) -> Answer {
+    let missing = vec![(turn.own(), ReplicaError::CatchUp)];
+    let (intent, level) = (Intent::Read, Level::Count(1));
+    Answer::Rejected(Failure::Unavailable { intent, level, needed: 1, got: 0, missing })
 }
 
 impl Group {
@@ -103,7 +123,7 @@ impl Group {
     pub(super) fn load(&mut self, lack: Lack, cx: &mut Context<'_>) {
         let (keys, now_ms): (LoadedKeys, _) =
             (lack.stubs.keys().cloned().collect(), cx.turn.now.mono_ms);
-        let load = self.loads.0.entry(Arc::clone(&keys)).or_insert_with(|| {
+        let load = self.loads.by_keys.entry(Arc::clone(&keys)).or_insert_with(|| {
             let mut awaited = BTreeSet::new();
             for (target, stub) in lack.stubs.into_values() {
                 let op = cx.turn.next_op();
@@ -129,7 +149,7 @@ impl Group {
         whole: Result<Collection, ReplicaError>,
         cx: &mut Context<'_>,
     ) {
-        let Some(load) = self.loads.0.get_mut(keys) else { return };
+        let Some(load) = self.loads.by_keys.get_mut(keys) else { return };
         if !load.awaited.remove(&op) {
             return;
         }
@@ -150,7 +170,7 @@ impl Group {
         if load.awaited.is_empty()
             && is_quick
             && !load.is_for_sweep
-            && let Some(load) = self.loads.0.remove(keys)
+            && let Some(load) = self.loads.by_keys.remove(keys)
         {
             self.end_load(load, cx);
         }
@@ -158,12 +178,12 @@ impl Group {
 
     /// Continues the requests whose loads have ended, and refuses the attempts that have waited long enough.
     pub(super) fn watch_loads(&mut self, cx: &mut Context<'_>) {
-        if self.loads.0.is_empty() {
+        if self.loads.by_keys.is_empty() {
             return;
         }
         self.keep_ballot_alive(cx);
         let now_ms = cx.turn.now.mono_ms;
-        for load in self.loads.0.values_mut() {
+        for load in self.loads.by_keys.values_mut() {
             let is_late = |(_, waiter): &mut (u64, Waiter)| waiter.is_short_of_time(cx.turn);
             for (_, waiter) in load.waiters.extract_if(.., is_late).collect::<Vec<_>>() {
                 waiter.reject_as_loading(cx.turn);
@@ -174,7 +194,7 @@ impl Group {
             }
         }
         let ended: Vec<_> =
-            self.loads.0.extract_if(.., |_, load| load.awaited.is_empty()).collect();
+            self.loads.by_keys.extract_if(.., |_, load| load.awaited.is_empty()).collect();
         for (_, load) in ended {
             self.end_load(load, cx);
         }
@@ -185,8 +205,14 @@ impl Group {
         let kept: Arc<[Collection]> = load.kept.into_values().collect();
         let leads = self.lead.is_some() && !load.has_failed;
         self.wants.sweep |= leads && load.is_for_sweep;
+        let (now_ms, timeout_ms) = (cx.turn.now.mono_ms, cx.turn.options.request_timeout_ms);
+        let is_slow = now_ms >= load.began_mono_ms + ATTEMPT_MS;
+        if is_slow {
+            self.loads.recent_until_mono_ms = now_ms + u64::from(timeout_ms / 4);
+        }
         for (_, waiter) in load.waiters.into_iter().rev() {
-            let waiter = Waiter { kept: Some(Arc::clone(&kept)), ..waiter };
+            let follows_load = waiter.follows_load || is_slow;
+            let waiter = Waiter { kept: Some(Arc::clone(&kept)), follows_load, ..waiter };
             match waiter.submission.route {
                 Route::Local(_) => self.read_locally(waiter, !load.has_failed, cx),
                 Route::Direct | Route::Relayed(_) if leads => self.queue.push_front(waiter),

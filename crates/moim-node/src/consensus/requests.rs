@@ -32,6 +32,8 @@ pub(super) struct Waiter {
     pub(super) was_proposed: bool,
     /// Whether the request is a watch that has already waited.
     pub(super) has_waited: bool,
+    /// Whether a slow load has ended during this attempt or just before it.
+    pub(super) follows_load: bool,
     /// The large collections that were loaded for the request. They stay in memory until it ends.
     pub(super) kept: Option<Arc<[Collection]>>,
     /// The large collections that the request has asked for in an earlier batch.
@@ -96,6 +98,7 @@ impl Consensus {
             submission,
             was_proposed: false,
             has_waited: false,
+            follows_load: false,
             kept: None,
             wanted: Wanted::default(),
         };
@@ -157,7 +160,7 @@ impl Group {
         } else if !turn.keeps(Rule::FreshConfirmations) && self.may_join_confirmation(&waiter) {
             self.read_locally(waiter, true, cx);
         } else {
-            self.queue.push_back(waiter);
+            self.queue.push_back(Waiter { follows_load: self.loads.is_recent(turn), ..waiter });
             cx.shared.wake(self.place);
         }
         None

@@ -114,6 +114,9 @@ impl Batch {
             let outcome = outcome.unwrap_or(Outcome::Failed(Failure::Undecided { waited_ms }));
             return Some(Answer::Done(self.time, Reply::Outcome(outcome)));
         }
+        if waiter.is_late_after_load(turn) {
+            return Some(crate::consensus::loading::still_loading(turn));
+        }
         if waiter.has_waited_too_long(turn) {
             // The write could take effect after its client has been told of a timeout.
             return Some(Answer::Refused);
