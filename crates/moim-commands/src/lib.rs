@@ -26,6 +26,7 @@ mod bits;
 mod content;
 pub mod decimal;
 mod double;
+mod encoded_reply;
 pub mod encoding;
 mod errors;
 pub mod events;
@@ -70,6 +71,7 @@ mod size_tests;
 
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
+pub use encoded_reply::{EncodedReply, split_array};
 pub use errors::{
     before_nul, error_ending, not_a_float, not_an_integer, syntax_error, wrong_arity, wrong_type,
 };
@@ -83,4 +85,4 @@ pub use keys::{
 pub use keyspace::{KeyQuery, Listings, check_flush};
 pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
-pub use reply::{Protocol, Reply, split_array};
+pub use reply::{Protocol, Reply};

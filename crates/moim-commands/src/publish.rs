@@ -1,7 +1,7 @@
 //! `PUBLISH` and `SPUBLISH` in scripts.
 //!
-//! A script may be undone or run again, so it only collects its messages. They are `attach`ed to the program's reply,
-//! which leaves the slot's owner once the step is acknowledged. The client's node [`detach`]es and publishes them. They
+//! A script may be undone or run again, so it only collects its messages. They are part of the program's result,
+//! which leaves the slot's owner once the step is acknowledged. The client's node publishes them. They
 //! therefore keep their order with the other messages of that client.
 
 use bytes::{BufMut as _, Bytes};
@@ -15,9 +15,6 @@ pub const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// The most bytes that one program may publish.
 const PROGRAM_BYTES_MAX: usize = 8 << 20;
-
-/// The first byte of a reply that carries messages. No other reply and no [`crate::program::Need`] begins with it.
-const TAG: u8 = 8;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
@@ -91,6 +88,14 @@ pub(crate) struct Outbox {
     bytes: usize,
 }
 
+impl Outbox {
+    /// Removes and returns all messages.
+    pub(crate) fn take(&mut self) -> Vec<Publication> {
+        self.bytes = 0;
+        std::mem::take(&mut self.publications)
+    }
+}
+
 impl Keys {
     /// Says whether the cluster's feature level lets programs publish. By default it does not.
     pub fn allow_publishing(&mut self, is_allowed: bool) {
@@ -118,40 +123,14 @@ fn publish(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     Ok(Reply::Integer(0))
 }
 
-/// Empties the outbox, and returns the reply with the messages in front of it.
-pub(crate) fn attach(outbox: &mut Outbox, reply: Vec<u8>) -> Bytes {
-    outbox.bytes = 0;
-    if outbox.publications.is_empty() {
-        return reply.into();
-    }
-    let mut out = vec![TAG];
-    Publication::encode_all(&std::mem::take(&mut outbox.publications), &mut out);
-    out.extend(reply);
-    out.into()
-}
-
-/// Removes the messages from the front of a program's reply, and returns them.
-pub fn detach(reply: &mut Bytes) -> Vec<Publication> {
-    if reply.first() != Some(&TAG) {
-        return Vec::new();
-    }
-    let mut reader = Reader::new(reply.slice(1..));
-    let Ok(publications) = Publication::decode_all(&mut reader) else {
-        *reply = Bytes::from_static(crate::program::MALFORMED_REPLY);
-        return Vec::new();
-    };
-    *reply = reader.rest();
-    publications
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::{Code, NoScripts, Unfinished};
+    use crate::program::{Code, NoScripts, ProgramResult, Unfinished};
     use crate::testing::{NOW_MS, command};
     use crate::{Held, OwnedArguments};
 
-    fn run(keys: &mut Keys, commands: Vec<OwnedArguments>) -> Result<Bytes, Unfinished> {
+    fn run(keys: &mut Keys, commands: Vec<OwnedArguments>) -> Result<ProgramResult, Unfinished> {
         keys.begin(NOW_MS);
         let reply = Code::transaction(commands).run(keys, &mut NoScripts);
         keys.end().map(|()| reply)
@@ -169,14 +148,13 @@ mod tests {
         let mut keys = allowed();
         assert!(matches!(run(&mut keys, commands()), Err(Unfinished::Unread(_))));
         keys.load("n".into(), Held::Missing);
-        let mut reply = run(&mut keys, commands()).unwrap();
+        let mut result = run(&mut keys, commands()).unwrap();
         let expected = [
             Publication { is_sharded: false, channel: "a".into(), payload: "1".into() },
             Publication { is_sharded: true, channel: "b".into(), payload: "2".into() },
         ];
-        assert_eq!(detach(&mut reply), expected);
-        assert_eq!(reply, "*3\r\n:0\r\n:1\r\n:0\r\n");
-        assert_eq!(detach(&mut reply), []);
+        assert_eq!(result.take_published(), expected);
+        assert_eq!(result, ProgramResult::of("*3\r\n:0\r\n:1\r\n:0\r\n"));
     }
 
     #[test]

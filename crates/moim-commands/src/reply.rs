@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 
-use crate::{decimal, number};
+use crate::encoded_reply::begins_with_code;
+use crate::{EncodedReply, decimal, number};
 
 /// Which of the two protocols a connection speaks, chosen by `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +66,7 @@ pub enum Reply {
     /// A whole number of any length, as digits.
     BigNumber(String),
     /// The bytes of a reply, in the protocol of whom it is for.
-    Encoded(Bytes),
+    Encoded(EncodedReply),
     /// No reply at all (`CLIENT REPLY OFF`).
     Silence,
 }
@@ -118,7 +119,29 @@ impl Reply {
     pub fn error_text(&self) -> Option<&[u8]> {
         match self {
             Self::Error(text) => Some(text),
-            Self::Encoded(bytes) => bytes.strip_prefix(b"-"),
+            Self::Encoded(reply) => reply.error_text(),
+            _ => None,
+        }
+    }
+
+    /// Whether it is an error whose first word is one of these codes.
+    pub fn has_code(&self, codes: &[&str]) -> bool {
+        self.error_text().is_some_and(|text| codes.iter().any(|code| begins_with_code(text, code)))
+    }
+
+    /// Whether it is a null of either kind.
+    pub fn is_null(&self) -> bool {
+        match self {
+            Self::Encoded(reply) => reply.is_null(),
+            other => matches!(other, Self::Null | Self::NullArray),
+        }
+    }
+
+    /// The number, if it is an integer.
+    pub fn integer(&self) -> Option<i64> {
+        match self {
+            Self::Integer(number) => Some(*number),
+            Self::Encoded(reply) => reply.integer(),
             _ => None,
         }
     }
@@ -130,8 +153,8 @@ impl Reply {
             Self::Simple(bytes)
             | Self::Error(bytes)
             | Self::Bulk(bytes)
-            | Self::Formatted(_, bytes)
-            | Self::Encoded(bytes) => bytes.len(),
+            | Self::Formatted(_, bytes) => bytes.len(),
+            Self::Encoded(reply) => reply.as_bytes().len(),
             Self::Verbatim(text) | Self::BigNumber(text) => text.len(),
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                 items.iter().map(Self::weight).sum()
@@ -191,44 +214,10 @@ impl Reply {
             }
             Self::BigNumber(digits) if new => put_line(out, b'(', digits.as_bytes()),
             Self::BigNumber(digits) => put_bulk(out, b'$', digits.as_bytes()),
-            Self::Encoded(bytes) => out.extend_from_slice(bytes),
+            Self::Encoded(reply) => out.extend_from_slice(reply.as_bytes()),
             Self::Silence => {}
         }
     }
-}
-
-/// The encoded elements of an encoded array; `None` if the bytes are something else.
-pub fn split_array(encoded: &Bytes) -> Option<Vec<Bytes>> {
-    let (b'*', count, mut at) = header(encoded, 0)? else { return None };
-    let mut elements = Vec::new();
-    for _ in 0..usize::try_from(count?).ok()? {
-        let end = end_of_reply(encoded, at)?;
-        elements.push(encoded.slice(at..end));
-        at = end;
-    }
-    Some(elements)
-}
-
-/// The type byte of the line at `at`, the number that follows it if there is one, and the position of the next line.
-fn header(bytes: &[u8], at: usize) -> Option<(u8, Option<i64>, usize)> {
-    let (&kind, rest) = bytes.get(at..)?.split_first()?;
-    let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
-    Some((kind, number::integer(line), at + line.len() + 3))
-}
-
-fn end_of_reply(bytes: &[u8], mut at: usize) -> Option<usize> {
-    let mut replies: usize = 1;
-    while replies > 0 {
-        let (kind, number, next) = header(bytes, at)?;
-        (at, replies) = (next, replies - 1);
-        match (kind, number.and_then(|number| usize::try_from(number).ok())) {
-            (b'$' | b'=', Some(length)) => at = at.checked_add(length)?.checked_add(2)?,
-            (b'*' | b'~' | b'>', Some(count)) => replies = replies.checked_add(count)?,
-            (b'%', Some(count)) => replies = replies.checked_add(count.checked_mul(2)?)?,
-            _ => {}
-        }
-    }
-    (at <= bytes.len()).then_some(at)
 }
 
 /// Room for a type byte, a length and its line end.
@@ -329,25 +318,6 @@ mod tests {
         let pairs = Reply::Pairs(vec![(Reply::Integer(1), Reply::Coordinate(0.5))]);
         check(&pairs, "*2\r\n:1\r\n$3\r\n0.5\r\n", "*1\r\n*2\r\n:1\r\n,0.5\r\n");
         check(&Reply::Silence, "", "");
-    }
-
-    #[test]
-    fn an_encoded_array_is_split_into_its_elements() {
-        let nested =
-            Reply::Array(vec![Reply::map([("a", Reply::word("*1\r\n"))]), Reply::NullArray]);
-        let elements =
-            [Reply::Integer(3), nested, Reply::Null, Reply::error("ERR 5"), Reply::word("")];
-        for protocol in [Protocol::Resp2, Protocol::Resp3] {
-            let encoded = |reply: &Reply| {
-                let mut out = Vec::new();
-                reply.encode(protocol, &mut out);
-                Bytes::from(out)
-            };
-            let array = encoded(&Reply::Array(elements.to_vec()));
-            assert_eq!(split_array(&array), Some(elements.iter().map(encoded).collect()));
-            assert_eq!(split_array(&array.slice(..array.len() - 1)), None);
-            assert_eq!(split_array(&encoded(&Reply::NullArray)), None);
-        }
     }
 
     #[test]

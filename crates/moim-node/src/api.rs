@@ -4,8 +4,9 @@
 use std::fmt;
 
 use bytes::Bytes;
+use moim_commands::EncodedReply;
 pub use moim_commands::Expiry;
-use moim_commands::program::Access;
+use moim_commands::program::{Access, ProgramResult};
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
 use moim_core::object::{Collection, Context, Draft, Version};
@@ -199,8 +200,8 @@ pub enum Outcome {
     },
     /// The reply to an [`Action::Update`].
     Updated(Reply),
-    /// The encoded reply of an [`Action::Run`], or a [`moim_commands::program::Need`]. `None` if a watched key has changed.
-    Ran(Option<Bytes>),
+    /// The result of an [`Action::Run`].
+    Ran(ProgramResult),
     /// The outcomes of the first programs of an [`Action::Pipeline`], at least one. The others were not run.
     Pipeline(Vec<Self>),
     /// No client has read the key for at least this long.
@@ -222,6 +223,18 @@ pub enum Outcome {
     Changes(Changes),
     /// The request failed, or its outcome is unknown.
     Failed(Failure),
+}
+
+impl Outcome {
+    /// The reply of a program, if this outcome has one.
+    pub fn reply(&self) -> Option<&EncodedReply> {
+        if let Self::Ran(result) = self { result.reply() } else { None }
+    }
+
+    /// Whether the client's node must send the program again with something that it lacked.
+    pub fn needs_more(&self) -> bool {
+        matches!(self, Self::Ran(ProgramResult::Needs(_)))
+    }
 }
 
 /// A member's load report, or the reason why it is missing.

@@ -17,6 +17,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use moim_commands::KeyType;
+use moim_commands::program::ProgramResult;
 use moim_core::clock::{Actor, Dot, Epoch, VersionVector};
 use moim_core::object::{Context, Version};
 use moim_core::quorum::Level;
@@ -461,12 +462,13 @@ impl World {
             }
             Outcome::Idle { seconds } => format!("unread for {seconds} s"),
             Outcome::Changes(changes) => format!("{changes:?}"),
-            Outcome::Ran(None) => "changed meanwhile".to_owned(),
+            Outcome::Ran(ProgramResult::WatchedKeyChanged) => "changed meanwhile".to_owned(),
             Outcome::Pipeline(outcomes) => {
                 let shown = outcomes.into_iter().map(|outcome| self.show(key, outcome));
                 shown.collect::<Vec<_>>().join("; ")
             }
-            Outcome::Ran(Some(reply)) => programs::show(&reply),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => programs::show(reply.as_bytes()),
+            Outcome::Ran(ProgramResult::Needs(need)) => format!("needs {need:?}"),
             Outcome::Updated(Reply::Integer(number)) => number.to_string(),
             Outcome::Updated(Reply::Value(value)) => {
                 format!("{:?}", value.map(|v| String::from_utf8_lossy(&v).into_owned()))

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_commands::program::{Code, Need, Unfinished};
+use moim_commands::program::{Code, Unfinished};
 use moim_commands::{
     Arguments, Held, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules, Value, table,
 };
@@ -62,9 +62,9 @@ fn run(
     keys.begin(NOW_MS);
     let reply = code.run(&mut keys, &mut scripts);
     let reply = match keys.end() {
-        Ok(()) => reply,
+        Ok(()) => reply.reply().unwrap().as_bytes().clone(),
         Err(Unfinished::Unread(keys)) => format!("unread {keys:?}").into(),
-        Err(Unfinished::Refused(Refusal::Needs(need))) => need.encode(),
+        Err(Unfinished::Refused(Refusal::Needs(need))) => format!("needs {need:?}").into(),
         Err(Unfinished::Refused(Refusal::Other(error))) => {
             let mut encoded = Vec::new();
             error.encode(Protocol::Resp2, &mut encoded);
@@ -117,7 +117,7 @@ fn a_script_names_all_keys_that_it_did_not_declare_in_one_run() {
 fn the_text_of_a_script_is_needed_only_once() {
     let (programs, call) =
         (programs(), format!("EVALSHA|{}|0", sha1_hex(b"return 6").to_uppercase()));
-    assert_eq!(Need::decode(&run(&programs, &[], &[&call]).reply), Some(Need::ScriptText));
+    assert_eq!(run(&programs, &[], &[&call]).reply, "needs ScriptText");
     run(&programs, &[], &["EVAL|return 6|0"]);
     assert_eq!(run(&programs, &[], &[&call]).reply, "*1\r\n:6\r\n");
 }

@@ -5,7 +5,7 @@
 //! the same transaction or script, so the history shows what each write has seen.
 
 use bytes::Bytes;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Contents, OwnedArguments, split_array};
 use moim_core::object::Collection;
 use moim_node::Outcome;
@@ -142,7 +142,9 @@ fn remove(key: &str, layout: Layout, element: u64) -> String {
 /// Returns the elements that a request has read, or `None` if it failed.
 pub(crate) fn elements_of(layout: Layout, outcome: &Outcome) -> Option<Vec<u64>> {
     match outcome {
-        Outcome::Ran(Some(reply)) => Some(elements_of_reply(layout, reply)),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => {
+            Some(elements_of_reply(layout, reply.as_bytes()))
+        }
         Outcome::Found(found) => {
             let contents = found.collection.as_ref().map(Collection::contents);
             Some(

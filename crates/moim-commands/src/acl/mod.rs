@@ -24,7 +24,6 @@ pub use check::{Denial, Reason, key_uses};
 pub use rule::{CATEGORIES, CommandKind, Rights, RuleError};
 use rule::{CommandRule, KeyPattern, Rule};
 pub(crate) use script::Guard;
-pub use script::detach;
 
 /// The pattern that matches every key or channel.
 const ALL: &[u8] = b"*";

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::program::{Code, ScriptCall, ScriptEngine};
+use crate::program::{Code, ProgramResult, ScriptCall, ScriptEngine};
 use crate::testing::{NOW_MS, command};
 use crate::{Flag, Keys, Reply, table};
 
@@ -150,11 +150,15 @@ fn a_program_carries_its_permissions_and_returns_its_first_denial() {
 
     let mut keys = Keys::default();
     keys.begin(NOW_MS);
-    let mut reply = code.run(&mut keys, &mut Relay);
-    assert_eq!(detach(&mut reply), Some(Denial::new(Reason::Key, b"b")));
+    let ProgramResult::Done { reply, denied, .. } = code.run(&mut keys, &mut Relay) else {
+        panic!("a run always has a reply")
+    };
+    assert_eq!(denied.as_deref(), Some(&Denial::new(Reason::Key, b"b")));
+    let reply = reply.as_bytes();
     assert!(reply.starts_with(b"*3\r\n+OK\r\n-ERR The user executing the script can't access"));
     let next = Code::transaction(commands).run(&mut keys, &mut Relay);
-    assert_eq!(next, "*3\r\n+OK\r\n+OK\r\n+OK\r\n", "the next program has its own permissions");
+    let allowed = ProgramResult::of("*3\r\n+OK\r\n+OK\r\n+OK\r\n");
+    assert_eq!(next, allowed, "the next program has its own permissions");
 }
 
 proptest! {

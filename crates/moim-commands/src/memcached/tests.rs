@@ -29,7 +29,7 @@ impl Step {
         self.seed += 1;
         self.keys.begin(NOW_MS);
         let code = Code { seed: self.seed, ..Code::single(command) };
-        let reply = code.run(&mut self.keys, &mut NoScripts);
+        let reply = code.run(&mut self.keys, &mut NoScripts).reply().unwrap().as_bytes().clone();
         self.keys.end().unwrap();
         reply
     }

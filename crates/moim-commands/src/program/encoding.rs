@@ -1,4 +1,4 @@
-//! The bytes of a program and of its [`Need`]s between nodes.
+//! The bytes of a program between nodes.
 //!
 //! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
 //! newer node has asked for them. Permissions are sent only at the feature level that has users.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put, Reader};
 
-use super::{Code, Need};
+use super::Code;
 use crate::acl::Permissions;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
@@ -118,48 +118,16 @@ fn listings(reader: &mut Reader) -> Result<Listings, DecodeError> {
 
 impl KeyQuery {
     /// One byte for the type, which is 0 for all types, and then the pattern.
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let numbered = (1..).zip(KeyType::ALL).find(|&(_, it)| Some(it) == self.only);
         [&[numbered.map_or(0, |(number, _)| number)], &*self.pattern].concat()
     }
 
-    fn decode(bytes: &Bytes) -> Option<Self> {
+    pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let only = match usize::from(*bytes.first()?).checked_sub(1) {
             Some(at) => Some(*KeyType::ALL.get(at)?),
             None => None,
         };
         Some(Self { pattern: bytes.slice(1..), only })
-    }
-}
-
-/// A need is sent in place of the reply. No reply begins with one of these bytes.
-mod tag {
-    pub(super) const KEY: u8 = 0;
-    pub(super) const LISTING: u8 = 1;
-    pub(super) const COUNT: u8 = 2;
-    pub(super) const SCRIPT_TEXT: u8 = 3;
-}
-
-impl Need {
-    /// The bytes that stand in place of the program's reply.
-    pub fn encode(&self) -> Bytes {
-        let (tag, rest): (u8, &[u8]) = match self {
-            Self::Key(key) => (tag::KEY, key),
-            Self::Listing(query) => (tag::LISTING, &query.encode()),
-            Self::Count => (tag::COUNT, &[]),
-            Self::ScriptText => (tag::SCRIPT_TEXT, &[]),
-        };
-        [&[tag], rest].concat().into()
-    }
-
-    /// The need that these bytes express; `None` if they are a reply.
-    pub fn decode(reply: &Bytes) -> Option<Self> {
-        match *reply.first()? {
-            tag::KEY => Some(Self::Key(reply.slice(1..))),
-            tag::LISTING => KeyQuery::decode(&reply.slice(1..)).map(Self::Listing),
-            tag::COUNT => Some(Self::Count),
-            tag::SCRIPT_TEXT => Some(Self::ScriptText),
-            _ => None,
-        }
     }
 }

@@ -5,11 +5,13 @@
 //! the whole program.
 
 mod encoding;
+mod result;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::result::ProgramResult;
 use crate::acl::{Guard, Permissions};
 use crate::{
     Arguments, Flag, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, TtlPolicy,
@@ -89,10 +91,6 @@ impl ScriptEngine for NoScripts {
     }
 }
 
-/// Stands for a reply whose attachments cannot be decoded.
-pub(crate) const MALFORMED_REPLY: &[u8] =
-    b"-ERR the node that ran the script sent a malformed reply\r\n";
-
 /// The default for [`Code::reply_bytes_max`].
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
@@ -129,10 +127,9 @@ impl Code {
         self.commands.iter().map(OwnedArguments::weight).sum()
     }
 
-    /// Runs the commands between [`Keys::begin`] and [`Keys::end`], and returns the encoded reply. If the commands have
-    /// published messages, the caller must [`crate::publish::detach`] them from it. After that, it must
-    /// [`crate::acl::detach`] a denial.
-    pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> Bytes {
+    /// Runs the commands between [`Keys::begin`] and [`Keys::end`]. The result is always [`ProgramResult::Done`], and
+    /// counts only if [`Keys::end`] succeeds.
+    pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> ProgramResult {
         keys.supply(self.listings.clone(), self.seed);
         keys.set_wants_wake_up(self.wants_wake_up);
         keys.guard = Guard::new(self.permissions.clone());
@@ -154,7 +151,8 @@ impl Code {
             }
             reply.encode(self.protocol, &mut out);
         }
-        crate::publish::attach(&mut keys.outbox, keys.guard.attach(out))
+        let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));
+        ProgramResult::Done { reply: out.into(), published, denied }
     }
 }
 

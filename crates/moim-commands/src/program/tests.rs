@@ -22,7 +22,7 @@ fn loaded(rules: Rules) -> Keys {
 
 fn run(code: &Code, keys: &mut Keys) -> Result<String, Unfinished> {
     keys.begin(NOW_MS);
-    let reply = code.run(keys, &mut NoScripts);
+    let reply = code.run(keys, &mut NoScripts).reply().unwrap().as_bytes().clone();
     keys.end().map(|()| String::from_utf8_lossy(&reply).replace("\r\n", " "))
 }
 

@@ -18,7 +18,7 @@ fn new_keys(rules: Rules) -> Keys {
 /// Runs a command, and returns the first line of its reply.
 fn send(keys: &mut Keys, command: OwnedArguments) -> String {
     keys.begin(NOW_MS);
-    let reply = Code::single(command).run(keys, &mut NoScripts);
+    let reply = Code::single(command).run(keys, &mut NoScripts).reply().unwrap().as_bytes().clone();
     match keys.end() {
         Ok(()) => String::from_utf8_lossy(&reply).lines().next().unwrap().to_owned(),
         Err(program::Unfinished::Refused(crate::Refusal::Other(error))) => {

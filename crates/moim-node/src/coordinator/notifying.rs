@@ -5,9 +5,9 @@
 //! slot. The write itself is unchanged, and its events are published once it is acknowledged.
 
 use bytes::Bytes;
-use moim_commands::OwnedArguments;
 use moim_commands::events::{Class, Notifier, events_of_set};
 use moim_commands::program::Code;
+use moim_commands::{EncodedReply, OwnedArguments};
 
 use super::{Coordinator, Origin};
 use crate::api::{Action, Effect, Expiry, Outcome, Request, RequestId};
@@ -127,7 +127,7 @@ impl Coordinator {
         match next {
             // If the probe has failed, the write goes ahead as if the key existed.
             Notifying::Probe(id, write, notifier) => {
-                let existed = !matches!(outcome, Outcome::Ran(Some(reply)) if reply == ":0\r\n");
+                let existed = outcome.reply().and_then(EncodedReply::integer) != Some(0);
                 self.write_and_announce(id, write, notifier.as_ref().map(|it| (it, existed)), turn);
             }
             Notifying::Reply(id, messages) => {

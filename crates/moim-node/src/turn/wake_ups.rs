@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use moim_commands::EncodedReply;
 use moim_core::{NamespaceId, NodeId};
 
 use super::Turn;
@@ -91,5 +92,5 @@ impl WakeUps {
 
 /// Whether the reply is an array or a string, as opposed to a null, a number or an error.
 fn has_elements(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Ran(Some(reply)) if matches!(reply[..], [b'*' | b'$' | b'%', b'0'..=b'9', ..]))
+    outcome.reply().is_some_and(EncodedReply::has_contents)
 }

@@ -1,6 +1,7 @@
 //! Encodes and decodes the outcome of a forwarded request.
 
 use bytes::{BufMut, Bytes};
+use moim_commands::program::ProgramResult;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
@@ -31,9 +32,9 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
             out.put_u8(3);
             put_failure(out, failure);
         }
-        Outcome::Ran(reply) => {
+        Outcome::Ran(result) => {
             out.put_u8(4);
-            put_optional(out, reply.as_ref());
+            put_optional(out, result.encode().as_ref());
         }
         Outcome::Pipeline(outcomes) => {
             out.put_u8(5);
@@ -76,7 +77,7 @@ fn single(kind: u8, reader: &mut Reader) -> Result<Outcome, DecodeError> {
         }
         2 => Ok(Outcome::Updated(reply(reader)?)),
         3 => Ok(Outcome::Failed(failure(reader)?)),
-        4 => Ok(Outcome::Ran(optional(reader)?)),
+        4 => Ok(Outcome::Ran(ProgramResult::decode(optional(reader)?))),
         _ => Err(DecodeError::Invalid("outcome")),
     }
 }

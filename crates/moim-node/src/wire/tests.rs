@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use moim_commands::OwnedArguments;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 
 use crate::api::{
     Action, BatchId, Expiry, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
@@ -133,13 +133,18 @@ fn actions(key: &Bytes) -> Vec<Action> {
 
 fn outcomes(key: &Bytes) -> Vec<Outcome> {
     let mut outcomes: Vec<_> = failures().into_iter().map(Outcome::Failed).collect();
-    outcomes
-        .push(Outcome::Pipeline(vec![Outcome::Ran(None), Outcome::Failed(Failure::BadContext)]));
+    outcomes.push(Outcome::Pipeline(vec![
+        Outcome::Ran(ProgramResult::WatchedKeyChanged),
+        Outcome::Failed(Failure::BadContext),
+    ]));
     outcomes.push(Outcome::Written {
         context: Context::Lww(Hlc::from_millis(3)),
         version: Hlc::from_millis(3),
     });
-    outcomes.extend([Outcome::Ran(None), Outcome::Ran(Some(key.clone()))]);
+    outcomes.extend([
+        Outcome::Ran(ProgramResult::WatchedKeyChanged),
+        Outcome::Ran(ProgramResult::of(key.clone())),
+    ]);
     let replies = [
         Reply::Integer(-3),
         Reply::Value(None),

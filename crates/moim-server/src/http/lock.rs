@@ -1,11 +1,10 @@
 //! `/v1/lock/{namespace}/{key}`: takes, extends and releases a lock, with the commands `MOIM.LOCK` and `MOIM.UNLOCK`.
 
-use bytes::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use moim_commands::OwnedArguments;
 use moim_commands::acl::Rights;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{EncodedReply, OwnedArguments};
 use moim_node::Outcome;
 use moim_node::api::{Action, Intent};
 use moim_node::program::Program;
@@ -81,25 +80,25 @@ async fn run(
     let program = Program::of(Code::single(OwnedArguments::gather(words.iter().copied())), []);
     let wanted = Wanted { timeout_ms: query.timeout_ms()?, ..Wanted::default() };
     match place.send(site, Action::Run(Box::new(program)), wanted).await? {
-        Outcome::Ran(Some(reply)) => number_of(&reply),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => number_of(&reply),
         Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Write)),
         _ => Err(unexpected()),
     }
 }
 
-/// Decodes a reply in the Redis protocol.
-fn number_of(reply: &Bytes) -> Result<Option<u64>, Refusal> {
-    let reply = String::from_utf8_lossy(reply);
-    match reply.trim_end().split_at_checked(1) {
-        Some((":", digits)) => digits.parse().map(Some).map_err(|_not_a_number| unexpected()),
-        Some(("_", "") | ("$", "-1")) => Ok(None),
-        Some(("-", error)) => Err(match error.split_once(' ').unwrap_or_default() {
+/// The number in a reply, or `None` for a null.
+fn number_of(reply: &EncodedReply) -> Result<Option<u64>, Refusal> {
+    if let Some(error) = reply.error_text() {
+        return Err(match String::from_utf8_lossy(error).split_once(' ').unwrap_or_default() {
             ("WRONGTYPE", _) => {
                 Kind::BadRequest.because("the key holds a collection; use another key for the lock")
             }
             ("OOM" | "TOOLARGE", text) => Kind::TooLarge.because(text),
             (_, text) => Kind::BadRequest.because(text),
-        }),
-        _ => Err(unexpected()),
+        });
     }
+    if reply.is_null() {
+        return Ok(None);
+    }
+    reply.integer().and_then(|number| u64::try_from(number).ok()).map(Some).ok_or_else(unexpected)
 }

@@ -1,7 +1,7 @@
 //! Turns an outcome of the node into a reply. A [`Shape`] says what the command asked for.
 
 use bytes::Bytes;
-use moim_commands::program::{Unfinished, is_cross_slot, reply_too_large};
+use moim_commands::program::{ProgramResult, Unfinished, is_cross_slot, reply_too_large};
 use moim_commands::{Keys, OwnedArguments, Refusal, wrong_type};
 use moim_core::object::Version;
 use moim_core::{NamespaceId, clock::Hlc};
@@ -58,7 +58,9 @@ impl Shape {
             (Self::StringOrNull, Outcome::Found(found)) if found.collection.is_some() => {
                 Reply::Null
             }
-            (Self::StringOrNull, Outcome::Ran(Some(reply))) if reply.starts_with(b"-WRONGTYPE") => {
+            (Self::StringOrNull, Outcome::Ran(ProgramResult::Done { reply, .. }))
+                if reply.has_code("WRONGTYPE") =>
+            {
                 Reply::Null
             }
             (Self::Value | Self::StringOrNull, Outcome::Found(found)) => single(found)
@@ -67,14 +69,14 @@ impl Shape {
                 }),
             (Self::Ok, Outcome::Written { .. }) => Reply::OK,
             (_, Outcome::Failed(failure)) => failed(failure),
-            (_, Outcome::Ran(None)) => Reply::NullArray,
-            (_, Outcome::Ran(Some(reply))) => match reply
-                .strip_prefix(b"-")
-                .filter(|error| is_cross_slot(error))
-            {
-                Some(error) => failure::with_slot_remedy(error.trim_ascii_end(), namespace, store),
-                None => Reply::Encoded(reply),
-            },
+            (_, Outcome::Ran(ProgramResult::Needs(_))) => mismatch(),
+            (_, Outcome::Ran(ProgramResult::WatchedKeyChanged)) => Reply::NullArray,
+            (_, Outcome::Ran(ProgramResult::Done { reply, .. })) => {
+                match reply.error_text().filter(|error| is_cross_slot(error)) {
+                    Some(error) => failure::with_slot_remedy(error, namespace, store),
+                    None => Reply::Encoded(reply),
+                }
+            }
             (Self::Updated(answer), Outcome::Updated(reply)) => answer(reply),
             (Self::Context(key), Outcome::Written { context, .. }) => {
                 Reply::text(context_text::encode(namespace, key, &context))

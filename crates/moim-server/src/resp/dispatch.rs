@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use moim_commands::program::{Need, reply_too_large};
-use moim_commands::{OwnedArguments, split_array};
+use moim_commands::OwnedArguments;
+use moim_commands::program::reply_too_large;
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 use moim_node::api::{Action, Expiry};
@@ -234,7 +234,7 @@ impl Connection {
     ) {
         match shape {
             // The job keeps its lane until it has been sent again with what it needs.
-            Shape::Script(plan) if needs_more(&outcome) => {
+            Shape::Script(plan) if outcome.needs_more() => {
                 let connection = Rc::clone(self);
                 tokio::task::spawn_local(async move {
                     let reply = plan.resume(&connection, outcome).await;
@@ -267,13 +267,14 @@ impl Connection {
                 self.count_read(reply != Reply::Null);
             }
             (Shape::Value | Shape::StringOrNull, Reply::Encoded(value)) if !reply.is_error() => {
-                self.count_read(is_bulk(value));
+                self.count_read(value.bulk().is_some());
             }
             (Shape::Values, Reply::Encoded(values)) => {
-                split_array(values)
+                values
+                    .elements()
                     .iter()
                     .flatten()
-                    .for_each(|value| self.count_read(is_bulk(value)));
+                    .for_each(|value| self.count_read(value.bulk().is_some()));
             }
             _ => {}
         }
@@ -388,15 +389,6 @@ impl Connection {
             self.deliver(job.role, to, self.answer(&job.shape, outcome, lane.0));
         }
     }
-}
-
-fn needs_more(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Ran(Some(reply)) if Need::decode(reply).is_some())
-}
-
-/// Whether an encoded reply is a string, and not nil.
-fn is_bulk(encoded: &[u8]) -> bool {
-    encoded.starts_with(b"$") && !encoded.starts_with(b"$-")
 }
 
 /// The replies to a command that has several jobs.

@@ -38,7 +38,9 @@ pub(crate) fn send(reply: &Reply, protocol: Protocol, out: &mut Out) {
             out.share(bytes.clone());
             out.own().extend_from_slice(b"\r\n");
         }
-        Reply::Encoded(bytes) if bytes.len() >= SHARED_BYTES_MIN => out.share(bytes.clone()),
+        Reply::Encoded(reply) if reply.as_bytes().len() >= SHARED_BYTES_MIN => {
+            out.share(reply.as_bytes().clone());
+        }
         _ => reply.encode(protocol, out.own()),
     }
 }

@@ -496,7 +496,7 @@ fn answer_of(outcome: Outcome) -> Answer {
             Answer::Refused(format!("{failure:?}"))
         }
         Outcome::Failed(failure) => Answer::Unknown(format!("{failure:?}")),
-        Outcome::Ran(reply) => Answer::Set { applied: reply.is_some(), previous: None },
+        Outcome::Ran(result) => Answer::Set { applied: result.reply().is_some(), previous: None },
         unasked @ (Outcome::Inspected(_)
         | Outcome::Pipeline(_)
         | Outcome::Idle { .. }

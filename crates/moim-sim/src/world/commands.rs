@@ -5,7 +5,7 @@
 //! older releases do.
 
 use bytes::Bytes;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry, Failure};
@@ -57,7 +57,7 @@ fn command_of(update: &Update) -> (&'static str, Vec<Bytes>) {
 pub(super) fn outcome_of(update: &Update, outcome: Outcome) -> Outcome {
     let reply = match outcome {
         Outcome::Pipeline(mut outcomes) => return outcome_of(update, outcomes.swap_remove(0)),
-        Outcome::Ran(Some(reply)) => reply,
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.as_bytes().clone(),
         other => return other,
     };
     let text = text_of(&reply);
@@ -97,8 +97,9 @@ pub(super) fn replies_of(outcome: &Outcome) -> Option<Vec<Option<Vec<String>>>> 
             replies.collect()
         }
         Outcome::Failed(Failure::TooLarge { .. }) => Some(vec![None]),
-        Outcome::Ran(Some(reply)) if reply.starts_with(b"-") => Some(vec![None]),
-        Outcome::Ran(Some(reply)) => {
+        Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.is_error() => Some(vec![None]),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => {
+            let reply = reply.as_bytes();
             let elements = split_array(reply).unwrap_or_else(|| vec![reply.clone()]);
             Some(vec![Some(elements.iter().map(show).collect())])
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use moim_commands::OwnedArguments;
 use moim_commands::events::Classes;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_node::api::{Action, Expiry, Failure};
 use moim_node::membership::{Change, FeatureLevel};
 use moim_node::program::Program;
@@ -205,7 +205,8 @@ impl Act<'_> {
         }
         self.wait(0);
         let is_done = match &outcome {
-            Some(Outcome::Ran(Some(reply))) => {
+            Some(Outcome::Ran(ProgramResult::Done { reply, .. })) => {
+                let reply = reply.as_bytes();
                 !reply.contains(&b'-') && !reply.ends_with(b":0\r\n")
             }
             outcome => matches!(outcome, Some(Outcome::Written { .. })),
@@ -367,10 +368,10 @@ impl Act<'_> {
         let Some(fields) = story.fields else { return Ok(()) };
         let (node, read) = (*self.random.pick(&self.members), program_of(&story.key, "hkeys @"));
         let outcome = self.world.look_at(node, &story.key, read, (None, None));
-        let Some(Outcome::Ran(Some(reply))) = outcome else {
+        let Some(Outcome::Ran(ProgramResult::Done { reply, .. })) = outcome else {
             return Err(format!("reading {story:?} ended with {outcome:?}"));
         };
-        let reply = String::from_utf8_lossy(&reply);
+        let reply = String::from_utf8_lossy(reply.as_bytes());
         let found: Vec<_> = reply.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
         if found.join(" ") == fields {
             return Ok(());

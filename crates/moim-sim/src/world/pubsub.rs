@@ -5,7 +5,7 @@
 //! them. No subscriber may be disconnected any more.
 
 use moim_commands::OwnedArguments;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_node::api::Action;
 use moim_node::membership::FeatureLevel;
 use moim_node::program::Program;
@@ -162,7 +162,9 @@ impl Act<'_> {
         let code = Code::single(OwnedArguments::of(&["eval", &script, "1", &key.name]));
         let action = Action::Run(Box::new(Program::of(code, [])));
         self.sent[number].fate = match self.world.look_at(node, &key, action, (None, None)) {
-            Some(Outcome::Ran(Some(reply))) if reply.starts_with(b"*2\r\n:0\r\n") => {
+            Some(Outcome::Ran(ProgramResult::Done { reply, .. }))
+                if reply.as_bytes().starts_with(b"*2\r\n:0\r\n") =>
+            {
                 Fate::Published
             }
             Some(_) => Fate::Rejected,

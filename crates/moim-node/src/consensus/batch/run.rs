@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_commands::events::{Class, events_of_set};
-use moim_commands::program::{Need, ScriptEngine, Unfinished};
+use moim_commands::program::{ProgramResult, ScriptEngine};
 use moim_commands::{Edit, Keys, NewValue, Refusal, Rules, Value};
 use moim_core::object::stream::IdLane;
 use moim_core::object::{Context as VersionContext, Draft, Header, Object};
@@ -23,14 +23,12 @@ use crate::consensus::watch;
 use crate::consistent::{Operation, Precondition, Watch, fencing_number};
 use crate::group::{Answer, Reply};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
+use crate::program::runner::{self, Edits, Run, Runner, Work};
 use crate::program::{Program, outcome_of};
 use crate::rule::Rule;
 use crate::turn::Turn;
 use crate::wanted::Wanted;
 use crate::wire::submission::{decode_outcome, encode_outcome};
-
-/// How often one program may run again because it used keys that it did not declare.
-const ROUNDS_MAX: u32 = 100;
 
 /// A longer outcome is not logged. If its request is repeated, the client learns only that the outcome is unknown.
 const LOGGED_OUTCOME_BYTES_MAX: usize = 1 << 20;
@@ -169,7 +167,7 @@ impl Batch {
         let outcome = match &scope.request.action {
             Action::Run(program) => self.run_program(program, scope, scripts, cx)?,
             Action::Pipeline(programs) => {
-                while let Some(program) = programs.get(self.results.len()) {
+                while let Some(program) = runner::next_program(programs, &self.results) {
                     let outcome = self.run_program(program, scope, scripts, cx);
                     if outcome.is_none() && !self.results.is_empty() {
                         // The client's node sends the other programs again.
@@ -180,23 +178,21 @@ impl Batch {
                             break;
                         }
                     }
-                    let outcome = outcome?;
-                    // A program that returned a `Need` is sent again, and later programs must not overtake it.
-                    let needs =
-                        matches!(&outcome, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
-                    self.results.push(outcome);
+                    self.results.push(outcome?);
                     (self.rounds, self.wanted) = (0, Wanted::default());
-                    if needs || self.is_full(cx) {
+                    if self.is_full(cx) {
                         break;
                     }
                 }
                 Outcome::Pipeline(std::mem::take(&mut self.results))
             }
-            Action::Update(update) => {
-                self.run_command(std::slice::from_ref(key), scope, cx, |keys| {
-                    update.apply(keys, key)
-                })?
-            }
+            Action::Update(update) => self.run_command(
+                Work::Update(update, key),
+                std::slice::from_ref(key),
+                scope,
+                scripts,
+                cx,
+            )?,
             _ if !self.expire_for_command(key, cx) => return None,
             Action::Put { value, expiry, .. } => self.write(Some((value, *expiry)), scope, cx.turn),
             Action::Delete { .. } => self.write(None, scope, cx.turn),
@@ -308,10 +304,10 @@ impl Batch {
             return None;
         }
         if !self.is_as_watched(program, scope.log, cx.turn) {
-            return Some(Outcome::Ran(None));
+            return Some(Outcome::Ran(ProgramResult::WatchedKeyChanged));
         }
-        let run = |keys: &mut Keys| Outcome::Ran(Some(program.code.run(keys, scripts)));
-        let outcome = self.run_command(&program.keys, scope, cx, run)?;
+        let outcome =
+            self.run_command(Work::Program(program), &program.keys, scope, scripts, cx)?;
         if let (Action::Run(_), false) = (&scope.request.action, self.is_local) {
             let waiter = (scope.waiter.client_node(), self.place.namespace);
             cx.shared.wake_ups.note(waiter, program, &outcome, cx.turn);
@@ -372,13 +368,14 @@ impl Batch {
     /// wait for the disk.
     fn run_command(
         &mut self,
+        work: Work<'_>,
         named: &[Bytes],
         scope: &Scope<'_>,
+        scripts: &mut dyn ScriptEngine,
         cx: &mut Context<'_>,
-        mut command: impl FnMut(&mut Keys) -> Outcome,
     ) -> Option<Outcome> {
-        let (mut used, waited_rounds) = (named.to_vec(), self.rounds);
-        for round in 0.. {
+        let (mut used, mut round) = (named.to_vec(), 0);
+        loop {
             if !self.prepare_keys(&used, cx) {
                 self.rounds += 1;
                 return None;
@@ -392,12 +389,19 @@ impl Batch {
                 }
             }
             keys.set_fencing_number(fencing_number(self.next_stamp(cx.turn)));
-            keys.begin(self.now_ms());
-            let outcome = command(&mut keys);
-            let unread = match keys.end() {
-                Ok(()) => keys.unloaded(),
-                Err(Unfinished::Unread(unread)) => unread,
-                Err(Unfinished::Refused(Refusal::Omitted)) if self.wanted.add_run(&keys) => {
+            let rounds = self.rounds.max(round);
+            let runner = Runner { now_ms: self.now_ms(), rounds, edits: Edits::Replacing };
+            match runner.run(work, &mut keys, scripts) {
+                Run::Done(outcome) => {
+                    cx.shared.spend(keys.spent_ns());
+                    return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
+                }
+                Run::Load(unread) => {
+                    cx.shared.spend(keys.spent_ns());
+                    used.extend(unread);
+                    round += 1;
+                }
+                Run::Omitted if self.wanted.add_run(&keys) => {
                     let refusal = self.load_wanted(&keys, kept_bytes, cx);
                     if self.lacks_elements() {
                         used.retain(|key| {
@@ -407,21 +411,10 @@ impl Batch {
                     }
                     return refusal.map(outcome_of);
                 }
-                Err(Unfinished::Refused(refusal)) => return Some(outcome_of(refusal)),
-            };
-            cx.shared.spend(keys.spent_ns());
-            if unread.is_empty() {
-                return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
+                Run::Omitted => return Some(outcome_of(Refusal::Omitted)),
+                Run::Rejected(outcome) => return Some(outcome),
             }
-            if round.max(waited_rounds) >= ROUNDS_MAX {
-                break;
-            }
-            used.extend(unread);
         }
-        Some(outcome_of(Refusal::Other(moim_commands::Reply::error(format!(
-            "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
-             nothing was changed. Name them as KEYS"
-        )))))
     }
 
     fn finish_command(
@@ -436,20 +429,14 @@ impl Batch {
             return Outcome::Failed(failure);
         }
         self.record(edits, turn);
-        self.bytes +=
-            if let Outcome::Ran(Some(reply)) = &outcome { reply.len() as u64 / 4 } else { 0 };
+        self.bytes += runner::reply_bytes(&outcome) / 4;
         outcome
     }
 }
 
 /// The failure for edits that add data while no majority of the owners has room for it.
 fn lack_of_room(edits: &[Edit], voters: &Voters, turn: &Turn) -> Option<Failure> {
-    let adds = |edit: &Edit| match &edit.value {
-        NewValue::Deleted => false,
-        NewValue::String(_) => true,
-        NewValue::Collection(contents) => contents.adds_elements(),
-    };
-    if !turn.is_any_full() || !edits.iter().any(adds) {
+    if !turn.is_any_full() || !edits.iter().any(runner::adds_data) {
         return None;
     }
     let has_room = voters.is_quorum(|owner| turn.can_ask(owner) && !turn.is_full(owner));

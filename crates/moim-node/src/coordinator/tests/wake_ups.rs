@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_commands::OwnedArguments;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_core::{NamespaceId, NodeId};
 
 use super::turn;
@@ -17,7 +17,7 @@ fn note(wake_ups: &mut WakeUps, node: u64, reply: &'static str, turn: &Turn) {
     wake_ups.note(
         (NodeId(node), NamespaceId(0)),
         &program,
-        &Outcome::Ran(Some(reply.into())),
+        &Outcome::Ran(ProgramResult::of(reply)),
         turn,
     );
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use moim_commands::program::{Access, Need, ScriptEngine, Unfinished};
-use moim_commands::{Keys, Refusal, Reply, Rules};
+use moim_commands::program::{Access, ProgramResult, ScriptEngine};
+use moim_commands::{Keys, Refusal, Rules};
 use moim_core::clock::Hlc;
 use moim_core::object::Header;
 use moim_core::object::stream::IdLane;
@@ -19,6 +19,7 @@ use crate::api::{Action, Failure, Outcome, Request};
 use crate::coordinator::{Coordinator, Job, Origin};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
+use crate::program::runner::{self, Edits, Run, Runner, Work};
 use crate::program::{Program, outcome_of};
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -31,9 +32,6 @@ const STEP_KEYS: usize = 1_024;
 
 /// A step runs no further program once its writes or its replies reach this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
-
-/// How often one program may run again because it used keys that it did not declare.
-const ROUNDS_MAX: u32 = 100;
 
 /// The work that a request asks the slot's owner to do.
 #[derive(Debug)]
@@ -128,10 +126,7 @@ impl Waiter {
     }
 
     fn has_more(&self) -> bool {
-        // A program that returned a `Need` is sent again, and later programs must not overtake it.
-        let needs =
-            |last: &Outcome| matches!(last, Outcome::Ran(Some(it)) if Need::decode(it).is_some());
-        self.next_program().is_some() && !self.results.last().is_some_and(needs)
+        runner::next_program(self.task.programs(), &self.results).is_some()
     }
 }
 
@@ -412,41 +407,30 @@ impl Step {
         self.keys.load(key, held);
     }
 
-    /// Runs the next program of a request, or its update. An error means that it was undone and cannot be answered yet.
+    /// Runs the next program of a request, or its update.
     fn run_one(
         &mut self,
         waiter: &Waiter,
         scripts: &mut dyn ScriptEngine,
+        spent_ns: &mut u64,
         turn: &Turn,
-    ) -> Result<Outcome, Unfinished> {
+    ) -> Run {
+        let work = match (&waiter.task, waiter.next_program()) {
+            (Task::Update(update), _) => Work::Update(update, waiter.admitted.target.key()),
+            (_, Some(program)) if self.is_as_watched(program, turn) => Work::Program(program),
+            _ => return Run::Rejected(Outcome::Ran(ProgramResult::WatchedKeyChanged)),
+        };
         self.keys.limit_pairs(waiter.admitted.pair_bytes_max);
         self.keys.allow_publishing(turn.feature_level() >= crate::membership::FeatureLevel::STEPS);
-        self.keys.begin(turn.now.wall_ms);
-        let outcome = match (&waiter.task, waiter.next_program()) {
-            (Task::Update(update), _) => update.apply(&mut self.keys, waiter.admitted.target.key()),
-            (_, Some(program)) if self.is_as_watched(program, turn) => {
-                program.watched_keys().for_each(|key| self.keys.depend_on(key));
-                Outcome::Ran(Some(program.code.run(&mut self.keys, scripts)))
+        let runner = Runner { now_ms: turn.now.wall_ms, rounds: self.rounds, edits: Edits::Joined };
+        let run = runner.run(work, &mut self.keys, scripts);
+        *spent_ns += self.keys.spent_ns();
+        match run {
+            // The program was first in its step, so the next step would not give it more memory.
+            Run::Omitted if !self.has_results && self.keys.wanted().is_empty() => {
+                Run::Rejected(outcome_of(Refusal::Omitted))
             }
-            _ => Outcome::Ran(None),
-        };
-        match self.keys.end() {
-            Ok(()) => Ok(outcome),
-            Err(Unfinished::Unread(_)) if self.rounds == ROUNDS_MAX => {
-                Ok(outcome_of(Refusal::Other(Reply::error(format!(
-                    "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
-                     nothing was changed. Name them as KEYS"
-                )))))
-            }
-            // Unless the program was first in its step, retry it in the next step, where it has all
-            // of the memory.
-            Err(Unfinished::Refused(refusal))
-                if refusal != Refusal::Omitted
-                    || (!self.has_results && self.keys.wanted().is_empty()) =>
-            {
-                Ok(outcome_of(refusal))
-            }
-            Err(unfinished) => Err(unfinished),
+            run => run,
         }
     }
 
@@ -477,32 +461,28 @@ impl Step {
                 return Some(if self.has_results { Stop::Full } else { Stop::Pause });
             }
             let ran = match self.load_wanted(waiter, budget, turn) {
-                Loading::Done => {
-                    let ran = self.run_one(waiter, scripts, turn);
-                    *budget.spent_ns(is_script) += self.keys.spent_ns();
-                    ran
-                }
+                Loading::Done => self.run_one(waiter, scripts, budget.spent_ns(is_script), turn),
                 Loading::Stopped(stop) => return Some(stop),
-                Loading::TooLarge => Ok(outcome_of(wanted::too_large(turn.options.step_bytes_max))),
+                Loading::TooLarge => {
+                    Run::Rejected(outcome_of(wanted::too_large(turn.options.step_bytes_max)))
+                }
             };
             match ran {
-                Ok(outcome) => {
-                    if let Outcome::Ran(Some(reply)) = &outcome {
-                        self.reply_bytes += reply.len() as u64;
-                    }
+                Run::Done(outcome) | Run::Rejected(outcome) => {
+                    self.reply_bytes += runner::reply_bytes(&outcome);
                     waiter.results.push(outcome);
                     waiter.wanted = Wanted::default();
                     (self.has_results, self.rounds) = (true, 0);
                 }
-                Err(Unfinished::Unread(keys)) => {
+                Run::Load(keys) => {
                     for key in &keys {
                         self.want(key);
                     }
                     self.rounds += 1;
                     return Some(Stop::Read);
                 }
-                Err(Unfinished::Refused(_)) if waiter.wanted.add_run(&self.keys) => {}
-                Err(Unfinished::Refused(_)) => return Some(Stop::Full),
+                Run::Omitted if waiter.wanted.add_run(&self.keys) => {}
+                Run::Omitted => return Some(Stop::Full),
             }
         }
         None

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_api::record::{Record, ValueType, Version};
-use moim_commands::program::Code;
-use moim_commands::{OwnedArguments, split_array};
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{EncodedReply, OwnedArguments};
 use moim_core::object::{Context, ItemMeta, SIBLINGS_MAX};
 use moim_node::api::{Action, Expiry, Failure, Found, Intent};
 use moim_node::namespace::{Conflict, Namespace, PAIR_BYTES_MAX};
@@ -148,14 +148,13 @@ impl KeyWriter<'_> {
     ) -> Result<Option<i64>, NotWritten> {
         let program = Program::of(Code::transaction(commands), guard);
         let reply = match self.send(Action::Run(Box::new(program))).await? {
-            Outcome::Ran(Some(reply)) => reply,
-            Outcome::Ran(None) => return Ok(None),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => reply,
+            Outcome::Ran(ProgramResult::WatchedKeyChanged) => return Ok(None),
             _ => return Err(NotWritten::Failed(unexpected())),
         };
-        let replies = split_array(&reply).unwrap_or_else(|| vec![reply]);
-        let Some(error) = replies.iter().find_map(|reply| reply.strip_prefix(b"-")) else {
-            let number = replies.last().and_then(|reply| reply.strip_prefix(b":"));
-            let number = number.and_then(|it| moim_commands::number::integer(it.trim_ascii_end()));
+        let replies = reply.elements().unwrap_or_else(|| vec![reply]);
+        let Some(error) = replies.iter().find_map(EncodedReply::error_text) else {
+            let number = replies.last().and_then(EncodedReply::integer);
             return Ok(Some(number.unwrap_or(0)));
         };
         let error = String::from_utf8_lossy(error);

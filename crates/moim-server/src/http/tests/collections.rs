@@ -18,10 +18,7 @@ pub(super) async fn run(server: &Server, line: &[u8]) {
     let request =
         Request { namespace: NamespaceId(0), key, action, r: None, w: None, timeout_ms: None };
     let outcome = server.handle.request(request).await;
-    assert!(
-        matches!(&outcome, Outcome::Ran(Some(reply)) if !reply.starts_with(b"-")),
-        "{outcome:?}"
-    );
+    assert!(outcome.reply().is_some_and(|reply| !reply.is_error()), "{outcome:?}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Arguments, OwnedArguments};
 use moim_node::api::{Action, Failure};
 use moim_node::program::Program;
@@ -132,7 +132,9 @@ pub(crate) fn probe(server: &Rc<RedisServer>, waited: &WaitedKey) {
     let asker = Rc::downgrade(server);
     let answer = move |outcome| {
         let is_due = match outcome {
-            Outcome::Ran(Some(reply)) => must_exist || reply != ":0\r\n",
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => {
+                must_exist || reply.integer() != Some(0)
+            }
             // The clients' own attempts then return this error.
             Outcome::Failed(Failure::NoSuchNamespace) => true,
             _ => false,

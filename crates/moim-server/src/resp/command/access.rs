@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use moim_commands::acl::{self, Denial, Reason};
+use moim_commands::acl::{Denial, Reason};
+use moim_commands::program::ProgramResult;
 use moim_node::Outcome;
 use moim_node::pubsub::{Kind, SubscriberId};
 
@@ -176,8 +177,8 @@ impl Connection {
 
     /// Removes the denial that a script has met from its outcome, and logs it.
     pub(crate) fn take_script_denial(&self, outcome: &mut Outcome) {
-        if let Outcome::Ran(Some(reply)) = outcome
-            && let Some(denial) = acl::detach(reply)
+        if let Outcome::Ran(ProgramResult::Done { denied, .. }) = outcome
+            && let Some(denial) = denied.take()
         {
             self.note_denial("lua", "", &denial);
         }

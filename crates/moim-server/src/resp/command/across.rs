@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::program::{Unfinished, cross_slot};
+use moim_commands::program::{ProgramResult, Unfinished, cross_slot};
 use moim_commands::{
-    Content, Edit, Flag, Keys, NewValue, OwnedArguments, Refusal, Reply, payload, split_array,
+    Content, Edit, EncodedReply, Flag, Keys, NewValue, OwnedArguments, Protocol, Refusal, Reply,
+    payload,
 };
 use moim_core::NamespaceId;
 use moim_core::object::Contents;
@@ -60,7 +61,7 @@ pub(super) fn command(call: &Call<'_>) -> Step {
 /// What one run has read, answered and changed.
 struct Run {
     seen: BTreeMap<Bytes, Watched>,
-    reply: Bytes,
+    result: ProgramResult,
     edits: Vec<Edit>,
 }
 
@@ -73,7 +74,7 @@ pub(super) async fn run(
     let store = &connection.server.store;
     let watched = || program.watched.iter().map(|it| (program.keys[it.key].clone(), it.clone()));
     for _ in 0..ATTEMPTS_MAX {
-        let Run { mut seen, reply, edits } = match run_once(connection, template, program).await {
+        let Run { mut seen, result, edits } = match run_once(connection, template, program).await {
             Ok(run) => run,
             Err(outcome) => return outcome,
         };
@@ -88,14 +89,16 @@ pub(super) async fn run(
         seen.retain(|key, _| is_home(key));
         seen.extend(watched());
         match write_step(connection, template, &home, seen).await {
-            Outcome::Ran(Some(written)) if let Some(replies) = split_array(&written) => {
-                if let Some(error) = replies.into_iter().find(|reply| reply.starts_with(b"-")) {
-                    return Outcome::Ran(Some(error));
+            Outcome::Ran(ProgramResult::Done { reply, .. })
+                if let Some(replies) = reply.elements() =>
+            {
+                if let Some(error) = replies.into_iter().find(EncodedReply::is_error) {
+                    return Outcome::Ran(ProgramResult::of(error));
                 }
             }
-            Outcome::Ran(None) => {
+            Outcome::Ran(ProgramResult::WatchedKeyChanged) => {
                 match write_step(connection, template, &[], watched().collect()).await {
-                    Outcome::Ran(Some(_)) => continue,
+                    Outcome::Ran(ProgramResult::Done { .. }) => continue,
                     changed => return changed,
                 }
             }
@@ -104,12 +107,11 @@ pub(super) async fn run(
         let requests =
             others.into_iter().map(|edit| plain_write(connection, template, edit)).collect();
         let is_failure = |outcome: &Outcome| match outcome {
-            Outcome::Ran(Some(reply)) => reply.starts_with(b"-"),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.is_error(),
             outcome => matches!(outcome, Outcome::Failed(_)),
         };
         let failed = store.all_silently(requests).await.into_iter().find(is_failure);
-        return failed
-            .unwrap_or_else(|| Outcome::Ran(Some(connection.server.publish_attached(reply))));
+        return failed.unwrap_or_else(|| Outcome::Ran(connection.server.publish_attached(result)));
     }
     outcome_of(Refusal::Other(Reply::error(format!(
         "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \
@@ -150,7 +152,7 @@ async fn run_once(
         };
         store.for_each(reads, load).await?;
         match run_here(&connection.server, &program.code, &mut keys).await {
-            Ok(reply) => return Ok(Run { seen, reply, edits: keys.into_edits().collect() }),
+            Ok(result) => return Ok(Run { seen, result, edits: keys.into_edits().collect() }),
             Err(Unfinished::Unread(more)) => unread = more,
             Err(Unfinished::Refused(Refusal::Omitted)) if has_too_large => {
                 return Err(outcome_of(Refusal::Other(too_large_to_copy())));
@@ -182,7 +184,8 @@ async fn write_step(
     let commands = edits.iter().flat_map(commands_of).collect();
     let program = Program::of(code_of(connection, template.namespace, commands, true), watched);
     let Some(key) = program.keys.first().cloned() else {
-        return Outcome::Ran(Some("*0\r\n".into()));
+        let no_replies = EncodedReply::of(&Reply::Array(Vec::new()), Protocol::Resp2);
+        return Outcome::Ran(ProgramResult::of(no_replies));
     };
     connection
         .server

@@ -16,7 +16,7 @@ use moim_node::api::Action;
 use super::super::blocking::{Finding, Wait, WaitedKey, probe};
 use super::super::connection::{Closing, Connection};
 use super::super::encode::Reply;
-use super::elements::{is_null, lacks_end, with_one_key};
+use super::elements::{lacks_end, with_one_key};
 use super::program::Plan;
 use super::{Call, Command, Decided, Flag, Step, consistent, data, finish, syntax_error};
 
@@ -98,9 +98,7 @@ impl Pop {
                 // Nothing was popped, and the next probe brings another turn.
                 Some(reply) if is_transient(&reply) => Finding::Empty,
                 // As in Redis, the client goes on waiting if its key gets a value of another type.
-                Some(reply)
-                    if has_code(&reply, &["WRONGTYPE"]) && !self.has_wrong_target().await =>
-                {
+                Some(reply) if reply.has_code(&["WRONGTYPE"]) && !self.has_wrong_target().await => {
                     Finding::MaybeMore
                 }
                 Some(reply) => return Ok(reply),
@@ -133,7 +131,7 @@ impl Pop {
                 && self.connection.server.store.is_consistent(self.template.namespace)
             {
                 let reply = self.attempt(self.command.clone()).await?;
-                if !has_code(&reply, &["WRONGTYPE"]) {
+                if !reply.has_code(&["WRONGTYPE"]) {
                     return Some(reply);
                 }
             }
@@ -161,28 +159,19 @@ impl Pop {
     async fn has_wrong_target(&self) -> bool {
         let command = OwnedArguments::of(&[b"llen", &*self.sources[0].key]);
         is_move(self.row)
-            && self.attempt(command).await.is_some_and(|reply| {
-                matches!(&reply, Reply::Encoded(length) if length.starts_with(b":") && length != ":0\r\n")
-            })
+            && self
+                .attempt(command)
+                .await
+                .is_some_and(|reply| reply.integer().is_some_and(|length| length > 0))
     }
 }
 
 /// The reply, unless it is a null.
 fn found(reply: Reply) -> Option<Reply> {
-    let is_null = match &reply {
-        Reply::Encoded(bytes) => is_null(bytes),
-        other => matches!(other, Reply::Null | Reply::NullArray),
-    };
-    (!is_null).then_some(reply)
+    (!reply.is_null()).then_some(reply)
 }
 
 /// Whether the reply is an error that has changed nothing and may not occur again.
 pub(super) fn is_transient(reply: &Reply) -> bool {
-    has_code(reply, &["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
-}
-
-pub(super) fn has_code(reply: &Reply, codes: &[&str]) -> bool {
-    reply
-        .error_text()
-        .is_some_and(|text| codes.iter().any(|code| text.starts_with(code.as_bytes())))
+    reply.has_code(&["OVERLOADED", "NOTREADY", "TRYAGAIN", "NOQUORUM"])
 }

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::{Arguments, Flag, OwnedArguments, syntax_error, wrong_type};
+use moim_commands::{Arguments, EncodedReply, Flag, OwnedArguments, syntax_error, wrong_type};
 use moim_node::Request;
 use moim_node::api::Action;
 
@@ -32,36 +32,31 @@ impl Runner {
     }
 
     /// Returns the encoded reply, or the error.
-    async fn run(&self, command: OwnedArguments) -> Result<Bytes, Reply> {
+    async fn run(&self, command: OwnedArguments) -> Result<EncodedReply, Reply> {
         encoded(
             Plan::command(&self.connection, &self.template, command).run(&self.connection).await,
         )
     }
 
     /// Like [`Self::call`], for a read that the client has not asked for and that therefore causes no `keymiss`.
-    async fn look(&self, words: &[&[u8]]) -> Result<Bytes, Reply> {
+    async fn look(&self, words: &[&[u8]]) -> Result<EncodedReply, Reply> {
         let plan = Plan::command(&self.connection, &self.template, OwnedArguments::of(words));
         let Job { request, shape, .. } = plan.into_job(Role::Plain);
         let outcome = self.connection.server.store.request_silently(request).await;
         encoded(self.connection.answer(&shape, outcome, self.template.namespace))
     }
 
-    async fn call(&self, words: &[&[u8]]) -> Result<Bytes, Reply> {
+    async fn call(&self, words: &[&[u8]]) -> Result<EncodedReply, Reply> {
         self.run(OwnedArguments::of(words)).await
     }
 }
 
-fn encoded(reply: Reply) -> Result<Bytes, Reply> {
+fn encoded(reply: Reply) -> Result<EncodedReply, Reply> {
     match reply {
         error if error.is_error() => Err(error),
         Reply::Encoded(reply) => Ok(reply),
         _ => Err(mismatch()),
     }
-}
-
-/// Whether an encoded reply is a null.
-pub(super) fn is_null(reply: &[u8]) -> bool {
-    matches!(reply, b"_\r\n" | b"$-1\r\n" | b"*-1\r\n")
 }
 
 /// Whether nothing follows the keys of `LMPOP` or a relative. The command for one key would then be too short, and get
@@ -92,7 +87,7 @@ pub(super) fn pop_first(call: &Call<'_>) -> Step {
         let (arguments, mut reply) = (command.borrow(), Reply::NullArray);
         for at in row.key_places(arguments) {
             match runner.run(with_one_key(row, arguments, arguments.get(at))).await {
-                Ok(nothing) if is_null(&nothing) => reply = Reply::Encoded(nothing),
+                Ok(nothing) if nothing.is_null() => reply = Reply::Encoded(nothing),
                 Ok(popped) => return Reply::Encoded(popped),
                 Err(error) => return error,
             }
@@ -149,22 +144,22 @@ impl Move {
     }
 
     async fn run(&self, runner: &Runner) -> Result<Reply, Reply> {
-        let (count, type_reply, nothing): (&[u8], &[u8], _) = match self.member {
-            Some(_) => (b"scard", b"+set\r\n", Reply::Integer(0)),
-            None => (b"llen", b"+list\r\n", Reply::Null),
+        let (count, type_name, nothing): (&[u8], &[u8], _) = match self.member {
+            Some(_) => (b"scard", b"set", Reply::Integer(0)),
+            None => (b"llen", b"list", Reply::Null),
         };
         // As in Redis, the target's type matters only if the source exists.
         let target_type = runner.look(&[b"type", &self.target]).await?;
-        if target_type != type_reply && target_type != b"+none\r\n"[..] {
-            let is_missing = runner.look(&[count, &self.source]).await? == b":0\r\n"[..];
+        if target_type.status().is_none_or(|name| name != type_name && name != b"none") {
+            let is_missing = runner.look(&[count, &self.source]).await?.integer() == Some(0);
             return if is_missing { Ok(nothing) } else { Err(wrong_type()) };
         }
         let take = [self.take, &self.source].into_iter().chain(self.member.as_deref());
         let taken = runner.call(&take.collect::<Vec<_>>()).await?;
-        if is_null(&taken) || taken == b":0\r\n"[..] {
+        if taken.is_null() || taken.integer() == Some(0) {
             return Ok(nothing);
         }
-        let element = self.member.as_deref().or_else(|| bulk_of(&taken)).ok_or_else(mismatch)?;
+        let element = self.member.as_deref().or_else(|| taken.bulk()).ok_or_else(mismatch)?;
         if let Err(error) = runner.call(&[self.give, &self.target, element]).await {
             // If the outcome of the push is unknown, the element may now be in both keys.
             let returned = runner.call(&[self.give_back, &self.source, element]).await;
@@ -172,12 +167,6 @@ impl Move {
         }
         Ok(Reply::Encoded(taken))
     }
-}
-
-/// The string in an encoded bulk reply.
-fn bulk_of(reply: &[u8]) -> Option<&[u8]> {
-    let start = reply.strip_prefix(b"$")?.iter().position(|&byte| byte == b'\n')? + 2;
-    reply.get(start..)?.strip_suffix(b"\r\n")
 }
 
 fn lost(cause: &Reply) -> Reply {

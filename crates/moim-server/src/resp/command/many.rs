@@ -9,7 +9,6 @@ use super::super::arguments::{Arguments, OwnedArguments};
 use super::super::connection::Connection;
 use super::super::dispatch::Job;
 use super::super::encode::Reply;
-use super::super::number;
 use super::super::store::WINDOW;
 use super::{Call, Step, Task, reply_too_large};
 
@@ -36,16 +35,8 @@ impl Together {
         match self {
             Self::List => Reply::Array(replies),
             Self::Ok => Reply::OK,
-            Self::Sum => Reply::Integer(replies.iter().filter_map(integer_of).sum()),
+            Self::Sum => Reply::Integer(replies.iter().filter_map(Reply::integer).sum()),
         }
-    }
-}
-
-fn integer_of(reply: &Reply) -> Option<i64> {
-    match reply {
-        Reply::Integer(number) => Some(*number),
-        Reply::Encoded(line) => number::integer(line.strip_prefix(b":")?.trim_ascii_end()),
-        _ => None,
     }
 }
 

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::events::Class;
 use moim_commands::memcached::{self, Answer};
+use moim_commands::program::ProgramResult;
 use moim_commands::{Arguments, OwnedArguments};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
@@ -298,12 +299,16 @@ impl Move {
                 Ok(true)
             }
             Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
-            Outcome::Ran(Some(reply)) if reply.starts_with(b"+") => Ok(true),
-            Outcome::Ran(Some(reply)) if reply.starts_with(b"-BUSYKEY") => Ok(false),
-            Outcome::Ran(Some(reply)) => match Answer::of_reply(&reply) {
-                Some(answer) => Ok(answer != Answer::NotStored),
-                None => Err(Reply::Encoded(reply)),
-            },
+            Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.status().is_some() => Ok(true),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.has_code("BUSYKEY") => {
+                Ok(false)
+            }
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => {
+                match Answer::of_reply(reply.as_bytes()) {
+                    Some(answer) => Ok(answer != Answer::NotStored),
+                    None => Err(Reply::Encoded(reply)),
+                }
+            }
             Outcome::Failed(failure) => Err(failure::reply(&failure, self.to.namespace, store)),
             _ => Err(mismatch()),
         }
@@ -358,8 +363,10 @@ async fn delete_if_equal(
     };
     match store.request_silently(Request { action, ..request.clone() }).await {
         Outcome::Updated(update::Reply::Integer(deleted)) => Ok(deleted == 1),
-        Outcome::Ran(Some(error)) if error.starts_with(b"-") => Err(Reply::Encoded(error)),
-        Outcome::Ran(reply) => Ok(reply.is_some()),
+        Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.is_error() => {
+            Err(Reply::Encoded(reply))
+        }
+        Outcome::Ran(result) => Ok(result.reply().is_some()),
         Outcome::Failed(failure) => Err(failure::reply(&failure, request.namespace, store)),
         _ => Err(mismatch()),
     }

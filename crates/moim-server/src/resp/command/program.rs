@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_commands::program::{Code, Need, ScriptCall, Unfinished, is_cross_slot};
-use moim_commands::{KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Rules};
+use moim_commands::program::{Code, Need, ProgramResult, ScriptCall, Unfinished, is_cross_slot};
+use moim_commands::{EncodedReply, KEYS_MAX, Keys, Listings, OwnedArguments, Refusal, Rules};
 use moim_core::NamespaceId;
 use moim_node::api::Action;
 use moim_node::membership::FeatureLevel;
@@ -195,7 +195,8 @@ impl Plan {
         let Program { code, watched, .. } = &self.program;
         let has_listed =
             code.listings.as_ref().is_some_and(|listings| !listings.patterns.is_empty());
-        let is_refused = matches!(outcome, Outcome::Ran(Some(reply)) if reply.strip_prefix(b"-").is_some_and(is_cross_slot));
+        let is_refused =
+            outcome.reply().and_then(EncodedReply::error_text).is_some_and(is_cross_slot);
         has_listed && is_refused && watched.is_empty()
     }
 
@@ -208,7 +209,7 @@ impl Plan {
         let rules =
             Rules { reads_before_writes: true, ..rules_of(&server.store, self.template.namespace) };
         match run_here(server, &self.program.code, &mut Keys::new(rules)).await {
-            Ok(reply) => Outcome::Ran(Some(server.publish_attached(reply))),
+            Ok(result) => Outcome::Ran(server.publish_attached(result)),
             Err(Unfinished::Refused(refusal)) => outcome_of(refusal),
             Err(Unfinished::Unread(mut keys)) => {
                 outcome_of(Refusal::Needs(Need::Key(keys.swap_remove(0))))
@@ -222,10 +223,9 @@ impl Plan {
         connection: &Rc<Connection>,
         outcome: &Outcome,
     ) -> Result<bool, Reply> {
-        let Outcome::Ran(Some(reply)) = outcome else { return Ok(false) };
-        let Some(need) = Need::decode(reply) else { return Ok(false) };
+        let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
         let walk = || Walk::of(connection, self.template.clone());
-        match need {
+        match need.clone() {
             Need::Key(key) => self.program.keys.push(key),
             Need::ScriptText => self.spell_out(false, &connection.server)?,
             // Keys could change between the listing and the program.
@@ -316,15 +316,15 @@ pub(super) async fn run_here(
     server: &RedisServer,
     code: &Code,
     keys: &mut Keys,
-) -> Result<Bytes, Unfinished> {
+) -> Result<ProgramResult, Unfinished> {
     let mut spent_ns = server.local_work_ns.lock().await;
     keys.allow_publishing(server.store.feature_level() >= FeatureLevel::STEPS);
     keys.begin(server.store.now().wall_ms);
-    let reply = server.store.scripts(|mut scripts| code.run(keys, &mut scripts));
+    let result = server.store.scripts(|mut scripts| code.run(keys, &mut scripts));
     *spent_ns += keys.spent_ns();
     if *spent_ns > LOCAL_WORK_NS_MAX {
         *spent_ns = 0;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    keys.end().map(|()| reply)
+    keys.end().map(|()| result)
 }

@@ -10,15 +10,15 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use moim_commands::OwnedArguments;
 use moim_commands::streams::Read;
+use moim_commands::{EncodedReply, OwnedArguments};
 use moim_node::Request;
 use moim_node::api::Action;
 
 use super::super::blocking::{Finding, Wait, WaitedKey};
 use super::super::connection::Connection;
 use super::super::encode::Reply;
-use super::blocking::{check_key_count, has_code, is_transient};
+use super::blocking::{check_key_count, is_transient};
 use super::program::Plan;
 use super::{Call, Decided, Step, consistent, data};
 
@@ -107,7 +107,7 @@ impl Reading {
         }
         // An `XREAD` changes nothing, so it can be repeated after a failure. As in Redis, it also goes on waiting if its
         // key gets a value of another type.
-        !is_transient(reply) && !has_code(reply, &["WRONGTYPE", "TIMEOUT", "UNAVAILABLE"])
+        !is_transient(reply) && !reply.has_code(&["WRONGTYPE", "TIMEOUT", "UNAVAILABLE"])
     }
 
     async fn first_attempt(&mut self) -> Option<Reply> {
@@ -127,8 +127,8 @@ impl Reading {
         for index in all {
             match self.attempt(&[index]).await {
                 None => {}
-                Some(Reply::Encoded(section)) if !section.starts_with(b"-") => {
-                    bytes += section.len();
+                Some(Reply::Encoded(section)) if !section.is_error() => {
+                    bytes += section.as_bytes().len();
                     sections.push(section);
                 }
                 // Entries that were delivered must reach the consumer. Its next call meets the error.
@@ -139,7 +139,7 @@ impl Reading {
                 break;
             }
         }
-        gather(&sections)
+        EncodedReply::concat(&sections).map(Reply::Encoded)
     }
 
     /// Whether one key, its group or its id is invalid.
@@ -156,7 +156,7 @@ impl Reading {
         };
         let reply =
             Plan::command(&self.connection, &self.template, check).run(&self.connection).await;
-        has_code(&reply, &["NOGROUP", "WRONGTYPE"])
+        reply.has_code(&["NOGROUP", "WRONGTYPE"])
     }
 
     /// Reads the keys with these indexes, which share a slot. Returns `None` if they have nothing.
@@ -167,14 +167,14 @@ impl Reading {
         let plan = Plan::command(&self.connection, &self.template, OwnedArguments::gather(words));
         let plan = if self.may_wait { plan.wanting_wake_up() } else { plan };
         match plan.run(&self.connection).await {
-            Reply::Encoded(status) if status.starts_with(b"+") => {
-                let ids = status[1..].trim_ascii_end().split(|&byte| byte == b' ');
+            Reply::Encoded(ref reply) if let Some(status) = reply.status() => {
+                let ids = status.trim_ascii_end().split(|&byte| byte == b' ');
                 for (&index, id) in indexes.iter().zip(ids) {
                     self.ids[index] = Bytes::copy_from_slice(id);
                 }
                 None
             }
-            Reply::Encoded(null) if matches!(null[..], [b'*', b'-', ..] | [b'_', ..]) => None,
+            reply if reply.is_null() => None,
             reply => Some(reply),
         }
     }
@@ -182,14 +182,4 @@ impl Reading {
     fn key(&self, index: usize) -> &[u8] {
         self.command.borrow().get(self.places.start + index)
     }
-}
-
-/// Joins replies for one stream each. They are arrays in RESP2 and maps in RESP3.
-fn gather(sections: &[Bytes]) -> Option<Reply> {
-    let marker = char::from(*sections.first()?.first()?);
-    let mut reply = format!("{marker}{}\r\n", sections.len()).into_bytes();
-    for section in sections {
-        reply.extend_from_slice(section.get("*1\r\n".len()..).unwrap_or_default());
-    }
-    Some(Reply::Encoded(reply.into()))
 }

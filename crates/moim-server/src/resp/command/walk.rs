@@ -287,7 +287,7 @@ pub(super) fn keys(call: &Call<'_>) -> Decided {
         Reply::put_array_header(&mut header, count);
         let start = HEADER_BYTES_MAX - header.len();
         encoded[start..HEADER_BYTES_MAX].copy_from_slice(&header);
-        Reply::Encoded(Bytes::from(encoded).slice(start..))
+        Reply::Encoded(Bytes::from(encoded).slice(start..).into())
     })))
 }
 

@@ -9,6 +9,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use moim_commands::Value;
 use moim_commands::memcached::{Answer, Item, Kind, Operation};
+use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_node::Outcome;
 use moim_node::api::Failure;
@@ -143,10 +144,10 @@ impl ItemShape {
                 length: self.data_bytes,
                 ..Item::default()
             })),
-            Outcome::Ran(Some(reply)) => Answer::of_reply(&reply).ok_or_else(|| {
-                let text = reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
-                text.map_or_else(mismatch, |text| Reply::error(reply.slice_ref(text)))
-            }),
+            Outcome::Ran(ProgramResult::Done { reply, .. }) => Answer::of_reply(reply.as_bytes())
+                .ok_or_else(|| {
+                    reply.error_text().map_or_else(mismatch, |text| Reply::error(text.to_vec()))
+                }),
             Outcome::Failed(Failure::TooLarge { .. }) => match self.operation.kind {
                 Kind::Append | Kind::Prepend => Ok(Answer::NotStored),
                 _ => Err(Reply::error(TOO_LARGE)),

@@ -12,6 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use moim_commands::program::ProgramResult;
 use moim_core::NamespaceId;
 use moim_node::RequestId;
 use moim_node::pubsub::{
@@ -86,12 +87,12 @@ impl RedisServer {
         self.store.submit_to_channels(ChannelRequest::Publish { id, publication });
     }
 
-    /// Publishes the messages of a program that has run on this node, and returns its reply without them.
-    pub(crate) fn publish_attached(&self, mut reply: bytes::Bytes) -> bytes::Bytes {
-        for publication in moim_commands::publish::detach(&mut reply) {
+    /// Publishes the messages of a program that has run on this node, and returns its result without them.
+    pub(crate) fn publish_attached(&self, mut result: ProgramResult) -> ProgramResult {
+        for publication in result.take_published() {
             self.store.submit_to_channels(ChannelRequest::Publish { id: None, publication });
         }
-        reply
+        result
     }
 
     /// Counts subscriptions on this node, or on all nodes.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use moim_commands::program::{Need, Unfinished};
+use moim_commands::program::{ProgramResult, Unfinished};
 use moim_commands::{Keys, NewValue};
 use moim_core::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 use moim_core::merkle::Slice;
@@ -490,8 +490,7 @@ impl Work<'_> {
         let mut outcomes = Vec::new();
         for program in programs.iter().take(3) {
             outcomes.push(self.run(program, scripts));
-            if matches!(outcomes.last(), Some(Outcome::Ran(Some(reply))) if Need::decode(reply).is_some())
-            {
+            if outcomes.last().is_some_and(Outcome::needs_more) {
                 break;
             }
         }
@@ -502,10 +501,10 @@ impl Work<'_> {
         for then in &program.watched {
             let now = self.on(&program.keys[then.key], |work| Watched::new(0, &work.found(), 0));
             if then.context != now.context || then.live != now.live {
-                return Outcome::Ran(None);
+                return Outcome::Ran(ProgramResult::WatchedKeyChanged);
             }
         }
-        self.step(|keys| Outcome::Ran(Some(program.code.run(keys, &mut scripts))))
+        self.step(|keys| Outcome::Ran(program.code.run(keys, &mut scripts)))
     }
 
     /// Does what the owner of a slot does with a request that is alone in its step.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Content, OwnedArguments};
 use moim_core::clock::Hlc;
 use moim_core::object::Context;
@@ -134,7 +134,9 @@ impl Ledger {
             let Some(outcome) = answers.remove(look) else { return true };
             self.writes[*number].acknowledged = match outcome {
                 Outcome::Written { context, version } => Some((version, Some(context))),
-                Outcome::Ran(Some(reply)) if reply == ":1\r\n" => Some((Hlc::ZERO, None)),
+                Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.integer() == Some(1) => {
+                    Some((Hlc::ZERO, None))
+                }
                 _ => None,
             };
             false

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_commands::OwnedArguments;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_core::clock::Hlc;
 use moim_node::Outcome;
 use moim_node::api::{Action, Expiry, Failure};
@@ -81,8 +81,9 @@ pub(super) fn end(call: Call, outcome: &Outcome, at_us: u64) -> End {
             Reply::Value(found.versions.last().and_then(|it| it.value()).map(number))
         }
         Outcome::Written { version, .. } => Reply::Done(Some(fencing_number(*version))),
-        Outcome::Ran(Some(reply)) => reply_of(call, reply),
-        Outcome::Ran(None) | Outcome::Failed(Failure::ConditionFailed) => Reply::NotDone,
+        Outcome::Ran(ProgramResult::Done { reply, .. }) => reply_of(call, reply.as_bytes()),
+        Outcome::Ran(ProgramResult::WatchedKeyChanged)
+        | Outcome::Failed(Failure::ConditionFailed) => Reply::NotDone,
         Outcome::Failed(failure) if super::super::clients::is_definite(failure) => {
             return End::Refused;
         }

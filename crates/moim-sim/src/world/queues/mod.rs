@@ -7,6 +7,7 @@
 
 mod requests;
 
+use moim_commands::program::ProgramResult;
 use moim_core::object::{Collection, Object};
 use moim_core::quorum::Level;
 use moim_node::Outcome;
@@ -192,13 +193,14 @@ impl Act<'_> {
         let is_late = client.sent_us + PATIENCE_US <= self.world.now_us;
         let has_ended = |(look, _): &mut (u64, _)| is_late || self.world.looked.contains_key(look);
         let Some((look, request)) = client.pending.take_if(has_ended) else { return };
-        let Some(Outcome::Ran(Some(reply))) = self.world.looked.remove(&look) else {
+        let Some(Outcome::Ran(ProgramResult::Done { reply, .. })) = self.world.looked.remove(&look)
+        else {
             self.failures += 1;
             self.ledger.unanswered_pops += usize::from(request == Request::Pop);
             client.waits = false;
             return;
         };
-        let delivered = request.note(&reply, &mut self.ledger);
+        let delivered = request.note(reply.as_bytes(), &mut self.ledger);
         match request {
             _ if delivered.is_empty() => {}
             Request::ReadGroup(group) => {
@@ -237,8 +239,8 @@ impl Act<'_> {
             let (node, (name, action)) = (*self.random.pick(&self.members), request.action());
             let all = Some(Level::Count(self.world.plan.shape.n));
             outcome = self.world.look_at(node, &self.key(name), action, (all, all));
-            if let Some(Outcome::Ran(Some(reply))) = &outcome {
-                return Ok(request.note(reply, &mut self.ledger));
+            if let Some(Outcome::Ran(ProgramResult::Done { reply, .. })) = &outcome {
+                return Ok(request.note(reply.as_bytes(), &mut self.ledger));
             }
             self.ledger.unanswered_pops += usize::from(*request == Request::Pop);
             self.wait(PROBE_US);

@@ -2,7 +2,7 @@
 //! when its rule is switched off.
 
 use moim_commands::OwnedArguments;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_core::quorum::Level;
 use moim_node::Outcome;
 use moim_node::api::Action;
@@ -24,8 +24,8 @@ fn run(world: &mut World, node: usize, command: &str, level: u8) -> String {
     let code = Code::single(OwnedArguments::gather(command.split(' ').map(str::as_bytes)));
     let (action, level) = (Action::Run(Box::new(Program::of(code, []))), Some(Level::Count(level)));
     match world.look_at(node, &key(), action, (level, level)) {
-        Some(Outcome::Ran(Some(reply))) => {
-            text_of(&reply).unwrap_or_default().escape_ascii().to_string()
+        Some(Outcome::Ran(ProgramResult::Done { reply, .. })) => {
+            text_of(reply.as_bytes()).unwrap_or_default().escape_ascii().to_string()
         }
         failed => panic!("{command}: {failed:?}"),
     }

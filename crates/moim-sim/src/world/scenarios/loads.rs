@@ -3,7 +3,7 @@
 //! A, B and C are the owners of the keys, in order of preference.
 
 use bytes::Bytes;
-use moim_commands::program::Code;
+use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{OwnedArguments, split_array};
 use moim_core::NamespaceId;
 use moim_node::api::Action;
@@ -93,7 +93,7 @@ impl Stage {
     fn end(&mut self, look: u64) -> Reply {
         assert!(self.world.run_until(10 * SECOND_US, |world| world.looked.contains_key(&look)));
         match self.world.looked.remove(&look) {
-            Some(Outcome::Ran(Some(reply))) => Ok(reply),
+            Some(Outcome::Ran(ProgramResult::Done { reply, .. })) => Ok(reply.as_bytes().clone()),
             Some(Outcome::Failed(failure)) => Err(is_definite(&failure)),
             other => panic!("a command has returned {other:?}"),
         }

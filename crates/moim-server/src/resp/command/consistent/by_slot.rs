@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_commands::{OwnedArguments, split_array};
+use moim_commands::OwnedArguments;
 use moim_core::ring::Slot;
 use moim_node::Request;
 
@@ -75,7 +75,7 @@ impl Divided {
                 let found = match reply {
                     error if error.is_error() => return Err(error),
                     _ if bytes > bytes_max => return Err(reply_too_large(bytes_max)),
-                    Reply::Encoded(array) => split_array(&array).ok_or_else(mismatch)?,
+                    Reply::Encoded(array) => array.elements().ok_or_else(mismatch)?,
                     _ => return Err(mismatch()),
                 };
                 for (at, value) in places.iter().zip(found) {

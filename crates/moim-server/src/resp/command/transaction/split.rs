@@ -1,7 +1,6 @@
 //! Divides `MGET`, `MSET`, `DEL` or `EXISTS` into two commands on different keys, and combines their replies.
 
-use bytes::Bytes;
-use moim_commands::{Arguments, Flag, OwnedArguments, Protocol, Reply, split_array};
+use moim_commands::{Arguments, EncodedReply, Flag, OwnedArguments, Protocol, Reply};
 
 use super::super::super::answer::mismatch;
 use super::super::{Command, Together};
@@ -43,15 +42,13 @@ impl Split {
     }
 
     /// The reply to the whole command, from the encoded reply to its first part and the reply to the rest.
-    pub(super) fn combine(&self, first: Bytes, rest: Reply, protocol: Protocol) -> Reply {
-        let Some(first_values) = split_array(&first).filter(|_| !rest.is_error()) else {
-            let together = if first.starts_with(b":") { Together::Sum } else { Together::Ok };
+    pub(super) fn combine(&self, first: EncodedReply, rest: Reply, protocol: Protocol) -> Reply {
+        let Some(first_values) = first.elements().filter(|_| !rest.is_error()) else {
+            let together = if first.integer().is_some() { Together::Sum } else { Together::Ok };
             return together.combine(vec![Reply::Encoded(first), rest]);
         };
-        let mut encoded = Vec::new();
-        rest.encode(protocol, &mut encoded);
-        let mut parts =
-            [split_array(&encoded.into()).unwrap_or_default(), first_values].map(Vec::into_iter);
+        let rest = EncodedReply::of(&rest, protocol);
+        let mut parts = [rest.elements().unwrap_or_default(), first_values].map(Vec::into_iter);
         let values = self
             .is_first
             .iter()

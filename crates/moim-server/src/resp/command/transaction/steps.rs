@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
-use moim_commands::{Arguments, Flag, Held, Keys, OwnedArguments, Refusal, split_array};
+use moim_commands::{Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal};
 use moim_core::NamespaceId;
 use moim_node::Request;
 use moim_node::api::Action;
@@ -58,7 +58,7 @@ pub(super) struct Item {
     pub(super) text: Option<(String, Bytes)>,
     pub(super) reply: Option<Reply>,
     /// Set if the main step has run the command for some of its keys; `command` then has the others.
-    split: Option<(Split, Bytes)>,
+    split: Option<(Split, EncodedReply)>,
 }
 
 impl Item {
@@ -492,6 +492,6 @@ impl Execution<'_> {
 }
 
 /// The replies to the commands of a program; `None` if it was not done.
-fn elements(reply: &Reply) -> Option<Vec<Bytes>> {
-    if let Reply::Encoded(array) = reply { split_array(array) } else { None }
+fn elements(reply: &Reply) -> Option<Vec<EncodedReply>> {
+    if let Reply::Encoded(array) = reply { array.elements() } else { None }
 }

@@ -202,7 +202,8 @@ pub(crate) fn send(reply: &Reply, frame: Frame, out: &mut Out) {
         Reply::Simple(_) => Response::default().put(frame, out.own()),
         Reply::Array(parts) => parts.iter().for_each(|part| send(part, frame, out)),
         Reply::Bulk(bytes) if bytes.len() >= SHARED_BYTES_MIN => out.share(bytes.clone()),
-        Reply::Bulk(bytes) | Reply::Encoded(bytes) => out.own().extend_from_slice(bytes),
+        Reply::Encoded(packet) => out.own().extend_from_slice(packet.as_bytes()),
+        Reply::Bulk(bytes) => out.own().extend_from_slice(bytes),
         Reply::Error(text) => {
             let (status, value) = Status::of_error(text);
             Response { status, value, ..Response::default() }.put(frame, out.own());

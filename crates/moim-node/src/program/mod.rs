@@ -2,10 +2,12 @@
 //! with the keys that they name and the keys that the client has watched. The owner of the keys'
 //! slot runs a program in one step.
 
+pub(crate) mod runner;
+
 use bytes::Bytes;
-use moim_commands::program::{Access, Code, ScriptCall, keys_of};
-use moim_commands::publish::{Publication, detach};
-use moim_commands::{Held, KeyType, Protocol, Refusal, Reply, Value};
+use moim_commands::program::{Access, Code, ProgramResult, ScriptCall, keys_of};
+use moim_commands::publish::Publication;
+use moim_commands::{EncodedReply, Held, KeyType, Protocol, Refusal, Reply, Value};
 use moim_core::clock::Dot;
 use moim_core::object::{Collection, Context};
 
@@ -187,11 +189,11 @@ fn omitted(collection: &Collection) -> Held {
     collection.kind().map_or(Held::Missing, |kind| Held::OmittedCollection { kind, expires_ms })
 }
 
-/// Removes the messages that programs have published from their replies, and passes them to
+/// Removes the messages that programs have published from their results, and passes them to
 /// `publish` in order.
 pub fn detach_publications(outcome: &mut Outcome, publish: &mut impl FnMut(Publication)) {
     match outcome {
-        Outcome::Ran(Some(reply)) => detach(reply).into_iter().for_each(publish),
+        Outcome::Ran(result) => result.take_published().into_iter().for_each(publish),
         Outcome::Pipeline(outcomes) => {
             for outcome in outcomes {
                 detach_publications(outcome, publish);
@@ -208,7 +210,7 @@ pub fn outcome_of(refusal: Refusal) -> Outcome {
             return Outcome::Failed(Failure::TooLarge { pair_bytes, limit_bytes });
         }
         Refusal::Conflict { siblings } => return Outcome::Failed(Failure::Conflict { siblings }),
-        Refusal::Needs(need) => return Outcome::Ran(Some(need.encode())),
+        Refusal::Needs(need) => return Outcome::Ran(ProgramResult::Needs(need)),
         Refusal::Omitted => Reply::error(
             "TOOLARGE the values of these keys take more than 128 MiB together, or more than half of \
              node.memory_bytes; nothing was changed. Read fewer keys at once",
@@ -216,7 +218,5 @@ pub fn outcome_of(refusal: Refusal) -> Outcome {
         Refusal::Other(error) => error,
     };
     // An error has the same bytes in both protocols.
-    let mut encoded = Vec::new();
-    error.encode(Protocol::Resp2, &mut encoded);
-    Outcome::Ran(Some(encoded.into()))
+    Outcome::Ran(ProgramResult::of(EncodedReply::of(&error, Protocol::Resp2)))
 }

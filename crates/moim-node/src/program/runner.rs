@@ -1,0 +1,118 @@
+//! Runs programs and updates, for the steps of available namespaces and the batches of consistent ones.
+//!
+//! The caller loads the keys, checks the watched keys, and commits the edits. The runner decides whether a run counts,
+//! must be repeated with more keys, or is rejected.
+
+use bytes::Bytes;
+use moim_commands::program::{ScriptEngine, Unfinished};
+use moim_commands::{Edit, Keys, NewValue, Refusal, Reply};
+
+use super::{Program, outcome_of};
+use crate::api::Outcome;
+use crate::update::Update;
+
+/// How often one program may run again because it used keys that it did not declare.
+const ROUNDS_MAX: u32 = 100;
+
+/// The commands of one run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Work<'a> {
+    Program(&'a Program),
+    /// An update and its key.
+    Update(&'a Update, &'a [u8]),
+}
+
+/// How the caller stores the edits of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Edits {
+    /// Replicas join them with concurrent writes. A write of a watched key must then be a revision.
+    Joined,
+    /// They replace the stored objects, so the caller must also load the keys that a run only overwrites. After
+    /// [`Run::Load`] it must start with new [`Keys`].
+    Replacing,
+}
+
+/// How a run ended. Only `Done` leaves edits to commit.
+#[derive(Debug)]
+pub(crate) enum Run {
+    Done(Outcome),
+    Rejected(Outcome),
+    /// The caller must load these keys and run the work again.
+    Load(Vec<Bytes>),
+    /// The work needs values that were omitted to save memory. [`Keys::wanted`] names the large collections among them.
+    Omitted,
+}
+
+/// The conditions of one run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Runner {
+    /// The time that commands see, in Unix milliseconds.
+    pub(crate) now_ms: u64,
+    /// How often this work has already ended with [`Run::Load`].
+    pub(crate) rounds: u32,
+    pub(crate) edits: Edits,
+}
+
+impl Runner {
+    pub(crate) fn run(
+        self,
+        work: Work<'_>,
+        keys: &mut Keys,
+        scripts: &mut dyn ScriptEngine,
+    ) -> Run {
+        keys.begin(self.now_ms);
+        let outcome = match work {
+            Work::Update(update, key) => update.apply(keys, key),
+            Work::Program(program) => {
+                if self.edits == Edits::Joined {
+                    program.watched_keys().for_each(|key| keys.depend_on(key));
+                }
+                Outcome::Ran(program.code.run(keys, scripts))
+            }
+        };
+        let unread = match keys.end() {
+            Ok(()) if self.edits == Edits::Replacing => keys.unloaded(),
+            Ok(()) => Vec::new(),
+            Err(Unfinished::Unread(unread)) => unread,
+            Err(Unfinished::Refused(Refusal::Omitted)) => return Run::Omitted,
+            Err(Unfinished::Refused(refusal)) => return Run::Rejected(outcome_of(refusal)),
+        };
+        if unread.is_empty() {
+            Run::Done(outcome)
+        } else if self.rounds < ROUNDS_MAX {
+            Run::Load(unread)
+        } else {
+            Run::Rejected(too_many_rounds())
+        }
+    }
+}
+
+fn too_many_rounds() -> Outcome {
+    outcome_of(Refusal::Other(Reply::error(format!(
+        "ERR the script found keys that it does not declare in more than {ROUNDS_MAX} rounds of reading; \
+         nothing was changed. Name them as KEYS"
+    ))))
+}
+
+/// The next program of a pipeline whose first programs have these results.
+pub(crate) fn next_program<'a>(
+    programs: &'a [Program],
+    results: &[Outcome],
+) -> Option<&'a Program> {
+    // A program that returned a `Need` is sent again, and later programs must not overtake it.
+    programs.get(results.len()).filter(|_| !results.last().is_some_and(Outcome::needs_more))
+}
+
+/// The bytes that an outcome adds to the replies of a step or batch.
+pub(crate) fn reply_bytes(outcome: &Outcome) -> u64 {
+    if let Outcome::Ran(result) = outcome { result.weight() as u64 } else { 0 }
+}
+
+/// Whether an edit needs disk space, because it does more than delete a key or remove elements.
+pub(crate) fn adds_data(edit: &Edit) -> bool {
+    match &edit.value {
+        NewValue::Deleted => false,
+        NewValue::String(_) => true,
+        NewValue::Collection(contents) => contents.adds_elements(),
+    }
+}
