@@ -7,7 +7,6 @@ use moim_commands::{Keys, Protocol};
 
 use super::environment::Environment;
 use super::json::JsonSettings;
-use super::limits::Limits;
 use super::meter::Meter;
 
 /// The state of the running script outside Lua.
@@ -30,11 +29,11 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(environment: Environment, limits: Limits) -> Self {
+    pub(super) fn new(environment: Environment, meter: Meter) -> Self {
         Self {
             environment,
             keys: RefCell::default(),
-            meter: Rc::new(Meter::new(limits)),
+            meter: Rc::new(meter),
             read_only: Cell::default(),
             protocol: Cell::default(),
             random: Cell::default(),

@@ -48,6 +48,7 @@ mod text;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -61,6 +62,7 @@ pub use library::{Library, LibraryFunction};
 use library::{Metadata, Runtime};
 use limits::Limit;
 pub use limits::Limits;
+use meter::{Meter, Progress};
 use shebang::{Shebang, Writes};
 
 use moim_commands::program::{Need, ScriptCall, ScriptEngine};
@@ -79,6 +81,7 @@ const PRELUDE: &str = include_str!("prelude.lua");
 pub struct ScriptRunner {
     environment: Environment,
     limits: Limits,
+    progress: Progress,
     /// Created for the first script, and again after an unexpected error of Lua.
     engine: RefCell<Option<Engine>>,
     /// The steps that the last script spent. A script whose steps were slow is counted by its duration instead.
@@ -118,7 +121,19 @@ impl ScriptEngine for &ScriptRunner {
 impl ScriptRunner {
     /// Creates a runner. Its Lua state is created for the first script.
     pub fn new(environment: Environment, limits: Limits) -> Self {
-        Self { environment, limits, engine: RefCell::default(), steps_spent: Cell::default() }
+        Self {
+            environment,
+            limits,
+            progress: Progress::default(),
+            engine: RefCell::default(),
+            steps_spent: Cell::default(),
+        }
+    }
+
+    /// Sets a callback that receives the current time while a script compiles or runs. It is called
+    /// every few instructions, so it must usually return at once. It must not use this runner.
+    pub fn on_progress(&self, report: impl Fn(Instant) + 'static) {
+        self.progress.replace(Some(Box::new(report)));
     }
 
     /// The size of Lua's heap between two scripts.
@@ -152,7 +167,7 @@ impl ScriptRunner {
         let failed = |error: mlua::Error| format!("ERR Lua failed: {error}");
         let mut engine = match self.engine.take() {
             Some(engine) => engine,
-            None => Engine::new(self.environment, self.limits).map_err(failed)?,
+            None => Engine::new(self).map_err(failed)?,
         };
         let result = engine.metered(work);
         self.steps_spent.set(engine.host.meter.steps_spent());
@@ -189,10 +204,11 @@ struct Compiled {
 }
 
 impl Engine {
-    fn new(environment: Environment, limits: Limits) -> mlua::Result<Self> {
+    fn new(runner: &ScriptRunner) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let host = Rc::new(Host::new(environment, limits));
+        let meter = Meter::new(runner.limits, Rc::clone(&runner.progress));
+        let host = Rc::new(Host::new(runner.environment, meter));
         let libraries = lua.create_table()?;
         for (name, functions) in [
             ("string", text::LIBRARY),

@@ -8,7 +8,7 @@
 //! every value is complete and anchored. Lua 5.1 has had memory-safety bugs that need a collection
 //! elsewhere, for example inside the parser.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -47,9 +47,13 @@ const FREED_BYTES_MIN: usize = 64 << 10;
 /// Reading the processor time is a system call. Scripts that end sooner than this never make it.
 const UNTIMED: Duration = Duration::from_micros(200);
 
+/// The callback of [`super::ScriptRunner::on_progress`]. The runner shares it with each meter.
+pub(super) type Progress = Rc<RefCell<Option<Box<dyn Fn(Instant)>>>>;
+
 /// The resources that the running script has used.
 pub(super) struct Meter {
     pub(super) limits: Limits,
+    progress: Progress,
     /// The limit that stopped the script. Once it is set, every charge fails.
     stopped: Cell<Option<Limit>>,
     steps: Cell<u64>,
@@ -75,9 +79,10 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: Limits, progress: Progress) -> Self {
         Self {
             limits,
+            progress,
             stopped: Cell::default(),
             steps: Cell::default(),
             steps_until_check: Cell::default(),
@@ -232,9 +237,13 @@ impl Meter {
     }
 
     /// Fails if the script has used up its processor time. Time in which the thread did not run is
-    /// not the script's fault and does not count.
+    /// not the script's fault and does not count. Each check also reports progress.
     pub(super) fn check_time(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
-        let elapsed = self.began.get().elapsed();
+        let checked = Instant::now();
+        if let Some(report) = &*self.progress.borrow() {
+            report(checked);
+        }
+        let elapsed = checked.duration_since(self.began.get());
         if elapsed < self.cpu_check_after.get() {
             return Ok(());
         }

@@ -17,7 +17,7 @@ use tracing::error;
 
 use crate::disk::Disk;
 use crate::handle::{NodeHandle, ReplyCallback};
-use crate::links::Links;
+use crate::links::{BusyPings, Links};
 use crate::log_limit::LogLimit;
 
 /// Turns in one pass, when effects are answered at once (a read that needs no disk, a memory engine). Beyond it the
@@ -33,6 +33,7 @@ pub(crate) struct TurnTask {
     handle: NodeHandle,
     disk: Disk,
     links: Rc<Links>,
+    busy_pings: Rc<BusyPings>,
     /// The time of this pass.
     now: Now,
     inputs: Vec<Input>,
@@ -108,12 +109,16 @@ impl std::fmt::Debug for Ended {
 
 impl TurnTask {
     pub(crate) fn new(handle: NodeHandle, disk: Disk, links: Rc<Links>) -> Self {
+        let busy_pings = Rc::new(handle.view(|node| BusyPings::new(&links, node.options())));
+        let pings = Rc::clone(&busy_pings);
+        handle.scripts().on_progress(move |now| pings.on_progress(now));
         let now = handle.now();
         let (inputs, effects, ended) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             handle,
             disk,
             links,
+            busy_pings,
             now,
             inputs,
             effects,
@@ -158,7 +163,8 @@ impl TurnTask {
             self.pass();
             // What came during a pass has set off the next one, within this poll of the task. Where other threads go on
             // handing things in, no connection would be read or written meanwhile.
-            if inbox.has_more() {
+            // After a slow script, the links must read the peers' answers before the node checks for silence.
+            if self.busy_pings.take_pinged() || inbox.has_more() {
                 tokio::task::yield_now().await;
             }
         }
@@ -175,7 +181,9 @@ impl TurnTask {
         let handle = self.handle.clone();
         let shared = handle.shared();
         self.now = shared.clock.now();
-        let waited_ms = shared.inbox.waited(Instant::now()).as_millis();
+        let began = Instant::now();
+        self.busy_pings.begin_pass(began.into_std());
+        let waited_ms = shared.inbox.waited(began).as_millis();
         if waited_ms > 0 {
             self.inputs.push(Input::Queued(u32::try_from(waited_ms).unwrap_or(u32::MAX)));
         }

@@ -2,7 +2,7 @@
 //! the task that writes any bytes that the socket did not accept at once.
 
 use std::cell::{Cell, RefCell};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, IoSlice};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ pub(super) const OUT_BYTES_LIMIT: usize = 2 * wire::FRAME_BYTES_MAX;
 
 /// How long the kernel may take nothing while more than [`OUT_BYTES_MAX`] wait.
 pub(super) const STUCK_MAX: Duration = Duration::from_secs(1);
+
+/// A method that writes to a stream without blocking.
+type WriteParts = fn(&mut Stream, &[IoSlice<'_>]) -> io::Result<usize>;
 
 /// Tells the links of one node apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,7 +244,16 @@ impl Link {
         if self.state.get() != OutState::Dirty {
             return Ok(0);
         }
-        let taken = self.write()?;
+        self.flush_with(Stream::try_write_vectored)
+    }
+
+    /// Like [`Self::flush`], but also writes the bytes that wait for the writer task.
+    pub(super) fn flush_directly(&self) -> Result<usize, String> {
+        self.flush_with(Stream::write_directly)
+    }
+
+    fn flush_with(&self, send: WriteParts) -> Result<usize, String> {
+        let taken = self.write(send)?;
         if self.state.get() == OutState::Blocked {
             self.leftover.notify_one();
         }
@@ -249,12 +261,12 @@ impl Link {
     }
 
     /// Writes until the kernel takes no more.
-    fn write(&self) -> Result<usize, String> {
+    fn write(&self, send: WriteParts) -> Result<usize, String> {
         let mut out = self.out.borrow_mut();
         self.bundling.borrow_mut().finish(out.own());
         let mut taken = 0;
         while out.bytes() > 0 {
-            match out.write(|parts| self.stream.get().try_write_vectored(parts)) {
+            match out.write(|parts| send(&mut self.stream.get(), parts)) {
                 Ok((bytes, is_all)) => {
                     taken += bytes;
                     self.stuck.set(None);
@@ -278,7 +290,7 @@ impl Link {
                 if let Err(error) = self.stream.writable().await {
                     return error.to_string();
                 }
-                match self.write() {
+                match self.write(Stream::try_write_vectored) {
                     Ok(bytes) => links.count_sent(bytes),
                     Err(why) => return why,
                 }

@@ -31,9 +31,10 @@
 //! Links also carry the servers' requests for each other's status (`reports`).
 //!
 //! Frames wait in the link's output buffer until the end of the loop's pass, and are sent in one
-//! write. Links have no priorities.
+//! write. Links have no priorities. A slow script makes the links write earlier (`busy`).
 
 mod backoff;
+mod busy;
 mod dial;
 mod duplicates;
 mod encryption;
@@ -70,6 +71,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::warn;
 
+pub(crate) use self::busy::BusyPings;
 use self::duplicates::Runs;
 pub use self::far::Cut;
 use self::guesses::Guesses;

@@ -133,11 +133,20 @@ impl Session {
         socket: &TcpStream,
         parts: &[IoSlice<'_>],
     ) -> io::Result<usize> {
+        self.write_to(&mut NonBlocking(socket), parts)
+    }
+
+    /// Like [`Self::try_write`], through any writer of the socket that does not block.
+    pub(super) fn write_to(
+        &mut self,
+        socket: &mut dyn Write,
+        parts: &[IoSlice<'_>],
+    ) -> io::Result<usize> {
         if self.unreported == 0 {
-            self.try_flush(socket)?;
+            self.flush_to(socket)?;
             self.unreported = self.connection.writer().write_vectored(parts)?;
         }
-        self.try_flush(socket)?;
+        self.flush_to(socket)?;
         let written = self.unreported.min(parts.iter().map(|part| part.len()).sum());
         self.unreported -= written;
         Ok(written)
@@ -145,8 +154,12 @@ impl Session {
 
     /// Passes all waiting ciphertext to the kernel.
     pub(super) fn try_flush(&mut self, socket: &TcpStream) -> io::Result<()> {
+        self.flush_to(&mut NonBlocking(socket))
+    }
+
+    fn flush_to(&mut self, socket: &mut dyn Write) -> io::Result<()> {
         while self.connection.wants_write() {
-            if self.connection.write_tls(&mut NonBlocking(socket))? == 0 {
+            if self.connection.write_tls(socket)? == 0 {
                 return Err(ErrorKind::WriteZero.into());
             }
         }

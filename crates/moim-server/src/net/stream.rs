@@ -109,6 +109,16 @@ impl Stream {
         }
     }
 
+    /// Like [`Self::try_write_vectored`], but asks the kernel even if the runtime considers the socket
+    /// full. The runtime does not notice free room while a task occupies its thread.
+    pub(crate) fn write_directly(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let socket = SockRef::from(&self.socket);
+        match &mut self.tls {
+            None => socket.send_vectored(parts),
+            Some(session) => session.write_to(&mut &*socket, parts),
+        }
+    }
+
     /// Tells the other side that nothing more will be written. Reading goes on.
     pub(crate) fn close_write(&mut self) {
         if let Some(session) = &mut self.tls {

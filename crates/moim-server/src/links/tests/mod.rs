@@ -1,3 +1,4 @@
+mod busy;
 mod copies;
 mod encryption;
 mod far;
