@@ -26,8 +26,12 @@ const WATCHDOG: &str =
 
 /// The long timeout keeps a busy machine from causing errors. Nodes never crash in this test, so
 /// they need not wait for the disk.
-const MOIM_SETTINGS: [&str; 3] =
-    ["node.request_timeout_ms=60000", "node.durability=interval", "node.memory_bytes=268435456"];
+const MOIM_SETTINGS: [&str; 4] = [
+    "node.request_timeout_ms=60000",
+    "node.durability=interval",
+    "node.memory_bytes=268435456",
+    "node.disk_used_percent_max=100",
+];
 
 pub(crate) struct Servers {
     /// Ports that have not been tried yet, in random order.

@@ -18,6 +18,9 @@ pub struct Server {
     pub wrapper: Vec<String>,
     /// `--data`.
     pub directory: PathBuf,
+    /// Whether the directory is a file system that the scenario has mounted. Only then does the
+    /// default of `node.disk_used_percent_max` apply.
+    pub has_own_disk: bool,
     /// The `--listen-…` flags.
     pub addresses: Addresses,
     /// `--found`. For founders, the default is the peer addresses of all founders.

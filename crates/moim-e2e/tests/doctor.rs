@@ -16,8 +16,7 @@ fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
         server.env("MOIM_NODE_PEER_SECRET_FILE", secret.display());
         server.password = Some(PASSWORD.to_owned());
         server.set("node.zone", format!("zone-{}", server.number));
-        // With these limits, the disk and the file limit of the test machine give no findings.
-        server.set("node.disk_used_percent_max", 99);
+        // With these limits, the file limit of the test machine gives no finding.
         server.set("node.redis_connections_max", 50);
         server.set("node.http_connections_max", 50);
         server.long_timeouts();

@@ -43,6 +43,7 @@ impl Cluster {
     pub fn mount_small_disk(&self, server: u16, mib: u32) -> Result<SmallDisk> {
         let directory = self.directory(server);
         self.defer(&format!("umount -l {}", quote(&directory)))?;
+        self.configure(server, |server| server.has_own_disk = true);
         SmallDisk::mount(&directory, mib)
     }
 
@@ -50,6 +51,7 @@ impl Cluster {
     pub fn mount_failing_disk(&self, server: u16, mib: u32) -> Result<FailingDisk> {
         let (directory, backing) = (self.directory(server), self.root.join("backing-disk"));
         self.defer(&format!("umount -l {}; umount -l {}", quote(&directory), quote(&backing)))?;
+        self.configure(server, |server| server.has_own_disk = true);
         FailingDisk::mount(&directory, SmallDisk::mount(&backing, mib)?)
     }
 

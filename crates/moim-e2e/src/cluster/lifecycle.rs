@@ -6,7 +6,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Cluster;
+use super::{Cluster, DISK_LIMIT_VARIABLE};
 use crate::cleanup::quote;
 use crate::http::Response;
 use crate::process::{run, tail};
@@ -68,6 +68,9 @@ impl Cluster {
     pub fn launch_command(&self, server: u16, command: &mut Command) -> Result<()> {
         ensure!(!self.is_running(server), "server {server} is already running");
         step!("start server {server}");
+        if self.server(server).has_own_disk {
+            command.env_remove(DISK_LIMIT_VARIABLE);
+        }
         let log = File::options().create(true).append(true).open(self.log_path(server))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let process = command.spawn().with_context(|| format!("start server {server}"))?;

@@ -29,6 +29,9 @@ use crate::{moim_binary, step};
 /// Memory for each shard. All servers share one machine.
 const MEMORY_BYTES: u64 = 256 << 20;
 
+/// The variable with which the harness turns off the limit on the usage of the host's disk.
+const DISK_LIMIT_VARIABLE: &str = "MOIM_NODE_DISK_USED_PERCENT_MAX";
+
 /// Servers on this machine, numbered from 1. Dropping the cluster kills them and removes their data.
 ///
 /// The first servers found the cluster. Every higher number, up to [`SERVERS_MAX`], is a spare
@@ -85,6 +88,7 @@ impl Cluster {
                 found: if number <= founders { peers.clone() } else { Vec::new() },
                 join: if number <= founders { Vec::new() } else { peers.clone() },
                 password: None,
+                has_own_disk: false,
                 settings: BTreeMap::new(),
                 flags: Vec::new(),
                 environment: BTreeMap::new(),
@@ -162,6 +166,7 @@ impl Cluster {
     /// A command that runs in the scenario's directory and is killed when the scenario ends.
     ///
     /// It inherits no `MOIM_…` variable, and finds the binary under test as `moim` in its `PATH`.
+    /// A server that it starts accepts values however full the host's disk is.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in env::vars_os() {
@@ -172,7 +177,8 @@ impl Cluster {
         let mut path = self.root.join("bin").into_os_string();
         path.push(":");
         path.push(env::var_os("PATH").unwrap_or_default());
-        command.env("PATH", path).current_dir(&self.root);
+        command.env("PATH", path).env(DISK_LIMIT_VARIABLE, "100").current_dir(&self.root);
+        command.env("XDG_STATE_HOME", self.root.join("state-home"));
         self.cleanup.adopt(&mut command);
         command
     }

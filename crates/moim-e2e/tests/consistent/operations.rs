@@ -143,7 +143,6 @@ fn the_doctor_accepts_a_healthy_cluster_and_reports_a_lost_majority() -> Result<
     let cluster = Cluster::start_with(3, |server| {
         with_namespace(server);
         server.long_timeouts();
-        server.set("node.disk_used_percent_max", 99);
         server.set("node.redis_connections_max", 50);
         server.set("node.http_connections_max", 50);
     })?;

@@ -213,6 +213,7 @@ impl Container {
             ("PATH", "/opt:/usr/bin:/usr/sbin"),
             ("KUBERNETES_SERVICE_HOST", API_IP),
             ("KUBERNETES_SERVICE_PORT", "443"),
+            ("MOIM_NODE_DISK_USED_PERCENT_MAX", "100"),
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let mut container = Self { launcher, variables };

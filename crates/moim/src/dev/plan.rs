@@ -22,6 +22,9 @@ const LEAST_BYTES: u64 = 64 << 20;
 /// What a server reads its memory from unless its command line says it.
 const MEMORY_VARIABLE: &str = "MOIM_NODE_MEMORY_BYTES";
 
+/// The variable with which a user sets a limit on the disk's usage.
+const DISK_LIMIT_VARIABLE: &str = "MOIM_NODE_DISK_USED_PERCENT_MAX";
+
 /// The engine that keeps.
 const ENGINE_DEFAULT: &str = "lsm";
 
@@ -317,6 +320,10 @@ impl Plan {
             let memory_bytes = memory_bytes.max(LEAST_BYTES * shards);
             add("--set", format!("node.memory_bytes={memory_bytes}"));
         }
+        // A developer's disk is often over 90 % full of other files, and still has ample room.
+        if self.keeps() && std::env::var_os(DISK_LIMIT_VARIABLE).is_none() {
+            add("--set", "node.disk_used_percent_max=100".to_owned());
+        }
         arguments.push("--dev-faults".into());
         arguments
     }
@@ -405,6 +412,7 @@ mod tests {
             ),
             "{line}"
         );
+        assert!(line.contains("--set node.disk_used_percent_max=100"), "{line}");
         assert!(line.contains("--namespace carts:conflict=siblings,sloppy=false"), "{line}");
     }
 

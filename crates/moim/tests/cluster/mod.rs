@@ -86,6 +86,7 @@ impl Cluster {
         for (what, _) in PORTS {
             command.args([format!("--listen-{what}"), self.at(node, what).to_string()]);
         }
+        command.args(["--set", "node.disk_used_percent_max=100"]);
         // Modest: it shares the machine with other tests.
         let modest = ["node.block_cache_bytes=33554432", "node.memtable_bytes=4194304"];
         for setting in modest.iter().chain(self.settings) {

@@ -13,6 +13,9 @@ const DISK_USED_PERCENT_MAX_DEFAULT: u8 = 90;
 /// A disk gets a warning this many percentage points below its limit.
 const DISK_MARGIN_PERCENT: u8 = 5;
 
+/// With a limit of 100 %, a disk gets no warning while this much is free. Any compaction fits into that space.
+const DISK_AMPLE_BYTES: u64 = 1 << 30;
+
 /// A server gets a warning when it has this percentage of its limit of files open.
 const FILES_USED_PERCENT_MAX: u64 = 80;
 
@@ -73,6 +76,9 @@ fn disk_room(answer: &Answer) -> Option<Finding> {
             "{usage} The server rejects new values (node.disk_used_percent_max is {limit})."
         );
         return Some(Finding::critical(Check::Disk, problem, DISK_REMEDY));
+    }
+    if limit == 100 && available >= DISK_AMPLE_BYTES {
+        return None;
     }
     let is_near = size > 0 && used >= limit.saturating_sub(DISK_MARGIN_PERCENT).into();
     let problem = format!("{usage} The server will reject new values above {limit} %.");

@@ -18,6 +18,9 @@ use crate::ring_change::waiting;
 /// A disk that would end up within this many percentage points of its limit gets a warning.
 const MARGIN_PERCENT: u64 = 5;
 
+/// With a limit of 100 %, a disk gets no warning if this much stays free. Any compaction fits into that space.
+const AMPLE_BYTES: u64 = 1 << 30;
+
 pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Assessment) {
     let incoming = incoming_bytes(proposal, groups);
     found.bytes = incoming.values().sum();
@@ -49,7 +52,7 @@ pub(super) fn check(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut A
             found.refusals.push(format!(
                 "{finding}. Free space on it, or add a server first (`moim node add`)"
             ));
-        } else if !disk.fits(bytes, MARGIN_PERCENT) {
+        } else if disk.nears_limit(bytes) {
             found.warnings.push(finding);
         }
     }
@@ -79,6 +82,11 @@ impl Disk {
     fn fits(&self, bytes: u64, margin_percent: u64) -> bool {
         let limit = scale(self.size_bytes, self.limit_percent.saturating_sub(margin_percent), 100);
         self.used_bytes.saturating_add(bytes) <= limit
+    }
+
+    fn nears_limit(&self, bytes: u64) -> bool {
+        let is_ample = self.limit_percent == 100 && self.fits(bytes.saturating_add(AMPLE_BYTES), 0);
+        !is_ample && !self.fits(bytes, MARGIN_PERCENT)
     }
 
     fn describe(&self, bytes: u64) -> String {
