@@ -53,7 +53,8 @@ pub const INCOMPLETE_HEADER: &str = "x-moim-incomplete";
 pub const RESTORE_HEADER: &str = "x-moim-restore";
 
 /// The header of a batch that holds the time at which its client stops waiting, in Unix milliseconds. The node starts no
-/// write after that time. A paused node could otherwise overwrite later writes when it continues.
+/// write after that time, or after the client has closed the connection. A paused node could otherwise overwrite later writes
+/// when it continues.
 pub const DEADLINE_HEADER: &str = "x-moim-deadline";
 
 /// The header of a batch's response that holds the node's time, in Unix milliseconds. The client bases its deadlines on it.

@@ -4,9 +4,12 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use moim_api::record::DEADLINE_HEADER;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -17,8 +20,9 @@ use super::neighbours;
 use super::overview;
 use super::patience::Patient;
 use super::plain::Plain;
+use super::presence::Presence;
 use super::site::{Context, Site};
-use crate::net::{Admission, Protocol, Rejection, Service, Stream, accept_forever};
+use crate::net::{Admission, Protocol, Rejection, Service, SharedStream, Stream, accept_forever};
 use crate::shards::ShardTask;
 
 /// Headers of one request.
@@ -117,13 +121,21 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
     let settings = &site.context.settings;
     let Ok(from) = stream.socket().peer_addr() else { return };
     let plain = (!stream.is_encrypted()).then(|| Plain::new(from));
-    let service = service_fn(|request| async {
-        Ok::<_, Infallible>(match &plain {
-            Some(plain) => plain.answer(site, request).await,
-            None => dispatch::answer(site, from.ip(), request).await,
-        })
+    let stream = SharedStream::new(stream);
+    let service = service_fn(|mut request: Request<Incoming>| {
+        if request.headers().contains_key(DEADLINE_HEADER)
+            && let Ok(presence) = Presence::of(&stream.get())
+        {
+            request.extensions_mut().insert(presence);
+        }
+        async {
+            Ok::<_, Infallible>(match &plain {
+                Some(plain) => plain.answer(site, request).await,
+                None => dispatch::answer(site, from.ip(), request).await,
+            })
+        }
     });
-    let io = TokioIo::new(Patient::new(stream, settings.send_patience));
+    let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(settings.head_patience)

@@ -53,6 +53,7 @@ mod operation;
 mod overview;
 mod patience;
 mod plain;
+mod presence;
 mod problem;
 mod query;
 mod readiness;

@@ -10,19 +10,19 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use crate::net::Stream;
+use crate::net::SharedStream;
 
 /// A stream whose writes fail when nothing could be written for a while.
 #[derive(Debug)]
 pub(super) struct Patient {
-    stream: Stream,
+    stream: SharedStream,
     patience: Duration,
     /// Runs while a write waits.
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
 impl Patient {
-    pub(super) fn new(stream: Stream, patience: Duration) -> Self {
+    pub(super) fn new(stream: SharedStream, patience: Duration) -> Self {
         Self { stream, patience, waiting: None }
     }
 
@@ -61,7 +61,7 @@ impl AsyncWrite for Patient {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let progress = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        let progress = Pin::new(&mut *self.stream.get()).poll_write(cx, bytes);
         self.within(cx, progress)
     }
 
@@ -70,20 +70,20 @@ impl AsyncWrite for Patient {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let progress = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        let progress = Pin::new(&mut *self.stream.get()).poll_write_vectored(cx, slices);
         self.within(cx, progress)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.get().is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.get()).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let progress = Pin::new(&mut self.stream).poll_shutdown(cx);
+        let progress = Pin::new(&mut *self.stream.get()).poll_shutdown(cx);
         self.within(cx, progress)
     }
 }

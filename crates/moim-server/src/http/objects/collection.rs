@@ -92,7 +92,7 @@ impl KeyWriter<'_> {
             }
             Plan::Level2(transactions) => self.put_transactions(transactions).await,
             Plan::Large(elements, parts) => {
-                Box::pin(self.put_large(elements, &parts, version.expires_ms)).await
+                Box::pin(self.put_large(elements, parts, version.expires_ms)).await
             }
         }
     }
@@ -100,7 +100,7 @@ impl KeyWriter<'_> {
     async fn put_large(
         &self,
         mut elements: Elements,
-        parts: &Parts,
+        parts: Parts,
         expires_ms: u64,
     ) -> Result<(), NotWritten> {
         let key = &self.record.key;
@@ -113,6 +113,8 @@ impl KeyWriter<'_> {
             return self.send(Action::Delete { context: None }).await.map(drop);
         }
         let (found, guard) = self.watch().await?;
+        let replaces_value =
+            found.unfinished().map_or(!found.versions.is_empty(), |mark| mark.replaces_value);
         let old = found.collection.filter(|it| Unfinished::of_deadline(it.expires_ms()).is_none());
         if let Some(old) = self.with_elements(old, &elements).await {
             let key = key.clone();
@@ -131,9 +133,14 @@ impl KeyWriter<'_> {
         }
         if !found.versions.is_empty() && is_within(elements.size(), ONE_WRITE) {
             let whole = elements.parts(Size { elements: u64::MAX, bytes: u64::MAX });
-            return self.put_parts(&elements, &whole, expires_ms).await;
+            return self.put_parts(&elements, &whole, 0, expires_ms).await;
         }
-        self.put_parts(&elements, parts, expires_ms).await
+        self.cancel_takeover();
+        let result = self.put_parts(&elements, &parts, 0, expires_ms).await;
+        if replaces_value && matches!(result, Err(NotWritten::Failed(_) | NotWritten::Stopped(_))) {
+            self.schedule_takeover(elements, parts, expires_ms);
+        }
+        result
     }
 
     /// Reads the elements of the key's collection, if few changes may turn it into `new`.
@@ -159,14 +166,15 @@ impl KeyWriter<'_> {
         found.collection.filter(|whole| whole.digest() == old.digest() && whole.has_elements())
     }
 
-    /// Writes the parts that the key lacks, until the batch's time is over.
-    async fn put_parts(
+    /// Writes the parts that the key lacks, until the batch's time is over. Only the part 0 can replace another value.
+    pub(super) async fn put_parts(
         &self,
         elements: &Elements,
         parts: &Parts,
+        first: usize,
         expires_ms: u64,
     ) -> Result<(), NotWritten> {
-        let (mut next, mut has_progressed) = (0, false);
+        let (mut next, mut has_progressed) = (first, false);
         while next < parts.count() {
             let unfinished = move || {
                 let why =
@@ -183,7 +191,7 @@ impl KeyWriter<'_> {
             };
             let stored = usize::try_from(stored).map_err(|_negative| NotWritten::superseded())?;
             // The reply to the first part may only tell where an earlier request has stopped.
-            has_progressed |= next > 0;
+            has_progressed |= next > first;
             next = stored;
         }
         Ok(())

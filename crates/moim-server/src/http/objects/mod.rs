@@ -8,6 +8,7 @@
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
+//! | `takeover` | completing a half-replaced collection whose client has gone |
 //! | `level_2` | writing a large collection with ordinary commands, until `moim upgrade finish` |
 //! | `backup` | the mark of a restore, the users with their hashes, and the last backup |
 
@@ -18,6 +19,7 @@ mod level_2;
 mod pages;
 mod read;
 mod replace;
+mod takeover;
 mod write;
 
 use std::cell::Cell;
@@ -40,6 +42,7 @@ pub(super) use self::backup::restores;
 use super::access::Caller;
 use super::operation::{no_such_namespace, unexpected};
 use super::percent::{self, Plus};
+use super::presence::Presence;
 use super::problem::{Kind, Refusal};
 use super::reply::HttpResult;
 use super::routes::Page;
@@ -58,6 +61,7 @@ pub(super) struct Transfers {
     has_large_batch: Cell<bool>,
     /// When a page last saw clients at work.
     clients_seen: Cell<Option<Instant>>,
+    takeovers: takeover::Takeovers,
 }
 
 /// The namespace that a request names.
@@ -74,6 +78,8 @@ struct Scope {
     work_until: Option<Instant>,
     /// The time at which a batch's client stops waiting, in Unix milliseconds.
     deadline_ms: Option<u64>,
+    /// The connection of a batch that has a deadline.
+    client: Option<Presence>,
 }
 
 /// Answers a request for one of this module's routes.
@@ -162,6 +168,7 @@ impl Scope {
                 is_restoring: record.backups.restores.contains_key(&policy.id()),
                 work_until: None,
                 deadline_ms: None,
+                client: None,
                 cluster: record.cluster,
                 partitions: record.ring.partitions(),
             })

@@ -1,5 +1,6 @@
 //! Replaces one key with a record. Doing that twice has the same result as doing it once, so failures are retried.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use crate::buffer_pool;
 use crate::http::document::RejectionReason;
 use crate::http::failure::too_large;
 use crate::http::operation::unexpected;
+use crate::http::presence::Presence;
 use crate::http::problem::{Kind, Refusal};
 use crate::http::site::Site;
 
@@ -41,7 +43,11 @@ impl NotWritten {
 }
 
 /// Gives the key the values of the record. A record without a value deletes the key.
-pub(super) async fn replace(site: &Site, scope: &Scope, record: &Record) -> Result<(), NotWritten> {
+pub(super) async fn replace(
+    site: &Rc<Site>,
+    scope: &Scope,
+    record: &Record,
+) -> Result<(), NotWritten> {
     let writer = KeyWriter { site, scope, record };
     for wait in RETRY_WAITS {
         match writer.attempt().await {
@@ -53,7 +59,7 @@ pub(super) async fn replace(site: &Site, scope: &Scope, record: &Record) -> Resu
 }
 
 pub(super) struct KeyWriter<'a> {
-    pub(super) site: &'a Site,
+    pub(super) site: &'a Rc<Site>,
     pub(super) scope: &'a Scope,
     pub(super) record: &'a Record,
 }
@@ -168,12 +174,14 @@ impl KeyWriter<'_> {
     }
 
     pub(super) async fn send(&self, action: Action) -> Result<Outcome, NotWritten> {
-        if self.scope.deadline_ms.is_some_and(|ms| self.site.context.handle.now().wall_ms > ms) {
-            let why = "the deadline of the batch has passed; retry the batch";
+        let now_ms = self.site.context.handle.now().wall_ms;
+        let left_ms = self.scope.deadline_ms.map_or(u64::MAX, |ms| ms.saturating_sub(now_ms));
+        if left_ms == 0 || self.scope.client.as_ref().is_some_and(Presence::has_left) {
+            let why = "the deadline of the batch has passed, or its connection is closed; retry the batch";
             return Err(NotWritten::Stopped(Kind::Unfinished.because(why)));
         }
         let (namespace, key) = (self.scope.id, self.record.key.clone());
-        let timeout_ms = Some(TIMEOUT_MS);
+        let timeout_ms = Some(u32::try_from(left_ms).unwrap_or(u32::MAX).min(TIMEOUT_MS));
         let request = Request { namespace, key, action, r: None, w: None, timeout_ms };
         match self.site.context.handle.transfer(request).await {
             Outcome::Failed(failure) => Err(self.not_written(&failure)),

@@ -4,7 +4,8 @@
 //! of records in flight. It shrinks while clients use the node, so that their requests wait behind few records.
 //!
 //! A request works for a limited time. If it ends before its last record, its error says where the client continues.
-//! It starts no write after its client's deadline, because the client may have continued with another node.
+//! It starts no write after its client's deadline, or after its client has closed the connection. The command may have
+//! continued with another node by then.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -57,6 +58,7 @@ pub(super) async fn batch(
             .check(site, "a write during a restore", |it| it.check_action(acl::Action::RESTORE))?;
     }
     scope.deadline_ms = deadline_ms(request)?;
+    scope.client = request.extensions.get().cloned();
     let _room = site.gather()?;
     let large = LargeBatch::admit(site, body)?;
     let body = read(site, body, large.is_some()).await?;

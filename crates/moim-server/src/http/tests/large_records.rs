@@ -1,5 +1,6 @@
 //! Records with collections that take more than one write.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use moim_api::record::{Record, ValueType};
 use moim_commands::Content;
 use serde_json::{Value, json};
 
-use super::harness::{Server, Setup, with, with_server};
+use super::harness::{Server, Setup, read_reply, with, with_server};
 use super::objects::{collection, collections, content_of, post, read, string};
 use crate::http::Settings;
 
@@ -17,9 +18,13 @@ fn list(numbers: impl Iterator<Item = u32>) -> Record {
     collection("k", ValueType::List, &Content::List(items))
 }
 
+fn short_requests(takeover_delay: Duration) -> Settings {
+    Settings { batch_work_time: Duration::ZERO, takeover_delay, ..Settings::default() }
+}
+
 /// Runs a test in an available and in a consistent namespace. A request returns as early as it can.
 fn in_short_requests(test: impl AsyncFn(&Server, &str)) {
-    let settings = Settings { batch_work_time: Duration::ZERO, ..Settings::default() };
+    let settings = short_requests(Duration::from_hours(1));
     with(Setup { settings, ..Setup::default() }, |server| async move {
         super::consistent::create(&server).await;
         test(&server, "0").await;
@@ -111,7 +116,7 @@ fn a_key_is_unavailable_while_a_large_value_replaces_another() {
 
 #[test]
 fn a_delta_does_not_report_a_key_as_deleted_while_an_import_replaces_it() {
-    let settings = Settings { batch_work_time: Duration::ZERO, ..Settings::default() };
+    let settings = short_requests(Duration::from_hours(1));
     with(Setup { settings, ..Setup::default() }, |server| async move {
         super::consistent::create(&server).await;
         let delta = async |after: &Value| {
@@ -142,6 +147,49 @@ fn a_batch_writes_nothing_after_its_deadline() {
         assert_eq!(status(&server, "0").await, 404);
         let node_ms: u64 = late.header("x-moim-time").unwrap().parse().unwrap();
         assert_eq!(ask(node_ms + 600_000).await.json()["written"], 1);
+    });
+}
+
+#[test]
+fn a_batch_with_a_deadline_writes_nothing_after_its_client_has_closed_the_connection() {
+    with_server(|server| async move {
+        let body = Record::encode_all(&[string("k", "v")]);
+        let head =
+            format!("POST /v1/objects/0 HTTP/1.1\r\nHost: x\r\nContent-Length: {}", body.len());
+        for (header, expected) in [("X-Moim-Deadline", (503, 404)), ("X-Other", (200, 200))] {
+            // The server shares this thread, so it is paused during these blocking calls.
+            let mut stream = std::net::TcpStream::connect(server.address).unwrap();
+            write!(stream, "{head}\r\n{header}: {}\r\n\r\n", u64::MAX).unwrap();
+            stream.write_all(&body).unwrap();
+            stream.shutdown(std::net::Shutdown::Write).unwrap();
+            stream.set_nonblocking(true).unwrap();
+            let reply = read_reply(&mut stream.try_into().unwrap(), false).await;
+            assert_eq!((reply.status, status(&server, "0").await), expected);
+        }
+    });
+}
+
+#[test]
+fn the_server_completes_a_half_replaced_key_but_overwrites_no_later_write() {
+    const DELAY: Duration = Duration::from_millis(50);
+    with(Setup { settings: short_requests(DELAY), ..Setup::default() }, |server| async move {
+        super::consistent::create(&server).await;
+        for namespace in ["0", "c"] {
+            finish(&server, namespace, &list(0..640)).await;
+            assert!(!send(&server, namespace, &list(1_000..1_640)).await);
+            let began = std::time::Instant::now();
+            while status(&server, namespace).await == 503 {
+                assert!(began.elapsed() < Duration::from_mins(1), "the key stays unavailable");
+                tokio::time::sleep(DELAY).await;
+            }
+            let found = read_key(&server, namespace, b"k").await.unwrap();
+            assert!(content_of(&found) == content_of(&list(1_000..1_640)));
+
+            assert!(!send(&server, namespace, &list(2_000..2_640)).await);
+            assert!(send(&server, namespace, &string("k", "later")).await);
+            tokio::time::sleep(4 * DELAY).await;
+            assert_eq!(server.get(&format!("/v1/kv/{namespace}/k")).await.text(), "later");
+        }
     });
 }
 
