@@ -20,6 +20,7 @@ mod options;
 mod print;
 #[cfg(test)]
 mod reference;
+mod secret;
 mod server;
 mod systemd;
 mod tls;
@@ -122,6 +123,8 @@ enum Command {
     /// The authority is ca.pem and ca.key in the directory. It is created if it is not there, and is
     /// never replaced. Run the command again to renew a certificate.
     Certificate(certificate::Arguments),
+    /// Write a random password or peer secret to a file, unless the file already has one.
+    Secret(secret::Arguments),
     /// Generate load, and measure throughput and latency.
     Bench(bench::Bench),
     /// Add and remove servers according to the load.
@@ -161,6 +164,7 @@ fn main() -> ExitCode {
         Command::Export(arguments) => arguments.run(),
         Command::Upgrade(arguments) => arguments.run(),
         Command::Certificate(arguments) => arguments.run(),
+        Command::Secret(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Autoscale(arguments) => arguments.run(),
         Command::Plan(arguments) => arguments.run(),

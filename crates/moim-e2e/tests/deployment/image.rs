@@ -59,19 +59,27 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
     host.step(&format!("! {compose}"))?;
     let compose: Value =
         serde_json::from_str(&host.step(&format!("MOIM_PASSWORD=sesame {compose}"))?)?;
-    let services = compose["services"].as_object().context("the file has no services")?;
-    let ip = |name: &str| name.replace("moim-", "127.0.1.");
+    let mut services = compose["services"].as_object().context("the file has no services")?.clone();
+    let secret = services.remove("secret").context("no service generates the secret")?;
     let hosts: Vec<_> = services.keys().map(|name| format!("{} {name}\n", ip(name))).collect();
     host.scenario.write_file("hosts", hosts.concat())?;
     let line = |words: &[Value]| words.iter().map(text).collect::<Vec<_>>().join(" ");
     let run = format!("{BUILDAH} run --no-hosts --isolation chroot -v \"$PWD/hosts:/etc/hosts\"");
-    for (name, service) in services {
+    host.step(&format!(
+        "install -d -o 65532 secret; {BUILDAH} from --pull-never --name probe moim:0.1.0"
+    ))?;
+    host.step(&format!(
+        "{run} {} probe -- moim {}",
+        mount_secret(&secret)?,
+        line(items(&secret["command"]))
+    ))?;
+    for (name, service) in &services {
         host.step(&format!(
             "{BUILDAH} from --pull-never --name {name} {}",
             text(&service["image"])
         ))?;
         // The containers share one network here, so each listens on an address of its own.
-        let mut script = format!("exec {run}");
+        let mut script = format!("exec {run} -e MOIM_NODE_DISK_USED_PERCENT_MAX=100");
         for variable in items(&image["Env"]) {
             write!(script, " -e {}", text(variable).replace("0.0.0.0", &ip(name)))?;
         }
@@ -79,14 +87,13 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
             write!(script, " -e {variable}={}", text(value))?;
         }
         let words = [items(&image["Entrypoint"]), items(&service["command"])].concat();
-        write!(script, " {name} -- {}", line(&words))?;
+        write!(script, " {} {name} -- {}", mount_secret(service)?, line(&words))?;
         let mut command = host.command("sh");
         host.log_to(name, command.args(["-c", &script]))?;
         // The scenario kills its process group at the end.
         command.spawn().map(drop)?;
     }
 
-    host.step(&format!("{BUILDAH} from --pull-never --name probe moim:0.1.0"))?;
     let notices =
         host.shell(&format!("cat \"$({BUILDAH} mount probe)/usr/share/doc/moim/LICENSES\""))?;
     ensure!(notices.contains("Apache License") && notices.contains("Copyright of the example"));
@@ -95,6 +102,23 @@ fn the_image_builds_and_runs_the_services_of_the_compose_file() -> Result<()> {
         let script = format!("sleep 1; {run} -e MOIM_ADDR={name}:7379 probe -- {health_check}");
         eventually(&format!("{name} is healthy"), || host.shell(&script))?;
     }
+    ensure_replication()
+}
+
+/// The flag that mounts the volume `secret` where a service expects it.
+fn mount_secret(service: &Value) -> Result<String> {
+    let volume = items(&service["volumes"]).iter().find(|it| it["source"] == "secret");
+    Ok(format!(
+        "-v \"$PWD/secret:{}\"",
+        text(&volume.context("the secret is not mounted")?["target"])
+    ))
+}
+
+fn ip(service: &str) -> String {
+    service.replace("moim-", "127.0.1.")
+}
+
+fn ensure_replication() -> Result<()> {
     let call = |name: &str, words: &[&str]| {
         let mut redis = Connection::open(SocketAddr::new(ip(name).parse()?, 6_379))?;
         redis.expect(&["AUTH", "sesame"])?;

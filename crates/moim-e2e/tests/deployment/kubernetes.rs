@@ -278,8 +278,10 @@ fn the_manifests_keep_the_size_and_replace_lost_servers() -> Result<()> {
     let mut kubernetes = Kubernetes::start(&host)?;
     let apply =
         "sed s/remove-after=1m/remove-after=5s/ deploy/kubernetes/moim.yaml | kubectl apply -f -";
+    host.step(&documented("generic moim-generated-peer-secret")?)?;
     host.step(apply)?;
     kubernetes.await_size(3)?;
+    ensure!(kubernetes.peer_secret()? == host.shell("cat peer-secret")?);
     kubernetes.write_keys()?;
     let five = kubernetes.scale(5)?;
     host.step(apply)?;

@@ -72,6 +72,7 @@ fn the_unit_is_valid_and_hardened() -> Result<()> {
     // Without --recursive-errors, a misspelled key passes. The threshold is in tenths.
     let script = "systemd-analyze verify --recursive-errors=no ./moim.service
                   systemd-analyze security --offline=true --threshold=16 ./moim.service
+                  moim secret peer-secret
                   moim server --config moim.toml --print-config";
     run(cluster.command("sh").args(["-ec", script]), TIMEOUT)?.successful().map(drop)
 }
