@@ -209,6 +209,9 @@ fn a_killed_export_continues_and_has_each_key_once() -> Result<()> {
     cluster.fill(5_000)?;
     let expected = keys_of(&export(&cluster, "whole.jsonl", &[])?)?;
     ensure!(expected.len() == 5_000);
+    wait_until("the owners agree", || {
+        Ok(cluster.json(1, "/v1/fingerprints/0")?["fingerprint"].is_string())
+    })?;
     let to = cluster.root().join("keys.jsonl").display().to_string();
     let slow = cluster.spawn_moim(1, &["export", "--to", &to, "--bytes-per-second", "200KB"])?;
     let checkpoint = cluster.root().join("keys.jsonl.partial.json");

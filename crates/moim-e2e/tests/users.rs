@@ -204,17 +204,19 @@ fn runbook_for_a_cluster_without_an_administrator() -> Result<()> {
 }
 
 #[test]
-fn short_passwords_and_secrets_get_a_warning() -> Result<()> {
+fn short_passwords_and_secrets_are_reported_and_the_doctor_still_succeeds() -> Result<()> {
     let cluster = Cluster::new(1)?;
     let secret = cluster.write_file("secret", "b")?;
     cluster.configure_all(|server| {
         server.password = Some("a".to_owned());
+        server.set("node.redis_connections_max", 50);
+        server.set("node.http_connections_max", 50);
         server.set("node.peer_secret_file", secret.display());
     });
     cluster.start_founders()?;
-    let doctor = cluster.moim(&["doctor"])?.exited_with(1)?.stdout;
+    let doctor = cluster.moim(&["doctor"])?.successful()?.stdout;
     for setting in ["node.password_file", "node.peer_secret_file"] {
-        ensure!(doctor.contains("WARNING [password]") && doctor.contains(setting), "{doctor}");
+        ensure!(doctor.contains("NOTE [password]") && doctor.contains(setting), "{doctor}");
         ensure!(cluster.log(1).contains(&format!("{setting}: it has fewer than 16 bytes")));
     }
     cluster.call(1, &["ACL", "SETUSER", "careful", &format!(">{PASSWORD}")])?;

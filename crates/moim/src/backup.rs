@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use moim_api::record::Record;
 use moim_transfer::backup::{
     self, CreateOptions, Identities, KeyFilter, KeysOptions, Place, Recipients, RestoreOptions,
-    Restored, Retention, Summary,
+    Restored, Retention, Summary, VerifyOptions,
 };
 use moim_transfer::{Error, Job};
 
@@ -41,6 +41,8 @@ enum Verb {
     /// List the keys in a backup. This needs no cluster.
     Keys(Keys),
     /// Read all files of a backup, and name those that are missing or damaged.
+    ///
+    /// If the command is interrupted, run it again within an hour to continue.
     Verify(Verify),
     /// Restore a backup into empty namespaces of a running cluster of any size.
     ///
@@ -109,6 +111,10 @@ struct Create {
     /// changed since. The backup may then lack the writes since that run began.
     #[arg(long)]
     allow_stale: bool,
+    /// Exit with 0 even if clients change a consistent namespace too fast for a snapshot. The backup
+    /// may then have a part of a transaction.
+    #[arg(long)]
+    allow_no_snapshot: bool,
     /// Read all files back, and finish the backup only if they are undamaged.
     #[arg(long)]
     verify: bool,
@@ -160,6 +166,9 @@ struct Verify {
     /// The id of the backup. The default is the newest backup.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
+    /// Begin again, instead of continuing an interrupted check.
+    #[arg(long)]
+    restart: bool,
     #[command(flatten)]
     decryption: Decryption,
     #[command(flatten)]
@@ -251,6 +260,7 @@ impl Create {
             keys_only: self.keys_only,
             allow_incomplete: self.allow_incomplete,
             allow_stale: self.allow_stale,
+            allow_no_snapshot: self.allow_no_snapshot,
             verify: self.verify,
             recipients: Recipients::parse(&self.encrypt_to)?,
             ..CreateOptions::default()
@@ -354,11 +364,16 @@ impl Keys {
 
 impl Verify {
     fn run(&self, job: &Job) -> Ended {
-        let identities = self.decryption.read()?;
-        let backup = backup::verify(&self.source.open(job)?, self.id.as_deref(), &identities, job)?;
+        let options = VerifyOptions {
+            id: self.id.clone(),
+            identities: self.decryption.read()?,
+            state_directory: transfer::state_directory(),
+            restart: self.restart,
+        };
+        let backup = backup::verify(&self.source.open(job)?, &options, job)?;
         job.progress.finish();
         warn_of_gaps(&backup);
-        if identities.is_empty() && !backup.encrypted_to.is_empty() {
+        if options.identities.is_empty() && !backup.encrypted_to.is_empty() {
             print::note(
                 "only the checksums were compared; add --identity to decrypt the files too",
             );
@@ -384,6 +399,7 @@ impl Restore {
             identities: self.decryption.read()?,
             ..RestoreOptions::default()
         };
+        cluster.await_hung_members()?;
         let restored = backup::restore(&cluster, &place, &options, job)?;
         job.progress.finish();
         let ended = finish(self.connection.output, &restored, &self.describe(&restored))?;

@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use moim_transfer::export::{Format, RDB_VERSIONS, Report, Request, export, readers_of_rdb};
+use moim_transfer::export::{
+    Consent, Format, RDB_VERSIONS, Report, Request, export, readers_of_rdb,
+};
 
 use crate::Ended;
 use crate::ending::{Ending, Trouble};
@@ -15,6 +17,7 @@ use crate::transfer::{self, Bandwidth};
 
 /// The arguments of `moim export`.
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Arguments {
     /// The file to write. Its extension chooses the format: .jsonl, .csv, .rdb or .parquet. The default is standard
     /// output.
@@ -41,6 +44,9 @@ pub(crate) struct Arguments {
     /// Continue even if so many nodes are down that acknowledged writes may be missing.
     #[arg(long)]
     allow_incomplete: bool,
+    /// Keep the rows of an export that was interrupted in the last hour, even if keys have changed since.
+    #[arg(long)]
+    allow_stale: bool,
     #[command(flatten)]
     bandwidth: Bandwidth,
     #[command(flatten)]
@@ -64,7 +70,11 @@ impl Arguments {
         transfer::run(self.bandwidth, self.connection.output, |job| {
             let request = self.request(to.as_ref())?;
             let cluster = transfer::connect(&self.connection, job)?;
-            let report = export(&cluster, job, &request, (to.clone(), self.allow_incomplete))?;
+            let consent = Consent {
+                allows_incomplete: self.allow_incomplete,
+                allows_stale: self.allow_stale,
+            };
+            let report = export(&cluster, job, &request, (to.clone(), consent))?;
             job.progress.finish();
             self.show(&report, to.as_ref())
         })

@@ -64,7 +64,7 @@ struct ServerFlags {
     /// Compare the source with Moim, and change nothing. The exit code is 1 if they differ.
     #[arg(long, conflicts_with_all = ["follow", "restart", "trust_source"])]
     verify: bool,
-    /// Exit with 0 even if clients still write to the source, or if it is a replica that has lost its master.
+    /// Exit with 0 even if clients still write to the source during the cut-over, or if it is a replica that has lost its master.
     #[arg(long)]
     allow_stale: bool,
     /// Resume although the source has restarted. Imported keys that the source has lost are deleted in Moim.
@@ -210,16 +210,15 @@ impl Import {
     }
 
     fn prepare(&self, job: &Job) -> Result<import::Import, Trouble> {
-        let default = || {
-            let base =
-                std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
-            Some(base.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("moim"))
-        };
-        let state_directory = self.state_dir.clone().or_else(default);
+        let state_directory = self.state_dir.clone().or_else(transfer::state_directory);
+        let cluster = transfer::connect(&self.connection, job)?;
+        if !self.server.verify {
+            cluster.await_hung_members()?;
+        }
         Ok(import::Import {
             state_directory: state_directory
                 .ok_or_else(|| Trouble::usage("there is no home directory; add --state-dir DIR"))?,
-            target: Arc::new(transfer::connect(&self.connection, job)?),
+            target: Arc::new(cluster),
             job: job.clone(),
             namespace: self.namespace.clone(),
             restart: self.restart,

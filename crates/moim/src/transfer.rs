@@ -1,6 +1,7 @@
 //! Connects the long commands of `moim-transfer` to the command line.
 
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 
 use clap::Args;
 use moim_api::client::Call;
@@ -54,6 +55,12 @@ pub(crate) fn connect(connection: &Connection, job: &Job) -> Result<Cluster, Tro
         node.document::<Status>(&reply)?;
     }
     Ok(Cluster::connect(node.client(), job)?)
+}
+
+/// The default directory for saved progress.
+pub(crate) fn state_directory() -> Option<PathBuf> {
+    let base = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
+    Some(base.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("moim"))
 }
 
 impl From<Error> for Trouble {

@@ -5,12 +5,14 @@
 //! | `journey` | a backup under writes and with a node down, its damage, and its restore |
 //! | `snapshot` | a consistent namespace under transactions |
 //! | `operator` | read-only users, encryption, single keys, and unfinished restores |
+//! | `random` | random sequences of backups, imports and exports under faults |
 //! | `dataset` | keys of all types |
 //! | `storage` | a directory or an S3 server |
 
 mod dataset;
 mod journey;
 mod operator;
+mod random;
 mod snapshot;
 mod storage;
 

@@ -184,7 +184,25 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
         "the stream has {} entries; both are backed up",
         select("0")?.expect(&["XLEN", "events"])?
     );
-    run(&["backup", "create", "--to", "backups"])?;
+    let create = ["backup", "create", "--to", "backups"];
+    for files in [1, 2] {
+        step!("the backup is killed after {files} files");
+        // Reading the files back at this rate keeps the command running.
+        let slow = [&create[..], &["--verify", "--bytes-per-second", "3MB"]].concat();
+        let mut running = cluster.spawn_moim(1, &slow)?;
+        wait_until_within(PATIENCE, "a file is stored", || {
+            let stored = std::fs::read_dir(cluster.root().join("backups/data"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            let is_stored = stored.filter(|it| it.path().extension().is_none()).count() >= files;
+            if !is_stored {
+                running.ensure_running()?;
+            }
+            Ok(is_stored)
+        })?;
+    }
+    run(&create)?;
     select("0")?.expect(&["DEL", "events"])?;
     select("1")?.expect(&["DEL", "jobs"])?;
 

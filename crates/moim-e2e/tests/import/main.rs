@@ -233,3 +233,29 @@ fn a_redis_cluster_is_followed_while_its_slots_move() -> Result<()> {
     cut_over(import)?;
     ensure_equal(&all_keys()?, &contents(cluster.redis(2)?, "0")?)
 }
+
+#[test]
+#[ignore = "long"]
+fn a_paused_server_does_not_apply_a_killed_import_over_the_next_one() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    for value in ["old", "new"] {
+        let rows: Vec<_> = (0..1_000).map(|key| format!("{key},{value}\n")).collect();
+        cluster.write_file(&format!("{value}.csv"), format!("key,value\n{}", rows.concat()))?;
+    }
+    let first = start_import(&cluster, "old.csv", "--bytes-per-second 500")?;
+    eventually("a key is imported", || {
+        ensure!(cluster.call(2, &["GET", "0"])? != Reply::Nil);
+        Ok(())
+    })?;
+    cluster.pause(1)?;
+    // Meanwhile the import sends more batches to the paused server.
+    cluster.await_connected(&[2, 3], 2)?;
+    drop(first);
+    let second = cluster.moim_at(2, &["import", "--from", "new.csv"])?.successful()?;
+    ensure!(second.stderr.contains("may hold writes"), "{}", second.stderr);
+    cluster.resume(1)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let rows = cluster.moim(&["export"])?.successful()?.stdout;
+    ensure!(rows.matches("\"new\"").count() == 1_000, "old values have returned");
+    Ok(())
+}

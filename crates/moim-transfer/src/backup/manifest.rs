@@ -278,7 +278,7 @@ impl SavedNamespace {
     }
 
     /// A segment with a fingerprint is a snapshot too, because it did not change while it was read.
-    fn lacks_snapshot(&self) -> bool {
+    pub(super) fn lacks_snapshot(&self) -> bool {
         let is_exact =
             |it: &Segment| it.is_snapshot || it.fingerprint.is_some() || it.files.is_empty();
         self.policy.is_consistent() && !self.segments.iter().all(is_exact)

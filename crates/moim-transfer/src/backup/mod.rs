@@ -14,6 +14,7 @@
 //! because some object stores have no conditional writes. The header of `prune.rs` explains why
 //! they can still run at the same time.
 
+mod bookmark;
 mod choice;
 mod contents;
 mod create;
@@ -39,4 +40,4 @@ pub use self::manifest::{Listing, Summary, list};
 pub use self::place::Place;
 pub use self::prune::{PrunePlan, Retention, plan_prune};
 pub use self::restore::{Missing, RestoreOptions, Restored, restore};
-pub use self::verify::verify;
+pub use self::verify::{VerifyOptions, verify};

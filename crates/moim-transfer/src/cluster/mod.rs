@@ -5,6 +5,7 @@
 //! command waits, and then pauses between its requests for a while so that clients are served
 //! first.
 
+mod hung;
 mod records;
 mod retry;
 #[cfg(test)]

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use moim_api::client::PageRequest;
+use moim_api::document::Fingerprint;
 use moim_api::record::{Cursor, Record};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,15 @@ pub struct Request {
     pub rdb_version: Option<u16>,
 }
 
+/// The risks that the operator has accepted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Consent {
+    /// The export goes on if too few nodes answer.
+    pub allows_incomplete: bool,
+    /// The export keeps the rows of an interrupted run even if keys have changed since.
+    pub allows_stale: bool,
+}
+
 /// The result of an export, including the runs that it has continued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
@@ -118,6 +128,12 @@ struct Position {
     /// The partition and the hash of the next page in the first of them.
     cursor: (u16, u32),
     report: Report,
+    /// The fingerprints that the namespaces had before the first page. It is `None` if they may not describe the rows.
+    #[serde(default)]
+    fingerprints: Option<BTreeMap<String, String>>,
+    /// When those fingerprints were requested, in Unix milliseconds.
+    #[serde(default)]
+    began_ms: u64,
 }
 
 /// Exports keys to a file, or to standard output.
@@ -125,7 +141,7 @@ pub fn export(
     cluster: &Cluster,
     job: &Job,
     request: &Request,
-    (to, allow_incomplete): (Option<PathBuf>, bool),
+    (to, consent): (Option<PathBuf>, Consent),
 ) -> Result<Report> {
     if request.format == Format::Parquet && !cfg!(feature = "full") {
         return Err(Error::usage(
@@ -139,26 +155,36 @@ pub fn export(
         all.into_iter().map(|policy| policy.name).collect()
     };
     let (id, request) = (cluster.status().cluster.clone(), request.clone());
-    let start = Position { cluster: id, request, namespaces, ..Position::default() };
+    let began_ms = crate::now_ms();
     // A wrong namespace is reported before a file is created.
-    let values = count_values(cluster, &start.namespaces)?;
-    let mut output = Output::open(to, start, job)?;
-    let copied = copy(cluster, job, &mut output, (&values, allow_incomplete));
+    let values = survey(cluster, &namespaces)?;
+    let fingerprints =
+        values.iter().map(|(name, it)| Some((name.clone(), it.fingerprint.clone()?))).collect();
+    let start = Position {
+        cluster: id,
+        request,
+        namespaces,
+        fingerprints,
+        began_ms,
+        ..Position::default()
+    };
+    let mut output = Output::open(to, start, consent, job)?;
+    let copied = copy(cluster, job, &mut output, (&values, consent.allows_incomplete));
     // A restore may have begun meanwhile.
     let names: Vec<String> = values.into_keys().collect();
-    copied.and_then(|()| count_values(cluster, &names)).map_err(|error| output.suspend(error))?;
+    copied.and_then(|()| survey(cluster, &names)).map_err(|error| output.suspend(error))?;
     output.finish(job)
 }
 
-/// The approximate number of values in each namespace. Fails for a namespace that is being restored.
-fn count_values(cluster: &Cluster, namespaces: &[String]) -> Result<BTreeMap<String, u64>> {
+/// The fingerprint and the number of values of each namespace. Fails for a namespace that is being restored.
+fn survey(cluster: &Cluster, namespaces: &[String]) -> Result<BTreeMap<String, Fingerprint>> {
     let count = |name: &String| {
         if let Some(backup) = cluster.retry(|client| client.restoring(name))?.backup {
             return Err(Error::failed(format!(
                 "backup {backup} is being restored into namespace '{name}'; export it when the restore has finished"
             )));
         }
-        Ok((name.clone(), cluster.retry(|client| client.fingerprint(name, None, None))?.values))
+        Ok((name.clone(), cluster.retry(|client| client.fingerprint(name, None, None))?))
     };
     namespaces.iter().map(count).collect()
 }
@@ -168,17 +194,17 @@ fn copy(
     cluster: &Cluster,
     job: &Job,
     output: &mut Output,
-    (values, allow_incomplete): (&BTreeMap<String, u64>, bool),
+    (values, allow_incomplete): (&BTreeMap<String, Fingerprint>, bool),
 ) -> Result<()> {
     job.progress.begin("exporting");
     let partitions = u64::from(cluster.status().partitions.unwrap_or(1));
-    let total: u64 = values.values().sum();
+    let total: u64 = values.values().map(|it| it.values).sum();
     while let Some(namespace) = output.position().namespaces.first().cloned()
         && !output.has_lost_reader()
     {
         let mut next = output.position().clone();
         let (partition, hash) = next.cursor;
-        let of = |name: &String| values.get(name).copied().unwrap_or(0);
+        let of = |name: &String| values.get(name).map_or(0, |it| it.values);
         let passed = of(&namespace) * u64::from(partition) / partitions;
         let left = next.namespaces.iter().map(of).sum::<u64>() - passed;
         job.progress.set_position(total.saturating_sub(left), total);
@@ -188,6 +214,11 @@ fn copy(
         let page = cluster.retry(|client| client.read_page(&namespace, &request))?;
         let encoded = encode(&next.request, &namespace, &page.records, &mut next.report)?;
         next.report.incomplete |= page.is_incomplete;
+        // If a new key is deleted again, the old fingerprint returns although the file has that key.
+        let mut versions = page.records.iter().flat_map(|record| &record.versions);
+        if page.is_incomplete || versions.any(|version| version.written_ms >= next.began_ms) {
+            next.fingerprints = None;
+        }
         next.cursor = page.next.map_or((0, 0), |cursor| (cursor.partition, cursor.hash));
         if page.next.is_none() {
             next.namespaces.remove(0);

@@ -2,7 +2,7 @@
 //!
 //! An export to `FILE` appends to `FILE.partial`. Every few seconds it syncs that file, and then records its length and
 //! the position in `FILE.partial.json`. A later run cuts the file to that length and continues there, unless
-//! the checkpoint is old. All these files get the permissions of the file that the export replaces.
+//! keys have changed or the checkpoint is old. All these files get the permissions of the file that the export replaces.
 //!
 //! An export to standard output or to a pipe cannot be continued. It writes text at once, and collects the other formats
 //! in a temporary file.
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Format, Position, Report, header, rdb};
+use super::{Consent, Format, Position, Report, header, rdb};
 use crate::text::counted;
 use crate::{Error, Job, Result};
 
@@ -53,7 +53,12 @@ pub(super) struct Output {
 
 impl Output {
     /// Opens the output. It continues an earlier run that has the same cluster and request as `start`.
-    pub(super) fn open(to: Option<PathBuf>, start: Position, job: &Job) -> Result<Self> {
+    pub(super) fn open(
+        to: Option<PathBuf>,
+        start: Position,
+        consent: Consent,
+        job: &Job,
+    ) -> Result<Self> {
         let name =
             to.as_ref().map_or_else(|| "standard output".into(), |it| it.display().to_string());
         let failed = |error: io::Error| Error::failed(format!("cannot write {name}: {error}"));
@@ -69,7 +74,9 @@ impl Output {
                 File::create(path).and_then(|file| stream(Box::new(file)))
             }
             // If the path is a link, the file that it leads to is replaced.
-            Some(path) => open_partial(fs::canonicalize(&path).unwrap_or(path), &mut written, job),
+            Some(path) => {
+                open_partial(fs::canonicalize(&path).unwrap_or(path), &mut written, consent, job)
+            }
         };
         let target = target.map_err(failed)?;
         let saved_at = Instant::now();
@@ -180,7 +187,12 @@ impl Output {
 }
 
 /// Opens and locks the partial file. If it continues an earlier run, `written` becomes that run's checkpoint.
-fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Result<Target> {
+fn open_partial(
+    path: PathBuf,
+    written: &mut Checkpoint,
+    consent: Consent,
+    job: &Job,
+) -> io::Result<Target> {
     let partial = partial_path(&path);
     let mut file = open_like(&partial, &path)?;
     // Some network file systems have no locks. Only a lock that is held stops the export.
@@ -193,6 +205,10 @@ fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Resul
     let is_continued = |it: &Checkpoint| {
         (&it.position.cluster, &it.position.request) == (&start.cluster, &start.request)
             && it.bytes <= length
+            && (consent.allows_incomplete || !it.position.report.incomplete)
+    };
+    let is_current = |it: &Checkpoint| {
+        start.fingerprints.is_some() && it.position.fingerprints == start.fingerprints
     };
     let text = fs::read(checkpoint_path(&path)).ok();
     let earlier = text.as_ref().and_then(|text| serde_json::from_slice(text).ok());
@@ -202,7 +218,14 @@ fn open_partial(path: PathBuf, written: &mut Checkpoint, job: &Job) -> io::Resul
         job.progress
             .note("starting again, because the interrupted export is more than an hour old");
     }
-    if let Some(earlier) = earlier.filter(|it| is_continued(it) && !is_old) {
+    let mut earlier = earlier.filter(|it| is_continued(it) && !is_old);
+    if earlier.take_if(|it| !consent.allows_stale && !is_current(it)).is_some() {
+        job.progress.note("starting again, because keys may have changed; --allow-stale would have kept the old rows");
+    }
+    if let Some(mut earlier) = earlier {
+        if !is_current(&earlier) {
+            earlier.position.fingerprints = None;
+        }
         *written = earlier;
         job.progress.note(&format!(
             "continuing an interrupted export after {}; to start again, delete {}",

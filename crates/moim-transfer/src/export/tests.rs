@@ -16,8 +16,12 @@ fn request(format: Format) -> Request {
 }
 
 fn open(path: &Path, request: &Request) -> Result<Output> {
-    let start = Position { request: request.clone(), ..Position::default() };
-    Output::open(Some(path.to_owned()), start, &Job::default())
+    let start = Position {
+        request: request.clone(),
+        fingerprints: Some(BTreeMap::new()),
+        ..Position::default()
+    };
+    Output::open(Some(path.to_owned()), start, Consent::default(), &Job::default())
 }
 
 fn append(output: &mut Output, namespace: &str, records: &[Record]) {
@@ -183,5 +187,29 @@ fn an_export_keeps_the_permissions_of_the_file_that_it_replaces() {
         assert_eq!(mode(&path.with_extension("partial")), wanted);
         output.finish(&Job::default()).unwrap();
         assert_eq!(mode(&path), wanted, "{request:?}");
+    }
+}
+
+#[test]
+fn old_rows_are_kept_only_if_they_are_current_or_the_operator_accepts_them() {
+    for (before, after, allows_stale, kept_keys) in [
+        (Some("a"), Some("a"), false, 1),
+        (Some("a"), Some("b"), false, 0),
+        (None, None, false, 0),
+        (Some("a"), Some("b"), true, 1),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |fingerprint: Option<&str>| {
+            let fingerprints = fingerprint.map(|it| [("0".to_owned(), it.to_owned())].into());
+            let start = Position { fingerprints, ..Position::default() };
+            let consent = Consent { allows_stale, ..Consent::default() };
+            Output::open(Some(directory.path().join("keys")), start, consent, &Job::default())
+                .unwrap()
+        };
+        let mut output = open(before);
+        append(&mut output, "0", &[string("a", "1")]);
+        drop(output.suspend(Error::failed("stopped")));
+        drop(output);
+        assert_eq!(open(after).position().report.keys, kept_keys, "{before:?} {after:?}");
     }
 }

@@ -27,12 +27,11 @@ mod writer;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use self::report::{Example, Omissions, Report};
 pub use self::target::Target;
 use crate::text::visible;
-use crate::{Error, ErrorKind, Job, Result};
+use crate::{Error, ErrorKind, Job, Result, now_ms};
 
 /// The settings that imports from all sources share.
 #[derive(Clone)]
@@ -68,9 +67,4 @@ fn with_resume_remedy(error: Error) -> Error {
         }
         ErrorKind::Failed | ErrorKind::Usage => error,
     }
-}
-
-fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

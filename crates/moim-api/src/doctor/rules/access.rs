@@ -7,6 +7,8 @@ use crate::doctor::survey::Survey;
 use crate::document::{Check, Finding, SECRET_BYTES_MIN};
 
 /// Reports weak secrets, a cluster without an administrator, and servers that ignore the rules of `default`.
+///
+/// The first two are notes, because they stop no client and must not fail a health check that uses the exit code.
 pub(super) fn access(survey: &Survey) -> Vec<Finding> {
     let (mut findings, mut short) = (Vec::new(), BTreeSet::new());
     for (server, answer) in survey.answers() {
@@ -19,7 +21,7 @@ pub(super) fn access(survey: &Survey) -> Vec<Finding> {
         }
     }
     if !short.is_empty() {
-        findings.push(Finding::warning(
+        findings.push(Finding::note(
             Check::Password,
             format!(
                 "A password or secret has fewer than {SECRET_BYTES_MIN} bytes, so it can be guessed: {}.",
@@ -37,7 +39,7 @@ pub(super) fn access(survey: &Survey) -> Vec<Finding> {
         ));
     }
     if best.access.lacks_administrator {
-        findings.push(Finding::warning(
+        findings.push(Finding::note(
             Check::Password,
             "No user can log in and run ACL SETUSER, so nobody can manage users.",
             "Create an administrator (docs/runbooks/locked-out.md).",

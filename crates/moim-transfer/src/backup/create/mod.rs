@@ -46,6 +46,8 @@ pub struct CreateOptions {
     pub allow_incomplete: bool,
     /// Whether to keep the files of an interrupted run even if their keys have changed since.
     pub allow_stale: bool,
+    /// Whether to succeed although a consistent namespace could not be saved as a snapshot.
+    pub allow_no_snapshot: bool,
     /// Whether to read all files back before the backup is finished.
     pub verify: bool,
     /// The public keys for which the backup is encrypted.
@@ -65,6 +67,7 @@ impl Default for CreateOptions {
             keys_only: false,
             allow_incomplete: false,
             allow_stale: false,
+            allow_no_snapshot: false,
             verify: false,
             recipients: Recipients::default(),
             file_bytes: 8 << 20,
@@ -122,7 +125,9 @@ pub fn create(
     finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
     let backup = manifest.summary();
+    let snapshots = check_snapshots(database, &backup, options);
     if backup.complete
+        && snapshots.is_ok()
         && let Err(error) = database.report_backup(backup.started_ms)
     {
         job.progress.note(&format!(
@@ -132,9 +137,29 @@ pub fn create(
     if let Err(error) = start.journal.remove() {
         job.progress.note(&format!("warning: the backup is finished, but: {error}"));
     }
+    snapshots?;
     let reused_files = manifest.files().filter(|file| copier.is_in_base(file)).count();
     let resumed = !start.header.inherited.is_empty();
     Ok(Created { backup, resumed, reused_files, verified: options.verify })
+}
+
+/// Fails if the backup lacks a snapshot, unless the cluster's feature level has no snapshots.
+fn check_snapshots(
+    database: &dyn Database,
+    backup: &Summary,
+    options: &CreateOptions,
+) -> Result<()> {
+    let Some(name) = backup.without_snapshot.first() else { return Ok(()) };
+    let is_accepted = options.allow_no_snapshot || options.allow_incomplete;
+    if is_accepted || database.read_deltas(name, &[])?.is_none() {
+        return Ok(());
+    }
+    Err(Error::failed(format!(
+        "backup {} is saved, but may have a part of a transaction, because clients changed the consistent \
+         namespace '{name}' too fast for a snapshot; back up again when they write less, raise \
+         --bytes-per-second, or accept such backups with --allow-no-snapshot",
+        backup.id
+    )))
 }
 
 fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<Namespace>> {
@@ -189,7 +214,7 @@ fn commit(
         let files: Vec<_> = manifest.files().collect();
         let check = Check::without_key(place, manifest);
         let remedy = "check the disk or the bucket";
-        verify_files_with(check, (&manifest.id, &files), remedy, job, || journal.keep_alive())??;
+        verify_files_with(check, (&manifest.id, &files), remedy, job, |_| journal.keep_alive())??;
     }
     check_files(place, manifest)??;
     journal.check_active()?;

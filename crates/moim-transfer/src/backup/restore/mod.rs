@@ -125,6 +125,9 @@ pub fn restore(
     if !manifest.summary().complete {
         job.progress.note("warning: this backup is incomplete, so keys may be missing or old");
     }
+    if sources.iter().any(|saved| saved.lacks_snapshot()) {
+        job.progress.note("warning: this backup is no snapshot, so a consistent namespace may have a part of a transaction");
+    }
     let result = Restored { id: manifest.id.clone(), ..Restored::default() };
     let mut writer = Writer { database, reader, options, job, result };
     // The command's own user comes last, because its old password or rules may end the command.

@@ -32,7 +32,8 @@ fn only_a_recipient_can_read_an_encrypted_backup() {
         let error = world.restore(&options).unwrap_err().to_string();
         assert!(error.contains("--identity") && error.contains(&second), "{error}");
     }
-    verify(&world.store.place(), None, &identities, &Job::default()).unwrap();
+    let decrypting = VerifyOptions { identities: identities.clone(), ..VerifyOptions::default() };
+    verify(&world.store.place(), &decrypting, &Job::default()).unwrap();
     world.restore(&RestoreOptions { identities, ..everything() }).unwrap();
     assert_eq!(world.target.snapshot(), world.source.snapshot());
 }

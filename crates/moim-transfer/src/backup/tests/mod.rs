@@ -10,6 +10,7 @@ mod pruning;
 mod random;
 mod restoring;
 mod snapshots;
+mod verifying;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +86,8 @@ impl World {
     }
 
     fn verify_id(&self, id: Option<&str>) -> Result<Summary> {
-        verify(&self.store.place(), id, &Identities::default(), &Job::default())
+        let options = VerifyOptions { id: id.map(str::to_owned), ..VerifyOptions::default() };
+        verify(&self.store.place(), &options, &Job::default())
     }
 
     /// Runs a backup, and kills it when it has uploaded this many files.

@@ -280,7 +280,7 @@ impl Simulation {
                 "{key:?} is wrong"
             );
         }
-        for partition in (0..PARTITIONS).filter(|_| backup.without_snapshot.is_empty()) {
+        for partition in 0..PARTITIONS {
             let at = |partition| ("carts".to_owned(), Cursor::start_of(partition));
             let group = at(partition)..at(partition + 1);
             let is_equal =

@@ -47,14 +47,18 @@ fn a_backup_has_all_of_a_transaction_or_none_of_it() {
 }
 
 #[test]
-fn a_copy_that_is_no_snapshot_says_so() {
+fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_if_the_cluster_has_snapshots() {
     for state in [None, Some(DeltaState::TooLarge), Some(DeltaState::Gone)] {
         let world = with_one_large_group(&World::new());
         world.source.lacks_deltas.set(state.is_none());
         world.source.forced_state.set(state);
         // The fingerprint cannot show that nothing has changed.
         world.source.expired_values.set(1);
-        assert_eq!(world.create().unwrap().backup.without_snapshot, ["carts"]);
+        assert_eq!(world.create().is_ok(), state.is_none());
+        assert_eq!(world.source.reported_ms.get().is_some(), state.is_none());
+        world.assert_backup_equals_source();
+        let accepting = CreateOptions { allow_no_snapshot: true, ..small_files() };
+        assert_eq!(world.create_with(&accepting).unwrap().backup.without_snapshot, ["carts"]);
         world.assert_backup_equals_source();
     }
 }

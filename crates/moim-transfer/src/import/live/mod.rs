@@ -243,18 +243,31 @@ impl Copier<'_> {
         let began = Instant::now();
         self.copy_all()?;
         self.source.await_master(began, &self.import.job.interrupt)?;
-        self.compare_until_equal("stop its writers and run the same command again, or use --follow")
+        // Like a backup, this copy has every write from before the command. Only a cut-over promises the later ones.
+        let changes = self.copy_differences()?;
+        if changes > 0 {
+            self.import.job.progress.note(&format!(
+        "warning: {} changed during the import, so Moim may lack the source's latest writes; to migrate, stop the \
+                 writers first or use --follow", counted(changes, "key")));
+        }
+        Ok(())
+    }
+
+    /// Compares both sides, copies the differences, and returns their number.
+    fn copy_differences(&mut self) -> Result<u64> {
+        let before = self.writer.report.changes;
+        self.compare()?;
+        self.source.check_current()?;
+        Ok(self.writer.report.changes - before)
     }
 
     /// Compares both sides and copies the differences, until a comparison finds none.
     fn compare_until_equal(&mut self, remedy: &str) -> Result<()> {
         let mut changes = 0;
         for _ in 0..if self.consent.allows_stale { 1 } else { COMPARISONS_MAX } {
-            let before = self.writer.report.changes;
-            self.compare()?;
-            changes = self.writer.report.changes - before;
+            changes = self.copy_differences()?;
             if changes == 0 {
-                return self.source.check_current().map(drop);
+                return Ok(());
             }
         }
         let keys = counted(changes, "key");
