@@ -1,0 +1,205 @@
+//! All workloads run together, with one fault at a time. The last scenarios test the checkers themselves.
+
+use anyhow::{Result, ensure};
+use moim_e2e::{Cluster, Server, eventually, moim_binary, needs};
+
+use crate::faults::{Fault, LONG, SHORT};
+use crate::load::{self, Load};
+use crate::setup::Setup;
+use crate::workloads::kind;
+
+fn survives(servers: u16, schedule: impl FnOnce(&Load<'_>) -> Result<()>) -> Result<()> {
+    load::run(&Setup::this_build()?.start(servers)?, schedule)?.ensure_clean()
+}
+
+/// The fault hits the first owner, then its successor, and then the first owner for longer.
+fn fail_owners(load: &Load<'_>, fault: fn(u16) -> Fault) -> Result<()> {
+    let [first, second, _] = load.testbed.owners;
+    load.inject(fault(first), SHORT)?;
+    load.inject(fault(second), SHORT)?;
+    load.inject(fault(first), LONG)
+}
+
+/// Cuts each link between the owners, and one from the first owner to a server that is no owner.
+fn cut_links(load: &Load<'_>) -> Result<()> {
+    let owners @ [first, second, third] = load.testbed.owners;
+    load.inject(Fault::CutLink(first, second), LONG)?;
+    load.inject(Fault::CutLink(first, third), SHORT)?;
+    load.inject(Fault::CutLink(second, third), SHORT)?;
+    let other = load.testbed.cluster.founders().into_iter().find(|it| !owners.contains(it));
+    other.map_or(Ok(()), |other| load.inject(Fault::CutLink(first, other), SHORT))
+}
+
+/// Every owner loses its disk, so the data survives only through refills.
+fn lose_disks(load: &Load<'_>) -> Result<()> {
+    load.testbed.owners.into_iter().try_for_each(|it| load.inject(Fault::LoseDisk(it), SHORT))
+}
+
+/// Pauses, cuts off and kills the first owner.
+fn fail_first_owner(load: &Load<'_>) -> Result<()> {
+    let first = load.testbed.owners[0];
+    [Fault::Pause(first), Fault::CutNode(first), Fault::Kill(first)]
+        .into_iter()
+        .try_for_each(|fault| load.inject(fault, SHORT))
+}
+
+/// Adds a server, and then lets the slots' first owner leave.
+fn change_ring(load: &Load<'_>) -> Result<()> {
+    let (cluster, leaver) = (&load.testbed.cluster, load.testbed.owners[0]);
+    let members = u16::try_from(cluster.founders().len())?;
+    load.during("a server joins", None, || cluster.join(&[members + 1]))?;
+    load.await_progress(None)?;
+    load.during(&format!("server {leaver} leaves"), Some(leaver), || {
+        cluster.leave(leaver).map(|()| load.note_departure(leaver))
+    })?;
+    cluster.await_stable_ring(&cluster.running(), members.into())?;
+    load.await_progress(None)
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_kills() -> Result<()> {
+    survives(3, |load| fail_owners(load, Fault::Kill))
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_kills() -> Result<()> {
+    survives(5, |load| fail_owners(load, Fault::Kill))
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_pauses() -> Result<()> {
+    survives(3, |load| fail_owners(load, Fault::Pause))
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_pauses() -> Result<()> {
+    survives(5, |load| fail_owners(load, Fault::Pause))
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_node_cuts() -> Result<()> {
+    survives(3, |load| fail_owners(load, Fault::CutNode))
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_node_cuts() -> Result<()> {
+    survives(5, |load| fail_owners(load, Fault::CutNode))
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_link_cuts() -> Result<()> {
+    survives(3, cut_links)
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_link_cuts() -> Result<()> {
+    survives(5, cut_links)
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_lost_disks() -> Result<()> {
+    survives(3, lose_disks)
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_lost_disks() -> Result<()> {
+    survives(5, lose_disks)
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_survive_ring_changes() -> Result<()> {
+    survives(3, change_ring)
+}
+
+#[test]
+#[ignore = "long"]
+fn five_nodes_survive_ring_changes() -> Result<()> {
+    survives(5, change_ring)
+}
+
+#[test]
+#[ignore = "long"]
+fn an_upgrade_under_load_can_be_undone_and_ends_with_fenced_steps() -> Result<()> {
+    let (old, new) = (needs::release(3)?, moim_binary()?);
+    let cluster = Cluster::in_namespaces(3, 3)?;
+    let usual_settings = cluster.server(1).settings;
+    // Steps are not fenced before the level is raised. Until then a stall of the machine must not look like a failure.
+    cluster.configure_all(Server::long_timeouts);
+    let testbed = Setup::release_3()?.start_cluster(cluster)?;
+    let await_level = |level: u32| {
+        eventually(&format!("the feature level is {level}"), || {
+            let status = testbed.cluster.moim(&["upgrade", "status", "--json"])?.json()?;
+            ensure!(status["level"] == level, "{status}");
+            Ok(())
+        })
+    };
+    let report = load::run(&testbed, |load| {
+        for (name, program) in [("upgrade", &new), ("downgrade", &old), ("upgrade", &new)] {
+            load.restart_in_turn(name, |server| server.program.clone_from(program))?;
+        }
+        await_level(2)?;
+        load.during("moim upgrade finish", None, || {
+            testbed.cluster.moim(&["upgrade", "finish"])?.successful()?;
+            await_level(3)?;
+            testbed.repair()?;
+            load.await_progress(None)
+        })?;
+        load.restart_in_turn("restart", |server| {
+            server.settings.clone_from(&usual_settings);
+            server.set("node.request_timeout_ms", testbed.timeout.as_millis());
+        })?;
+        load.inject(Fault::CutLink(testbed.owners[0], testbed.owners[1]), LONG)?;
+        fail_first_owner(load)
+    })?;
+    report.ensure_clean()
+}
+
+#[test]
+#[ignore = "long"]
+fn the_checkers_accept_a_consistent_namespace() -> Result<()> {
+    let testbed = Setup::this_build()?.with_policy("mode=consistent").start(3)?;
+    load::run(&testbed, fail_first_owner)?.ensure_clean()
+}
+
+/// With one replica for reads and writes, both sides of a cut answer, so every workload has anomalies.
+#[test]
+#[ignore = "long"]
+fn the_checkers_reject_a_namespace_without_quorums() -> Result<()> {
+    let testbed = Setup::this_build()?.with_policy("r=ONE,w=ONE").start(3)?;
+    load::run(&testbed, |load| load.inject(Fault::CutNode(testbed.owners[0]), LONG))?.ensure_found(
+        &[
+            ("bank", kind::WRONG_READ),
+            ("queue", kind::OUT_OF_ORDER),
+            ("stream", kind::OUT_OF_ORDER),
+            ("lock", kind::TWO_HOLDERS),
+            ("counter", kind::DUPLICATE),
+            ("set", kind::LOST),
+        ],
+    )
+}
+
+/// In release 3, both ends of a cut link run the slot's commands.
+#[test]
+#[ignore = "long"]
+fn the_checkers_reject_release_3() -> Result<()> {
+    let testbed = Setup::release_3()?.start(3)?;
+    let fault = Fault::CutLink(testbed.owners[0], testbed.owners[1]);
+    load::run(&testbed, |load| load.inject(fault, 4 * LONG))?.ensure_found(&[
+        ("bank", kind::WRONG_TOTAL),
+        ("queue", kind::DUPLICATE),
+        ("stream", kind::DUPLICATE),
+        ("lock", kind::TWO_HOLDERS),
+        ("counter", kind::DUPLICATE),
+    ])
+}
