@@ -126,17 +126,29 @@ fn find(
 }
 
 /// Flips the lowest bit in some bytes of a value.
-fn damage(
+fn damage(cluster: &Cluster, server: u16, at: (&str, String), bytes: usize) -> Result<()> {
+    flip(cluster, server, at, &vec![1; bytes])
+}
+
+/// Flips the bits of `error` in the middle of a value.
+fn flip(
     cluster: &Cluster,
     server: u16,
     (directory, value): (&str, String),
-    bytes: usize,
+    error: &[u8],
 ) -> Result<()> {
     for (path, at) in find(cluster, server, directory, &value)? {
-        let flipped: Vec<u8> = value.bytes().skip(300).take(bytes).map(|byte| byte ^ 1).collect();
+        let flipped: Vec<u8> =
+            value.bytes().skip(300).zip(error).map(|(byte, bits)| byte ^ bits).collect();
         fs::File::options().write(true).open(path)?.write_all_at(&flipped, at as u64)?;
     }
     Ok(())
+}
+
+fn recover(cluster: &Cluster) -> Result<()> {
+    eventually("the loss is accepted", || {
+        cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful().map(drop)
+    })
 }
 
 /// Damages other keys in the log of each server.
@@ -154,14 +166,102 @@ fn launch(cluster: &Cluster, servers: &[u16]) -> Result<()> {
 }
 
 #[test]
-fn one_flipped_bit_on_every_server_is_corrected() -> Result<()> {
+fn a_value_with_a_flipped_bit_on_every_server_is_corrected_by_a_recovery() -> Result<()> {
     let cluster = start(3, |_| {})?;
     cluster.kill(&ALL)?;
-    damage_logs(&cluster, &ALL, 1)?;
-    cluster.start_founders()?;
+    ALL.into_iter().try_for_each(|server| damage_logs(&cluster, &[server], 1))?;
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    recover(&cluster)?;
     await_all_keys(&cluster)?;
-    ensure!(ALL.iter().all(|&server| cluster.log(server).contains("no data is lost")));
     ensure!(cluster.moim(&["doctor"])?.output().contains("data.corrupt-"));
+    Ok(())
+}
+
+#[test]
+fn wider_damage_with_the_checksum_of_one_bit_is_not_served() -> Result<()> {
+    // The polynomial of CRC-32 leaves the checksum as it is. One more flipped bit follows it.
+    const ERROR: [u8; 6] = [0x41, 0x06, 0x71, 0xdb, 0x01, 0x01];
+    let cluster = start(3, |_| {})?;
+    cluster.kill(&[1])?;
+    for namespace in NAMESPACES {
+        flip(&cluster, 1, ("commit-log", value(namespace, 20)), &ERROR)?;
+    }
+    cluster.restart(&[1])?;
+    ensure!(cluster.log(1).contains("had a flipped bit"));
+    await_all_keys(&cluster)?;
+    cluster.kill(&[2, 3])?;
+    let reply = eventually("server 1 reads its own copy", || {
+        cluster.redis_at(1, "ONE")?.expect(&["GET", &key(20)])
+    })?;
+    ensure!(reply == Reply::from(value("0", 20).as_str()), "{reply}");
+    Ok(())
+}
+
+#[test]
+fn a_damaged_last_record_is_not_denied_after_a_power_failure() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    eventually("the key is written", || {
+        cluster.redis(1)?.expect(&["SET", "last", &value("last", 0)])
+    })?;
+    cluster.kill(&[1, 2])?;
+    damage(&cluster, 1, ("commit-log", value("last", 0)), 16)?;
+    change_boot_id(&cluster, 1)?;
+    launch(&cluster, &[1, 3])?;
+    cluster.await_connected(&[1, 3], 2)?;
+    wait_until("server 1 is refilling", || {
+        Ok(cluster.get(1, "/readyz")?.text().contains("refilling"))
+    })?;
+    let reply = cluster.redis(3)?.call(&["GET", "last"])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    cluster.restart(&[2])?;
+    cluster.await_ready(1)?;
+    cluster.kill(&[2])?;
+    let reply = eventually("the key is read", || cluster.redis(3)?.expect(&["GET", "last"]))?;
+    ensure!(reply == Reply::from(value("last", 0).as_str()), "{reply}");
+    Ok(())
+}
+
+#[test]
+fn a_recovery_merges_tables_that_have_lost_different_blocks() -> Result<()> {
+    let cluster = start(3, |server| {
+        server.set("node.log_rest_ms", 2_000);
+        server.set("node.memtable_bytes", 1 << 20);
+    })?;
+    let item = |namespace, number| value(namespace, KEYS + number);
+    for namespace in NAMESPACES {
+        let mut connection = connect(&cluster, 1, namespace)?;
+        for number in 0..KEYS {
+            connection.expect(&["RPUSH", "{tag}list", &item(namespace, number)])?;
+        }
+    }
+    cluster.moim(&["repair"])?.successful()?;
+    for server in ALL {
+        await_flush(&cluster, server)?;
+    }
+    cluster.kill(&ALL)?;
+    let mut numbers = Vec::from_iter(0..KEYS);
+    numbers.sort_by_cached_key(|&number| find(&cluster, 1, "tables", &value("locks", number)).ok());
+    for (server, at) in ALL.into_iter().zip([9, 20, 31]) {
+        for lost in [item("0", at), item("locks", at), value("locks", numbers[at])] {
+            damage(&cluster, server, ("tables", lost), 16)?;
+        }
+        // This makes the server salvage at its start, instead of when a read finds the damage.
+        fs::create_dir(cluster.directory(server).join("data.salvaging"))?;
+    }
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    recover(&cluster)?;
+    await_all_keys(&cluster)?;
+    for namespace in NAMESPACES {
+        let list = eventually("the list is read", || {
+            connect(&cluster, 2, namespace)?.expect(&["LRANGE", "{tag}list", "0", "-1"])
+        })?;
+        let expected = (0..KEYS).map(|number| Reply::from(item(namespace, number).as_str()));
+        ensure!(list == Reply::Array(expected.collect()), "the list in {namespace} is wrong");
+    }
     Ok(())
 }
 
@@ -399,11 +499,11 @@ fn salvage_single_server(bytes: usize) -> Result<Cluster> {
 }
 
 #[test]
-fn a_restart_corrects_a_flipped_bit_in_a_table_of_a_single_server() -> Result<()> {
+fn a_recovery_corrects_a_flipped_bit_in_a_table_of_a_single_server() -> Result<()> {
     let cluster = salvage_single_server(1)?;
-    await_all_keys(&cluster)?;
-    ensure!(cluster.log(1).contains("no data is lost"));
-    Ok(())
+    await_blocked(&cluster, 1)?;
+    recover(&cluster)?;
+    await_all_keys(&cluster)
 }
 
 #[test]
@@ -421,14 +521,12 @@ fn a_joining_server_is_no_source_for_lost_keys() -> Result<()> {
     await_blocked(&cluster, 1)?;
     let reply = cluster.redis(1)?.call(&["GET", &key(20)])?;
     ensure!(reply.error_code().is_some(), "{reply}");
-    eventually("the loss is accepted", || {
-        cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()
-    })?;
+    recover(&cluster)?;
     cluster.await_stable_ring(&[1, 2], 2)
 }
 
 #[test]
-fn a_salvage_keeps_the_only_copy_of_a_large_hash() -> Result<()> {
+fn a_namespace_with_one_copy_waits_for_a_recovery_and_keeps_its_other_data() -> Result<()> {
     let cluster = start(3, |server| {
         server.flag("--namespace", "1:n=1");
     })?;
@@ -436,14 +534,21 @@ fn a_salvage_keeps_the_only_copy_of_a_large_hash() -> Result<()> {
     for field in 0..KEYS {
         connection.expect(&["HSET", "hash", &field.to_string(), &"old".repeat(200)])?;
     }
-    connection.expect(&["HSET", "hash", "0", &value("big", 0)])?;
-    connection.expect(&["SET", "{hash}later", "value"])?;
+    connection.expect(&["HSET", "hash", "lost", &value("big", 0)])?;
+    connection.expect(&["SET", "{hash}lost", &value("big", 1)])?;
+    connection.expect(&["HSET", "hash", "0", "new"])?;
     let has_hash = |&server: &u16| find(&cluster, server, "commit-log", &value("big", 0)).is_ok();
     let owner = ALL.into_iter().find(has_hash).context("no server has the hash")?;
     cluster.kill(&[owner])?;
-    damage(&cluster, owner, ("commit-log", value("big", 0)), 16)?;
-    cluster.restart(&[owner])?;
-    ensure!(cluster.log(owner).contains("the salvage kept"));
+    for number in [0, 1] {
+        damage(&cluster, owner, ("commit-log", value("big", number)), 16)?;
+    }
+    cluster.launch(owner)?;
+    await_blocked(&cluster, owner)?;
+    wait_until("the other namespaces serve", || Ok(count_rejected(&cluster, owner)? == 0))?;
+    let reply = connect(&cluster, owner, "1")?.call(&["GET", "{hash}lost"])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    recover(&cluster)?;
     let length = eventually("the hash is read", || {
         connect(&cluster, owner, "1")?.expect(&["HLEN", "hash"])
     })?;
@@ -481,9 +586,7 @@ fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> 
     }
     launch(&cluster, &restored)?;
     restored.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
-    eventually("the loss is accepted", || {
-        cluster.moim(&["cluster", "recover", "--accept-data-loss"])?.successful()
-    })?;
+    recover(&cluster)?;
     await_all_keys(&cluster)
 }
 
@@ -497,8 +600,14 @@ fn the_removal_of_a_dead_server_ends_the_wait_after_a_power_failure() -> Result<
     cluster.await_connected(&[1, 2], 2)?;
     let reply = cluster.redis(1)?.call(&["GET", &key(1)])?;
     ensure!(reply.error_code().is_some(), "{reply}");
-    eventually("the dead server is removed", || {
-        cluster.moim(&["node", "remove", &dead, "--force"])?.successful()
+    eventually("the doctor names the cause", || {
+        let report = cluster.moim(&["doctor"])?.output();
+        ensure!(report.contains("may be waiting") && !report.contains("only copies"), "{report}");
+        Ok(())
     })?;
+    let removal = eventually("the dead server is removed", || {
+        Ok(cluster.moim(&["node", "remove", &dead, "--force"])?.successful()?.output())
+    })?;
+    ensure!(removal.contains("copies are kept") && !removal.contains("their keys"), "{removal}");
     await_all_keys(&cluster)
 }

@@ -20,6 +20,7 @@
 //! | `replica` | this node's copies of keys, hints and write retries |
 //! | `consensus`, [`consistent`], [`group`], [`rule`] | consistent namespaces: the protocol, its interface, its messages and its rules |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
+//! | `mending` | merging the damaged copies of several owners after a forced recovery |
 //! | `stability` | deciding when tombstones can be forgotten |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels`, [`pubsub`] | pub/sub, and its interface |
@@ -57,6 +58,7 @@ pub mod heat;
 pub mod keyspace;
 mod latency;
 pub mod membership;
+mod mending;
 pub mod message;
 pub mod namespace;
 mod node;

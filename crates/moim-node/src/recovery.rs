@@ -5,11 +5,14 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use bytes::Bytes;
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 
-use crate::api::ReplicaError;
+use crate::api::{ListedPage, ReplicaError};
+use crate::group::State;
 use crate::membership::MemberInfo;
 use crate::message::OpId;
 
@@ -133,7 +136,7 @@ impl RecoveryRefused {
     }
 }
 
-/// A message between the survivors before a recovery.
+/// A message between the survivors of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryMessage {
     /// Asks a member for its [`Standing`].
@@ -155,6 +158,52 @@ pub enum RecoveryMessage {
         /// The attempt.
         op: OpId,
     },
+    /// Asks for a page of stored records, even if they are damaged. It needs feature level 3.
+    Read(OpId, RawRead),
+    /// The answer to a `Read`.
+    Page(OpId, RawPage),
+}
+
+/// A range of the records on an owner's disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RawRead {
+    /// The kind of records.
+    pub records: RawRecords,
+    /// The first persisted key.
+    pub from: Bytes,
+    /// The exclusive end.
+    pub to: Bytes,
+}
+
+/// The records that a [`RawRead`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RawRecords {
+    /// Objects and rows.
+    Data,
+    /// The objects that a salvage has set aside, by their data keys.
+    SetAside,
+    /// Objects and rows, together with the state of this consistent group.
+    Group(Place),
+}
+
+/// The first records of a [`RawRead`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RawPage {
+    /// The records.
+    pub listed: ListedPage,
+    /// The sender's copy of the group after the read, if it has one.
+    pub copy: Option<GroupCopy>,
+}
+
+/// An owner's copy of a consistent group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupCopy {
+    /// The state after the last entry that the owner has applied.
+    pub applied: State,
+    /// Whether it has accepted the next entry.
+    pub has_accepted: bool,
+    /// If its keys are damaged, the latest stamp among them.
+    pub damaged_until: Option<Hlc>,
 }
 
 /// A member's state, as far as a recovery depends on it.

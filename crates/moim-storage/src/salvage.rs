@@ -5,7 +5,8 @@
 //!
 //! | damage | result |
 //! |---|---|
-//! | one flipped bit in a log record or a block of up to 11 KiB, or in a header of the log | corrected; nothing is lost |
+//! | one flipped bit in a header of the log | corrected; nothing is lost |
+//! | one flipped bit in a log record or a block of up to 11 KiB | corrected, and reported as a [`Guess`] |
 //! | a block of a table | the keys between the neighbouring blocks are lost |
 //! | the index of a table, or a truncated table | the blocks are found by their checksums; keys after the last one are lost |
 //! | a missing table | any key of its family may be lost |
@@ -60,11 +61,23 @@ pub struct LostRange {
     pub last: Option<Bytes>,
 }
 
+/// A block or a log record in which one bit was corrected. Wider damage can have the checksum of one flipped bit, in one
+/// of 500,000 cases for each KiB. Its keys and values may therefore still be wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guess {
+    /// The keys that a block can have had. A log record can have had any key.
+    pub range: Option<LostRange>,
+    /// The corrected writes, which the new engine has.
+    pub writes: Batch,
+}
+
 /// The damage that a salvage has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The number of faults that were repaired without a loss.
     pub corrected: u64,
+    /// The corrections that may be wrong. They count in `corrected` too.
+    pub guesses: Vec<Guess>,
     /// The losses whose keys are known.
     pub lost_ranges: Vec<LostRange>,
     /// Whether part of the log may have been lost, and with it any key of any family.
@@ -74,9 +87,18 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether the damage was found, and the new engine has exactly the data of the old one.
+    /// Whether the damage was found, and the new engine has exactly the data of the old one if all guesses are right.
     pub fn is_lossless(&self) -> bool {
         self.corrected > 0 && self.lost_ranges.is_empty() && !self.has_unknown_loss
+    }
+
+    /// Returns the report that holds if all guesses are wrong.
+    #[must_use]
+    pub fn with_wrong_guesses(&self) -> Self {
+        let mut report = self.clone();
+        report.lost_ranges.extend(self.guesses.iter().filter_map(|guess| guess.range.clone()));
+        report.has_unknown_loss |= self.guesses.iter().any(|guess| guess.range.is_none());
+        report
     }
 
     pub(crate) fn note_corrected(&mut self, finding: String) {
@@ -110,11 +132,24 @@ pub enum Ending {
     Unknown,
 }
 
+/// The end of a log that is not known to be damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tail {
+    /// Nothing shows that another record follows the last intact one.
+    Intact,
+    /// The last record is unreadable. Either its write was interrupted, or it was acknowledged and damaged later.
+    Unreadable,
+}
+
 /// Returns [`StorageError::Corruption`] if the last record of the log is damaged in a way that no interrupted write
 /// explains. Opening the engine would discard that record as unacknowledged.
-pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<(), StorageError> {
+pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<Tail, StorageError> {
     let directory = directory.join(LOG_DIRECTORY);
-    if is_dir(&directory) { log::check_tail(&DiskFiles::open(&directory)?, ending) } else { Ok(()) }
+    if is_dir(&directory) {
+        log::check_tail(&DiskFiles::open(&directory)?, ending)
+    } else {
+        Ok(Tail::Intact)
+    }
 }
 
 /// Salvages the engine in `from` into the new directory `to`, and returns the new engine. Its data is durable.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use moim_storage::lsm::{DiskLsm, LsmOptions};
-use moim_storage::salvage::{Ending, Owner, Report, check_log_tail, salvage};
+use moim_storage::salvage::{Ending, Owner, Report, Tail, check_log_tail, salvage};
 use moim_storage::tables::TableOptions;
 use moim_storage::{Batch, Durability, Engine, Family, Write};
 
@@ -143,13 +143,50 @@ fn a_damaged_log_record_loses_only_its_own_batch() {
 #[test]
 fn a_damaged_last_record_is_told_from_a_torn_one() {
     let home = killed();
-    assert_eq!(check_log_tail(home.path(), Ending::MachineKeptRunning), Ok(()));
+    assert_eq!(check_log_tail(home.path(), Ending::MachineKeptRunning), Ok(Tail::Intact));
     let (segment, at) = locate(home.path(), 2 * FLUSHED - 1);
     edit(&segment, |content| content[at] ^= 1);
     assert!(check_log_tail(home.path(), Ending::Unknown).is_err());
     edit(&segment, |content| content[at..at + 20].fill(0));
     assert!(check_log_tail(home.path(), Ending::MachineKeptRunning).is_err());
-    assert_eq!(check_log_tail(home.path(), Ending::Unknown), Ok(()));
+    assert_eq!(check_log_tail(home.path(), Ending::Unknown), Ok(Tail::Unreadable));
+}
+
+#[test]
+fn a_damaged_head_of_the_last_record_is_noticed() {
+    let original = killed();
+    for start in (0..32).step_by(4) {
+        let home = disk::copy(original.path());
+        let (segment, value_at) = locate(home.path(), 2 * FLUSHED - 1);
+        let at = value_at - key(0).len() - 10 - 32 + start;
+        edit(&segment, |content| content[at..at + 4].iter_mut().for_each(|byte| *byte ^= 0x55));
+        assert_ne!(check_log_tail(home.path(), Ending::Unknown), Ok(Tail::Intact), "byte {start}");
+    }
+}
+
+#[test]
+fn wider_damage_with_the_checksum_of_one_bit_is_reported_as_a_guess() {
+    // The polynomial of CRC-32 leaves the checksum as it is. One more flipped bit follows it.
+    const ERROR: [u8; 6] = [0x41, 0x06, 0x71, 0xdb, 0x01, 0x01];
+    for number in [0, 30, FLUSHED - 1, 90] {
+        let (home, new) = (killed(), tempfile::tempdir().unwrap());
+        let (path, at) = locate(home.path(), number);
+        edit(&path, |it| {
+            it[at + 100..].iter_mut().zip(ERROR).for_each(|(byte, error)| *byte ^= error)
+        });
+        let sizes = (&TableOptions::default(), options());
+        let (engine, report) =
+            salvage((home.path(), new.path()), sizes, Ending::Unknown, &mut Caller).unwrap();
+        let (family, key) = (Family::Data, key(number));
+        let wrong = engine.get(family, &key).unwrap().unwrap();
+        assert_ne!(wrong, value(number));
+        let [guess] = &report.guesses[..] else { panic!("{report:?}") };
+        assert!(
+            guess.range.as_ref().is_none_or(|it| it.first <= key && it.last.as_ref() >= Some(&key))
+        );
+        assert!(guess.writes.contains(&Write::Put { family, key, value: wrong }));
+        assert!(!report.with_wrong_guesses().is_lossless());
+    }
 }
 
 #[test]

@@ -34,7 +34,8 @@ mod laws;
 mod pruning;
 
 pub use collection::{
-    AddedRow, Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
+    AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
+    Support, Tally, WeakCollection,
 };
 pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
 pub use context::Context;

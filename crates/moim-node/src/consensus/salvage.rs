@@ -3,9 +3,11 @@
 //! The owner of such keys neither serves nor supplies them, and does not vote. It keeps them until another owner has
 //! applied at least as much, and then takes a copy.
 //!
-//! If no such owner exists, the group waits for a forced recovery. Each owner then adopts its damaged keys under a
-//! history of its own. The recovery continues from the most advanced owner. The others notice that their histories
-//! differ and take a copy, so all owners end with the same keys.
+//! If no such owner exists, the group waits for a forced recovery. `mending` then completes the keys of the most advanced
+//! owner from the other copies, and that owner adopts them under a new history. The other owners take a copy of it.
+//!
+//! Below feature level 3, each owner adopts its own keys under a history of its own. The recovery continues from the most
+//! advanced one. The others notice that their histories differ and take a copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +26,16 @@ use super::acceptor::{row_write, with_holder};
 use super::group::Group;
 use super::hard_state::{DamagedKeys, HardState};
 use super::shared::Context;
-use crate::group::{Contents, Entry, LoggedKind, State};
+use crate::group::{ConsensusMessage, Contents, Entry, LoggedKind, State};
 use crate::keyspace;
-use crate::membership::recoveries;
+use crate::membership::{FeatureLevel, recoveries};
+use crate::message::Message;
+use crate::owners::Owners;
+use crate::recovery::GroupCopy;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
 
-/// After a forced recovery, an owner that is known to lack keys waits this many milliseconds for a better copy.
+/// Below feature level 3, an owner that is known to lack keys waits this many milliseconds for a better copy.
 const BETTER_COPY_MS: u64 = 3_000;
 
 /// The keys of one group that a salvage has kept.
@@ -128,54 +133,84 @@ impl Group {
             || self.hard.damaged.is_some_and(is_current) && index < self.applied().max(accepted)
     }
 
-    /// Takes the damaged keys as this owner's state, under a time that no other owner has.
-    fn adopt_damaged_keys(&mut self, damaged: DamagedKeys, cx: &mut Context<'_>) {
-        let mut state = self.hard.applied;
-        if let Some((_, entry)) = self.hard.accepted.take() {
-            self.write_keys(&entry, cx);
-            state = entry.state;
-        }
+    /// Takes the mended keys as this owner's state, under a time that no other owner has.
+    fn adopt_mended_keys(&mut self, state: State, cx: &mut Context<'_>) {
         let rank = self.voters(cx.turn).all().take_while(|&owner| owner != cx.turn.own()).count();
-        let after = Hlc::from_millis(state.time.max(damaged.newest).millis() + 1);
+        let after = Hlc::from_millis(state.time.millis() + 1);
         let time = Hlc::from_u64(after.as_u64() + rank as u64);
-        let keys = (damaged.keys + state.keys).saturating_sub(self.hard.applied.keys);
-        let state = State { index: state.index.max(1), time, keys, ..state };
+        let state = State { index: state.index.max(1), time, ..state };
         let contents = Contents { state, before: time, ..Contents::default() };
         let entry = Arc::new(Entry::decode(contents.encode()).expect("an empty entry is valid"));
         (self.hard.is_copying, self.hard.damaged) = (false, None);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.append(&entry, cx);
         self.arrive_at(&entry, cx);
+        self.copy_progress = None;
+        for owner in self.voters(cx.turn).reachable_others(cx.turn) {
+            let progress = ConsensusMessage::Progress(vec![(self.place, state.index)]);
+            cx.turn.send_plain(owner, Message::Consensus(Box::new(progress)));
+        }
     }
 }
 
 impl Consensus {
-    /// Adopts damaged keys once a forced recovery has accepted the loss. Called on every tick of the upkeep.
-    pub(super) fn settle_damaged_keys(&mut self, turn: &mut Turn) {
+    /// Whether [`Self::copy_of`] knows this node's copies.
+    pub(crate) fn knows_copies(&self) -> bool {
+        self.ownership.is_loaded()
+    }
+
+    /// Describes this node's copy of a group, unless it has none or is replacing it.
+    pub(crate) fn copy_of(&self, place: Place) -> Option<GroupCopy> {
+        let hard =
+            &self.groups.get(&place).filter(|it| it.has_keys() || it.keeps_damaged_keys())?.hard;
+        let (has_accepted, damaged_until) =
+            (hard.accepted.is_some(), hard.damaged.map(|it| it.newest));
+        Some(GroupCopy { applied: hard.applied, has_accepted, damaged_until })
+    }
+
+    /// Applies the accepted entry to a group's damaged keys, because it may have been chosen.
+    pub(crate) fn apply_to_damaged_keys(&mut self, place: Place, turn: &mut Turn) {
+        self.with_group(place, turn, |group, cx| {
+            if let Some((_, entry)) = group.hard.accepted.clone() {
+                group.write_keys(&entry, cx);
+                group.arrive_at(&entry, cx);
+            }
+        });
+    }
+
+    /// Replaces a group's damaged keys with the intact copy of `source`.
+    pub(crate) fn replace_damaged_keys(&mut self, place: Place, source: NodeId, turn: &mut Turn) {
+        self.with_group(place, turn, |group, cx| group.want_copy(source, true, cx));
+    }
+
+    /// Continues a group from its mended keys. No key is later than the time in `state`.
+    pub(crate) fn adopt_mended_keys(&mut self, place: Place, state: State, turn: &mut Turn) {
+        self.with_group(place, turn, |group, cx| group.adopt_mended_keys(state, cx));
+    }
+
+    /// Returns the groups with damaged keys whose loss a forced recovery has accepted. Each comes with the owners whose
+    /// copies can be read, in order of preference.
+    pub(crate) fn groups_to_mend(&mut self, turn: &Turn) -> Vec<(Place, Owners)> {
         let version = turn.placement.version();
         let is_before_recovery = |group: &Group| {
-            let damaged = group.hard.damaged.filter(|_| group.copy.is_none())?;
-            (recoveries(damaged.record) < recoveries(version)).then_some((group.place, damaged))
+            let damaged = group.hard.damaged.filter(|_| group.copy.is_none());
+            damaged.is_some_and(|it| recoveries(it.record) < recoveries(version))
         };
-        let due: Vec<_> = self.groups.values().filter_map(|it| is_before_recovery(it)).collect();
-        if due.is_empty() || !self.shared.is_disk_named {
+        let mut due = self.groups.values().filter(|it| is_before_recovery(it)).peekable();
+        if recoveries(version) == 0 || due.peek().is_none() || !self.shared.is_disk_named {
             self.upkeep.recovered_mono_ms = None;
-            return;
+            return Vec::new();
+        }
+        if turn.feature_level() >= FeatureLevel::LEVEL_3 {
+            return due.map(|group| (group.place, group.voters(turn).all().collect())).collect();
         }
         let since_ms = *self.upkeep.recovered_mono_ms.get_or_insert(turn.now.mono_ms);
         let has_waited = turn.now.mono_ms >= since_ms + BETTER_COPY_MS;
-        let mut has_adopted = false;
-        for (place, damaged) in due {
-            self.with_group(place, turn, |group, cx| {
-                if has_waited || damaged.keys == group.hard.applied.keys {
-                    group.adopt_damaged_keys(damaged, cx);
-                    has_adopted = true;
-                }
-            });
-        }
-        if has_adopted {
-            self.report(&turn.peers.connected(), turn);
-        }
+        let has_all_keys =
+            |hard: &HardState| hard.damaged.is_some_and(|it| it.keys == hard.applied.keys);
+        due.filter(|group| has_waited || has_all_keys(&group.hard))
+            .map(|group| (group.place, std::iter::once(turn.own()).collect()))
+            .collect()
     }
 
     /// Called with a record that does not name this node's disk. A recovery up to that record has not seen the damage,

@@ -66,7 +66,6 @@ impl Consensus {
             return;
         }
         self.relays.end_lost(turn);
-        self.settle_damaged_keys(turn);
         self.shared.divergences.drop_old(turn.now.mono_ms);
         self.count_moving(turn);
         if turn.now.mono_ms >= self.upkeep.next_report_mono_ms {

@@ -20,23 +20,30 @@ pub(crate) struct RefillTerms {
     pub(crate) accepts_loss: bool,
     /// Whether the node has kept the undamaged records of its partitions.
     pub(crate) is_salvaged: bool,
+    /// Whether the salvage has set objects aside. `mending` must restore or discard them before their partition serves.
+    pub(crate) has_set_aside: bool,
 }
 
 impl RefillTerms {
     /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
     pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
-        placement.owned().filter(move |&at| self.waits() || placement.has_co_owner(at))
+        placement
+            .owned()
+            .filter(move |&at| self.waits() || self.has_set_aside || placement.has_co_owner(at))
     }
 
-    /// Whether only a forced recovery can end the refill of a partition, because the salvaged copy is the only one.
+    /// Whether only a forced recovery can end the refill of a partition, because a namespace has no other copy of it.
     /// A joining owner does not count, because it gets its data from this node. Loaded scripts do not count either.
     pub(super) fn needs_recovery(self, placement: &Placement, at: Partition) -> bool {
-        let is_held = |policy: &&Namespace| placement.is_in_force(at, policy);
+        let is_held = |policy: &&Namespace| {
+            let home = policy.only_slot().zip(placement.ring());
+            placement.is_in_force(at, policy)
+                && home.is_none_or(|(slot, ring)| ring.partitions().of(slot) == at)
+        };
         let is_only_copy = |policy: &Namespace| {
             placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
         };
-        let mut held = placement.namespaces().all().filter(is_held).peekable();
-        self.waits() && held.peek().is_some() && held.all(is_only_copy)
+        self.waits() && placement.namespaces().all().filter(is_held).any(is_only_copy)
     }
 
     fn waits(self) -> bool {

@@ -51,6 +51,8 @@ pub(crate) struct Refill {
     pub(crate) terms: RefillTerms,
     /// The partitions that were compared with all other owners, and would be finished if the loss were accepted.
     exhausted: BTreeSet<Partition>,
+    /// The partitions that wait only for the objects that a salvage has set aside.
+    unmended: BTreeSet<Partition>,
 }
 
 impl Refill {
@@ -69,6 +71,7 @@ impl Refill {
             is_shedding: false,
             terms: RefillTerms::default(),
             exhausted: BTreeSet::new(),
+            unmended: BTreeSet::new(),
         };
         (partitions > 0).then_some(refill)
     }
@@ -178,8 +181,7 @@ impl Refill {
             || (is_enough(placement, partition, compared, (false, false))
                 && !self.terms.needs_recovery(placement, partition))
         {
-            self.pending.remove(&partition);
-            self.changed = true;
+            self.end_comparisons(partition);
         } else {
             self.exhausted.insert(partition);
         }
@@ -235,6 +237,7 @@ impl Refill {
     pub(crate) fn add(&mut self, partitions: impl Iterator<Item = Partition>) {
         for partition in partitions {
             self.partitions += u64::from(self.pending.insert(partition, BTreeMap::new()).is_none());
+            self.unmended.remove(&partition);
             self.changed = true;
         }
     }
@@ -244,6 +247,9 @@ impl Refill {
         let is_unshared =
             |&at: &Partition| !placement.has_co_owner(at) || terms.needs_recovery(placement, at);
         self.exhausted.extend(self.pending.keys().copied().filter(is_unshared));
+        if terms.accepts_loss && terms.has_set_aside {
+            self.accept_loss(placement);
+        }
     }
 
     pub(super) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
@@ -257,10 +263,39 @@ impl Refill {
 
     pub(super) fn accept_loss(&mut self, placement: &Placement) {
         (self.terms.accepts_loss, self.changed) = (true, true);
-        let exhausted = std::mem::take(&mut self.exhausted);
-        self.pending.retain(|&at, compared| {
-            !(exhausted.contains(&at) && is_enough(placement, at, compared, (false, true)))
-        });
+        for at in std::mem::take(&mut self.exhausted) {
+            if self.pending.get(&at).is_some_and(|it| is_enough(placement, at, it, (false, true))) {
+                self.end_comparisons(at);
+            }
+        }
+    }
+
+    fn end_comparisons(&mut self, partition: Partition) {
+        if self.terms.has_set_aside {
+            self.exhausted.remove(&partition);
+            self.unmended.insert(partition);
+        } else {
+            self.pending.remove(&partition);
+            self.changed = true;
+        }
+    }
+
+    /// Returns the partitions that wait only for the objects that a salvage has set aside.
+    pub(crate) fn unmended(&self) -> &BTreeSet<Partition> {
+        &self.unmended
+    }
+
+    /// Counts the bytes of an object that is no longer set aside as progress.
+    pub(crate) fn note_mended(&mut self, bytes: u64) {
+        self.bytes += bytes;
+    }
+
+    /// Finishes a partition in which no object is set aside any more.
+    pub(crate) fn end_mending(&mut self, partition: Partition) {
+        if self.unmended.remove(&partition) {
+            self.pending.remove(&partition);
+            self.changed = true;
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Reader};
 use moim_core::merkle::{Cell, CellId, Place, Slice, Trees};
-use moim_core::object::{Object, RowName, expiry_of};
+use moim_core::object::{Collection, Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
@@ -36,6 +36,9 @@ const ROWS: &[u8] = &[0xff, 0xff];
 
 /// The start of the meta keys that mark staged rows.
 const META_STAGED: &[u8] = b"staged/";
+
+/// The start of the meta keys of the objects that a salvage has set aside. The data key follows.
+pub(crate) const META_SET_ASIDE: &[u8] = b"aside/";
 
 /// The meta key of the cluster record.
 pub const META_RECORD: &[u8] = b"record";
@@ -205,6 +208,16 @@ pub fn rows_bytes(encoded: &Bytes) -> u64 {
     size.map_or(0, |size| size.bytes.saturating_add(size.elements.saturating_mul(ROW_BYTES)))
 }
 
+/// Returns the range of the rows that a stub on disk names.
+pub(crate) fn rows_of_stub(data_key: &[u8], stub: &Collection) -> (Bytes, Bytes) {
+    rows_range(&rows_prefix(data_key, stub.location().map_or(0, |location| location.rows)))
+}
+
+/// Returns the meta key under which a salvage sets an object aside.
+pub(crate) fn set_aside_key(data_key: &[u8]) -> Bytes {
+    row_key(META_SET_ASIDE, data_key)
+}
+
 /// Returns the meta key that marks the rows with this prefix as staged.
 pub(crate) fn staged_key(prefix: &[u8]) -> Bytes {
     row_key(META_STAGED, prefix)
@@ -297,7 +310,11 @@ pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write
         // The flags follow the longest bitmap, where earlier releases do not look.
         let mut bytes = value.to_vec();
         bytes.resize(usize::from(SLOTS) / 8, 0);
-        bytes.push(u8::from(terms.accepts_loss) | u8::from(terms.is_salvaged) << 1);
+        bytes.push(
+            u8::from(terms.accepts_loss)
+                | u8::from(terms.is_salvaged) << 1
+                | u8::from(terms.has_set_aside) << 2,
+        );
         value = bytes.into();
     }
     debug_assert!(decode_partitions(&value).eq(pending), "the partitions do not round-trip");
@@ -307,7 +324,11 @@ pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write
 /// Decodes the terms in the value that [`refill_write`] stores.
 pub(crate) fn decode_refill_terms(value: &[u8]) -> RefillTerms {
     let flags = value.get(usize::from(SLOTS) / 8).copied().unwrap_or(0);
-    RefillTerms { accepts_loss: flags & 1 != 0, is_salvaged: flags & 2 != 0 }
+    RefillTerms {
+        accepts_loss: flags & 1 != 0,
+        is_salvaged: flags & 2 != 0,
+        has_set_aside: flags & 4 != 0,
+    }
 }
 
 /// Decodes the output of [`encode_partitions`].

@@ -86,6 +86,7 @@ impl Node {
             Timer::Gossip => self.on_gossip_tick(),
             Timer::ExchangeTick => {
                 self.anti_entropy.on_tick(turn);
+                self.mending.search(|| self.consensus.groups_to_mend(turn), turn);
                 self.watch_transfers();
             }
             Timer::ExchangePage(peer, exchange) => {
@@ -209,6 +210,7 @@ impl Node {
                 self.on_exchange(asker, &terms, *ask);
             }
             Message::ExchangeReply { op, result } => {
+                self.mending.on_joined(op, result.is_ok());
                 self.anti_entropy.on_exchange_reply(from, op, result, turn);
             }
             Message::Handover { op } => self.coordinator.on_handover(from, op),
@@ -441,6 +443,10 @@ impl Node {
         turn.listed(id);
         if self.consensus.awaits_read(id) {
             return self.consensus.on_listed(id, page.ok(), turn);
+        }
+        if self.mending.supplier.awaits(id) {
+            let own_copy = |place| self.consensus.copy_of(place);
+            return self.mending.supplier.on_listed(id, page.ok(), own_copy, turn);
         }
         if turn.deadlines.awaits_page(id) {
             return turn.on_deadline_page(id, page.as_ref().ok());

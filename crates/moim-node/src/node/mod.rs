@@ -50,6 +50,7 @@ use crate::consensus::Consensus;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
+use crate::mending::Mending;
 use crate::message::Message;
 use crate::pubsub::Subscriptions;
 use crate::replica::Replica;
@@ -72,6 +73,7 @@ pub struct Node {
     ring_change: RingChange,
     channels: Channels,
     recovery: Recovery,
+    mending: Mending,
     transfers: Transfers,
     peer_settings: PeerSettings,
     /// The latest version of the cluster record that has been sent to the disk.
@@ -99,6 +101,7 @@ impl Node {
             ring_change: RingChange::new(votes),
             channels: Channels::default(),
             recovery: Recovery::default(),
+            mending: Mending::default(),
             transfers: Transfers::default(),
             peer_settings: PeerSettings::default(),
             kept_record: 0,
@@ -153,6 +156,7 @@ impl Node {
         self.coordinator.check_deadlines(&mut self.turn);
         self.run_local();
         self.follow_groups();
+        self.advance_mending();
         // A group's answer can start a step, and the other way round.
         while self.coordinator.advance_updates(scripts, &mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)

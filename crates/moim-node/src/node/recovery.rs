@@ -1,5 +1,5 @@
 //! Connects a forced recovery to the rest of the node: its messages, the records that the node may
-//! adopt, and the peers that it fences.
+//! adopt, the peers that it fences, and the mending of damaged copies.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,13 @@ use moim_core::ring::Partition;
 
 use super::Node;
 use crate::api::Effect;
+use crate::keyspace;
 use crate::membership::{
     Hello, HelloRejection, RING_CHANGES_SINCE, Record, are_recovered_apart, recoveries,
 };
+use crate::mending::{self, Action};
 use crate::message::Message;
-use crate::recovery::{RecoveryMessage, RecoveryOutcome, RemovalView};
+use crate::recovery::{RawRecords, RecoveryMessage, RecoveryOutcome, RemovalView};
 use crate::stability::Stability;
 use crate::turn::Turn;
 
@@ -42,7 +44,36 @@ impl Node {
                 self.decide_recovery();
             }
             RecoveryMessage::Release { op } => self.recovery.on_release(from, op),
+            RecoveryMessage::Read(op, read) => {
+                if self.consensus.knows_copies() || !matches!(read.records, RawRecords::Group(_)) {
+                    self.mending.supplier.on_read(from, op, read, turn);
+                }
+            }
+            RecoveryMessage::Page(op, page) => self.mending.on_page(from, op, page),
         }
+    }
+
+    /// Takes the next step in mending damaged copies. Called in every turn.
+    pub(super) fn advance_mending(&mut self) {
+        if self.mending.is_idle() {
+            return;
+        }
+        let Self { consensus, turn, .. } = self;
+        match self.mending.advance(|place| consensus.copy_of(place), turn) {
+            Some(Action::Join(op, key, object)) => {
+                if let Some((place, _, key)) = keyspace::place_of(&key) {
+                    let asker = turn.asker(turn.own(), op, mending::ANSWER_MS);
+                    self.replica.on_exchanged(asker, (place.namespace, key), object, turn);
+                }
+            }
+            Some(Action::ApplyAccepted(place)) => consensus.apply_to_damaged_keys(place, turn),
+            Some(Action::Replace(place, source)) => {
+                consensus.replace_damaged_keys(place, source, turn)
+            }
+            Some(Action::Adopt(place, state)) => consensus.adopt_mended_keys(place, state, turn),
+            None => {}
+        }
+        self.run_local();
     }
 
     pub(super) fn decide_recovery(&mut self) {

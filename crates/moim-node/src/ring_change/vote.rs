@@ -177,9 +177,13 @@ impl RingChange {
     }
 
     /// Discards all votes and gives the disk a new name, because the disk was lost or is an old
-    /// copy.
+    /// copy. If this run has already done so, its votes are intact and may have counted, so they stay.
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn) {
-        self.votes = wire::StoredVotes { disk: turn.run.max(1), ..wire::StoredVotes::default() };
+        let disk = turn.run.max(1);
+        if self.votes.disk == disk {
+            return;
+        }
+        self.votes = wire::StoredVotes { disk, ..wire::StoredVotes::default() };
         self.keep_votes(turn);
         // A queued request names the previous disk, and would take the vote from the current one.
         self.asked.retain(|change| !matches!(change, Change::Disk(..)));
@@ -217,6 +221,43 @@ fn say_to_all(proposer: &Proposer<Bytes>, version: u64, vote: &Vote, turn: &mut 
         if turn.can_ask(acceptor) && turn.peers.speaks(acceptor, level.protocol()) {
             let vote = Box::new(vote.clone());
             turn.send_plain(acceptor, Message::Vote { version, ballot, vote });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_core::MachineId;
+    use moim_core::ring::Member;
+
+    use super::*;
+    use crate::membership::MemberInfo;
+    use crate::{Boot, Now};
+
+    #[test]
+    fn votes_are_discarded_only_once_in_a_run() {
+        let node = NodeId(1);
+        let info = MemberInfo {
+            member: Member {
+                node,
+                machine: MachineId(1),
+                zone: "a".into(),
+                dc: "a".into(),
+                weight: 1,
+            },
+            peer_address: String::new(),
+            redis_address: String::new(),
+            cluster_address: String::new(),
+            http_address: String::new(),
+        };
+        let mut turn =
+            Turn::new(Now { mono_ms: 1, wall_ms: 1 }, Boot::on_empty_disk(info)).unwrap();
+        let mut part = RingChange::new(wire::StoredVotes::default());
+        let vote = Some((Ballot { round: 1, node, run: 1 }, Bytes::from("record")));
+        for kept in [None, vote.clone()] {
+            part.votes.acceptor.accepted.clone_from(&vote);
+            part.forget_votes(&mut turn);
+            assert_eq!(part.votes.acceptor.accepted, kept);
         }
     }
 }

@@ -4,14 +4,19 @@ use std::collections::BTreeSet;
 
 use bytes::BufMut;
 use moim_core::NodeId;
+use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 use moim_core::ring::MEMBERS_MAX;
 
 use super::{consensus, namespace};
+use crate::api::ListedPage;
+use crate::group::State;
 use crate::keyspace;
 use crate::membership::{LOSSES_MAX, Loss};
 use crate::message::OpId;
-use crate::recovery::{BlockedRefill, RecoveryMessage, Standing};
+use crate::recovery::{
+    BlockedRefill, GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage, Standing,
+};
 
 pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
     match message {
@@ -39,6 +44,16 @@ pub(super) fn put(out: &mut Vec<u8>, message: &RecoveryMessage) {
             out.put_u64(op.0);
             out.put_u8(3);
         }
+        RecoveryMessage::Read(op, read) => {
+            out.put_u64(op.0);
+            out.put_u8(5);
+            put_read(out, read);
+        }
+        RecoveryMessage::Page(op, page) => {
+            out.put_u64(op.0);
+            out.put_u8(6);
+            put_page(out, page);
+        }
     }
 }
 
@@ -59,8 +74,57 @@ pub(super) fn take(reader: &mut Reader) -> Result<RecoveryMessage, DecodeError> 
             Ok(RecoveryMessage::Answer { op, standing })
         }
         3 => Ok(RecoveryMessage::Release { op }),
+        5 => Ok(RecoveryMessage::Read(op, read(reader)?)),
+        6 => Ok(RecoveryMessage::Page(op, page(reader)?)),
         _ => Err(DecodeError::Invalid("recovery step")),
     }
+}
+
+fn put_read(out: &mut Vec<u8>, read: &RawRead) {
+    match read.records {
+        RawRecords::Data => out.put_u8(0),
+        RawRecords::SetAside => out.put_u8(1),
+        RawRecords::Group(place) => {
+            out.put_u8(2);
+            consensus::put_place(out, place);
+        }
+    }
+    out.put_length_prefixed(&read.from);
+    out.put_length_prefixed(&read.to);
+}
+
+fn read(reader: &mut Reader) -> Result<RawRead, DecodeError> {
+    let records = match reader.count("kind of records", 2)? {
+        0 => RawRecords::Data,
+        1 => RawRecords::SetAside,
+        _ => RawRecords::Group(consensus::place(reader)?),
+    };
+    Ok(RawRead { records, from: reader.slice("first key")?, to: reader.slice("end of the keys")? })
+}
+
+fn put_page(out: &mut Vec<u8>, RawPage { listed, copy }: &RawPage) {
+    out.put_varint(listed.entries.len() as u64);
+    for (key, value) in &listed.entries {
+        out.put_length_prefixed(key);
+        out.put_length_prefixed(value);
+    }
+    out.put_u8(listed.more.into());
+    consensus::put_option(out, *copy, |out, copy| {
+        copy.applied.put(out);
+        out.put_u8(copy.has_accepted.into());
+        consensus::put_option(out, copy.damaged_until, |out, time| out.put_varint(time.as_u64()));
+    });
+}
+
+fn page(reader: &mut Reader) -> Result<RawPage, DecodeError> {
+    let entries = consensus::list(reader, |it| Ok((it.slice("key")?, it.slice("value")?)))?;
+    let listed = ListedPage { entries, more: consensus::flag(reader)? };
+    let copy = consensus::option(reader, |it| {
+        let (applied, has_accepted) = (State::take(it)?, consensus::flag(it)?);
+        let damaged_until = consensus::option(it, consensus::index)?.map(Hlc::from_u64);
+        Ok(GroupCopy { applied, has_accepted, damaged_until })
+    })?;
+    Ok(RawPage { listed, copy })
 }
 
 fn blocked_refill(reader: &mut Reader) -> Result<BlockedRefill, DecodeError> {

@@ -26,7 +26,9 @@ use crate::message::{
 };
 use crate::namespace::{Conflict, Namespace, NamespaceEntry};
 use crate::program::{Program, Watched};
-use crate::recovery::{BlockedRefill, RecoveryMessage, Standing};
+use crate::recovery::{
+    BlockedRefill, GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage, Standing,
+};
 use crate::update::{Condition, ExpiryCondition, Reply, Update, UpdateError};
 
 fn info(node: u64) -> MemberInfo {
@@ -286,7 +288,7 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     questions.chain(replies).collect()
 }
 
-fn recovery(op: OpId) -> [Message; 5] {
+fn recovery(op: OpId) -> [Message; 9] {
     let place =
         Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
@@ -301,7 +303,15 @@ fn recovery(op: OpId) -> [Message; 5] {
     let blocked_refill =
         Some(BlockedRefill { partitions: [place.partition].into(), is_salvaged: true });
     let ask = |holds| RecoveryMessage::Ask { op, holds };
+    let read =
+        |records| RecoveryMessage::Read(op, RawRead { records, from: "a".into(), to: "b".into() });
+    let listed = crate::api::ListedPage { entries: vec![("a".into(), "value".into())], more: true };
+    let copy = Some(GroupCopy { damaged_until: Some(Hlc::from_millis(5)), ..GroupCopy::default() });
     [
+        read(RawRecords::Data),
+        read(RawRecords::SetAside),
+        read(RawRecords::Group(place)),
+        RecoveryMessage::Page(op, RawPage { listed, copy }),
         ask(false),
         ask(true),
         RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },

@@ -92,9 +92,8 @@ fn copy(
     } else {
         moim_storage::salvage::salvage((&from, &to), sizes, ending, &mut salvage)?
     };
-    let repaired =
-        (!report.is_lossless()).then(|| salvage.repair(&engine, &report, namespaces, random));
-    Ok((report, repaired.transpose()?))
+    let repaired = salvage.repair(&engine, &report, namespaces, random)?;
+    Ok((report, repaired))
 }
 
 fn describe(repaired: Option<Repaired>) -> String {

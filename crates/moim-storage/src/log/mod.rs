@@ -20,7 +20,7 @@
 //!   continues.
 //! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash, nothing
 //!   shows that for the last synced group unless another follows it, so damage to that group alone looks like a torn
-//!   write. `salvage` recognises some such damage.
+//!   write. `salvage` recognises some such damage, and reports the ambiguous cases.
 //!
 //! # Direct writes
 //!

@@ -114,6 +114,18 @@ impl Head {
         Some(Self { kind, sequence, synced, checksums, payload_crc: u32_at(4), payload_bytes })
     }
 
+    /// Returns the sequence number of a head that may be damaged.
+    pub(super) fn unchecked_sequence(bytes: &[u8]) -> Option<u64> {
+        bytes.get(16..)?.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
+    /// Whether a head that may be damaged has the length and the checksum of the bytes that follow it.
+    pub(super) fn matches_payload(checksums: Checksums, bytes: &[u8]) -> bool {
+        let u32_at = |at: usize| bytes.get(at..)?.first_chunk().copied().map(u32::from_be_bytes);
+        let payload = || bytes.get(HEAD_BYTES..)?.get(..usize::try_from(u32_at(8)?).ok()?);
+        payload().is_some_and(|it| !it.is_empty() && u32_at(4) == Some(checksums.of_payload(it)))
+    }
+
     /// The payload that follows the head which begins here, if it is whole.
     pub(crate) fn payload<'bytes>(&self, bytes: &'bytes [u8]) -> Option<&'bytes [u8]> {
         let payload = self.unchecked_payload(bytes)?;

@@ -8,8 +8,11 @@ use super::replay::SEGMENT_PREFIX;
 use super::segment::{HEADER_BLOCK_BYTES, Header};
 use crate::files::blocks::BLOCK_BYTES;
 use crate::files::{File, Files};
-use crate::salvage::{Ending, Report};
+use crate::salvage::{Ending, Guess, Report, Tail};
 use crate::{Batch, StorageError};
+
+/// The smallest unit that a disk writes whole.
+const SECTOR_BYTES: usize = 512;
 
 /// The next part of a damaged log.
 pub(crate) enum Salvaged {
@@ -71,9 +74,9 @@ pub(crate) fn salvage<F: Files>(
 }
 
 /// Returns an error if the newest segment ends with a damaged record.
-pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<(), StorageError> {
+pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<Tail, StorageError> {
     let (mut lives, _) = segments(files, &mut Report::default())?;
-    let Some((_, source)) = lives.pop_last() else { return Ok(()) };
+    let Some((_, source)) = lives.pop_last() else { return Ok(Tail::Intact) };
     let content = read_all(&*files.open(&source.name)?)?;
     let mut records = Records::new(&content, &source);
     while records.take_intact().is_some() {}
@@ -81,7 +84,9 @@ pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<(), Stor
         let what = format!("commit log: {} has a damaged record", source.name);
         return Err(StorageError::Corruption(what));
     }
-    Ok(())
+    let has_more =
+        records.starts().any(|(_, rest)| Head::unchecked_sequence(rest) == Some(records.next));
+    Ok(if has_more { Tail::Unreadable } else { Tail::Intact })
 }
 
 /// Reads a file. A block that the disk cannot read is returned as zeros.
@@ -222,7 +227,10 @@ impl<'a> Records<'a> {
             let (number, mut damaged) = (self.next, None);
             let batch = if let Some((head, payload)) = self.take_intact() {
                 decode(&head, payload)
-            } else if let Some(batch) = self.take_corrected() {
+            } else if let Some((batch, is_guess)) = self.take_corrected() {
+                report
+                    .guesses
+                    .extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
                 report.note_corrected(format!("{name}: record {number} had a flipped bit"));
                 Some(batch)
             } else {
@@ -263,19 +271,19 @@ impl<'a> Records<'a> {
         Some((head, payload))
     }
 
-    /// Takes the next record if it has one flipped bit.
-    fn take_corrected(&mut self) -> Option<Batch> {
-        let (end, batch) = self.starts().find_map(|(at, rest)| {
+    /// Takes the next record if it has one flipped bit. Also returns whether that bit is in the payload.
+    fn take_corrected(&mut self) -> Option<(Batch, bool)> {
+        let (end, corrected) = self.starts().find_map(|(at, rest)| {
             let (head, batch) = if let Some(head) = self.head(rest) {
                 (head, decode(&head, &head.corrected_payload(rest)?)?)
             } else {
                 let head = crate::crc::parse_with_one_flip(rest, HEAD_BYTES, |it| self.head(it))?;
                 (head, decode(&head, head.payload(rest)?)?)
             };
-            Some((at + head.record_bytes(), batch))
+            Some((at + head.record_bytes(), (batch, head.payload(rest).is_none())))
         })?;
         (self.at, self.next) = (end, self.next + 1);
-        Some(batch)
+        Some(corrected)
     }
 
     /// Decodes the next record without its checksum. That succeeds only if the damage is within keys or values.
@@ -286,15 +294,21 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// Whether the next record was written whole, and is not intact. The end of a process cannot tear a block.
+    /// Whether the next record was written whole, and is not intact.
     fn is_damaged(&self, ending: Ending) -> bool {
-        let is_in_one_block = |(at, rest): (usize, &[u8])| {
-            self.head(rest).is_some_and(|head| {
-                at % BLOCK_BYTES + head.record_bytes() <= BLOCK_BYTES
-                    && head.payload(rest).is_none()
-            })
-        };
-        ending == Ending::MachineKeptRunning && self.starts().any(is_in_one_block)
+        self.starts().any(|(at, rest)| {
+            if Head::parse(self.source.checksums, rest).is_none() {
+                // A head lies within one sector, so no crash can tear it.
+                return Head::matches_payload(self.source.checksums, rest);
+            }
+            let Some(head) = self.head(rest).filter(|head| head.payload(rest).is_none()) else {
+                return false;
+            };
+            // The end of a process cannot tear a block, and a power failure cannot tear a sector.
+            let unit =
+                if ending == Ending::MachineKeptRunning { BLOCK_BYTES } else { SECTOR_BYTES };
+            at % unit + head.record_bytes() <= unit
+        })
     }
 
     /// The intact records from here on, each with its position.

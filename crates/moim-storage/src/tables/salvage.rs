@@ -14,8 +14,8 @@ use super::scan::TablesView;
 use super::table::{self, Table, TableWriter};
 use super::version::{TableRef, Version};
 use crate::files::{File, Files};
-use crate::salvage::{LostRange, Owner, Report};
-use crate::{Family, PageLimit, Snapshot, StorageError};
+use crate::salvage::{Guess, LostRange, Owner, Report};
+use crate::{Family, PageLimit, Snapshot, StorageError, Write};
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
@@ -153,8 +153,7 @@ impl<F: Files> TableCopy<'_, F> {
                 continue;
             };
             if is_corrected {
-                let name = table::name(self.number);
-                self.report.note_corrected(format!("{name}: block {at} had a flipped bit"));
+                self.note_guess(table, at, &block, new);
             }
             for (key, value) in entries(&block) {
                 if std::mem::take(&mut is_in_gap) {
@@ -167,6 +166,24 @@ impl<F: Files> TableCopy<'_, F> {
             self.close_gap(table, [&table.last[..], &[0]].concat().into(), new)?;
         }
         Ok(())
+    }
+
+    /// Reports the corrected block `at`. Its own keys may be wrong, so its neighbours bound its range.
+    fn note_guess(&mut self, table: &Table<F>, at: usize, block: &Block, new: &Rewritten<F>) {
+        let (family, name) = (self.family, table::name(self.number));
+        self.report.note_corrected(format!("{name}: block {at} had a flipped bit"));
+        let next = (at + 1 < table.blocks()).then(|| table.salvage_block(at + 1)).flatten();
+        let end = next.and_then(|(next, _)| Some(Bytes::copy_from_slice(entries(&next).next()?.0)));
+        // The copy skips the later entries that sort before a wrong key.
+        let end = end.filter(|end| entries(block).all(|(key, _)| key < &end[..]));
+        let first = new.last.clone().unwrap_or_else(|| table.first.clone());
+        let last = Some(end.unwrap_or_else(|| table.last.clone()));
+        let writes = entries(block).filter_map(|(key, value)| {
+            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value?));
+            Some(Write::Put { family, key, value })
+        });
+        let range = Some(LostRange { family, first, last });
+        self.report.guesses.push(Guess { range, writes: writes.collect() });
     }
 
     /// Reports the lost blocks before the key `end`, and deletes the older values that they may have hidden.

@@ -10,8 +10,16 @@ use super::tree::Tree;
 const NODE: &str = "crates/moim-node/src/";
 
 /// Parts that do the node's work: only the node itself sees them.
-const PARTS: [&str; 7] =
-    ["anti_entropy", "channels", "consensus", "coordinator", "replica", "ring_change", "stability"];
+const PARTS: [&str; 8] = [
+    "anti_entropy",
+    "channels",
+    "consensus",
+    "coordinator",
+    "mending",
+    "replica",
+    "ring_change",
+    "stability",
+];
 
 /// The module to which a file belongs, of those at the top.
 fn module(path: &str) -> &str {

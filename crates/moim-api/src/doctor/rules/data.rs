@@ -27,13 +27,25 @@ pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
             "Upgrade it, or name an upgraded node with --addr.",
         )];
     }
-    let of_group = |counts| [missing_copies(counts), too_few_machines(counts, status.machines)];
+    let has_refills = survey.answers().any(|(_, answer)| super::servers::is_refilling(answer));
+    let of_group =
+        |counts| [missing_copies(counts, has_refills), too_few_machines(counts, status.machines)];
     status.redundancy.iter().flat_map(of_group).flatten().collect()
 }
 
-fn missing_copies(counts: &CopyCounts) -> Option<Finding> {
+fn missing_copies(counts: &CopyCounts, has_refills: bool) -> Option<Finding> {
     let CopyCounts { partitions, without_copy, copies_possible, .. } = *counts;
     let scope = format!("of {partitions} partitions of {}", namespaces_of(&counts.namespaces));
+    if without_copy > 0 && has_refills {
+        return Some(Finding::critical(
+            Check::Copies,
+            format!(
+                "{without_copy} {scope} have only owners that are refilling or down. Their keys cannot be read yet."
+            ),
+            "Start any server that is down, and let the refills end. A refilling server keeps the \
+             data that it has, also if another server is removed (docs/runbooks/damaged-data.md).",
+        ));
+    }
     if without_copy > 0 {
         return Some(Finding::critical(
             Check::Copies,

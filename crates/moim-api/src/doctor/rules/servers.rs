@@ -124,12 +124,26 @@ pub(super) fn is_halted(answer: &Answer) -> bool {
     answer.status.shards.iter().any(|shard| shard.halted)
 }
 
+pub(super) fn is_refilling(answer: &Answer) -> bool {
+    let mut transfers = answer.status.shards.iter().flat_map(|shard| &shard.local.transfers);
+    transfers.any(|transfer| transfer.reason == "refill")
+}
+
+fn refill_remedy(survey: &Survey) -> &'static str {
+    let mut silent = survey.servers.iter().filter(|it| it.answer.is_err()).flat_map(|it| &it.nodes);
+    if silent.all(|node| is_up_for_peers(&node.node, survey)) {
+        "Keep all other servers running until the refill ends. `moim status` shows its progress."
+    } else {
+        "The refill may be waiting for a server that is down. Start that server, or remove it if it \
+         is gone for good (docs/runbooks/damaged-data.md)."
+    }
+}
+
 /// Reports the servers that answer but do not serve.
 pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
     let finding = |(server, answer): (&Server, &Answer)| {
         let status = &answer.status;
         let reason = status.reason.as_deref().unwrap_or("it gives no reason");
-        let mut transfers = status.shards.iter().flat_map(|shard| &shard.local.transfers);
         let finding = if is_halted(answer) {
             Finding::critical(
                 Check::Halted,
@@ -139,12 +153,11 @@ pub(super) fn not_serving(survey: &Survey) -> Vec<Finding> {
             )
         } else if let Some(finding) = data_loss(answer) {
             finding
-        } else if transfers.any(|transfer| transfer.reason == "refill") {
+        } else if is_refilling(answer) {
             Finding::warning(
                 Check::NotReady,
                 format!("The server is not ready: {reason}."),
-                "Keep all other servers running until the refill ends. `moim status` shows its \
-                 progress.",
+                refill_remedy(survey),
             )
         } else if status.shards.iter().any(|shard| shard.local.groups.catching_up) {
             Finding::warning(

@@ -468,6 +468,21 @@ fn a_ring_change_is_a_warning_only_while_it_waits() {
 }
 
 #[test]
+fn copies_on_refilling_servers_are_not_reported_as_lost() {
+    let mut survey = healthy(3);
+    kill(&mut survey, 2);
+    for server in [0, 1] {
+        answer(&mut survey, server).status.ready = false;
+        let refill = Transfer { reason: "refill".to_owned(), ..Default::default() };
+        local(&mut survey, server).transfers.push(refill);
+    }
+    survey.best.status.redundancy = vec![counts([256, 0, 0, 0])];
+    let report: String = check(&survey).iter().map(words).collect();
+    assert!(report.contains("waiting for a server that is down"), "{report}");
+    assert!(report.contains("keeps the data") && !report.contains("the only copies"), "{report}");
+}
+
+#[test]
 fn a_stalled_refill_is_reported() {
     let mut survey = healthy(3);
     answer(&mut survey, 1).status.ready = false;

@@ -132,7 +132,7 @@ impl Collection {
     }
 
     /// Drops the writes that the mark outranks, and the writers that are no longer needed.
-    fn normalized(mut head: Head, mut elements: Vec<Arc<Element>>) -> Self {
+    pub(super) fn normalized(mut head: Head, mut elements: Vec<Arc<Element>>) -> Self {
         let mark = head.mark;
         head.writers.retain(|writer| Some(writer.rank()) > mark);
         head.clear_counts();

@@ -54,7 +54,8 @@ pub use counter::Increments;
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
 pub use large::{
-    AddedRow, Assembly, Location, PageResult, Row, RowChanges, RowName, Size, WeakCollection,
+    AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
+    Support, Tally, WeakCollection,
 };
 pub use revise::Author;
 pub use sum::Amount;

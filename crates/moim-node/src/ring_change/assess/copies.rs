@@ -33,19 +33,24 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
     let has_copy = |node: NodeId| {
         !proposal.after.gone.contains(&node) && matches!(is_filled(node), Some(None | Some(true)))
     };
+    let is_refilling = |node: &NodeId| {
+        !proposal.after.gone.contains(node) && is_filled(*node) == Some(Some(false))
+    };
     let mut reports = proposal.survey.reports.values().flatten();
     found.is_data_elsewhere = reports.all(|report| report.fitness.is_some());
     let mut without_copy = BTreeSet::new();
     for group in groups {
         let Some(policy) = group.before else { continue };
-        let (mut lost, mut at_risk, mut absent) = (0, 0, BTreeSet::new());
+        let (mut lost, mut unconfirmed, mut at_risk, mut absent) = (0, 0, 0, BTreeSet::new());
         for &partition in &group.partitions {
             let owners: Vec<_> = proposal.before.ring.holders_of(partition, &policy.n).collect();
             if !owners.iter().any(|owner| removed.contains(owner)) {
                 continue;
             }
             let missing = owners.iter().filter(|&&owner| !has_copy(owner)).count();
-            if missing == owners.len() {
+            if missing == owners.len() && owners.iter().any(is_refilling) {
+                unconfirmed += 1;
+            } else if missing == owners.len() {
                 lost += 1;
                 without_copy.insert(partition);
                 absent.extend(owners.into_iter().filter(|it| !proposal.after.gone.contains(it)));
@@ -53,7 +58,7 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
                 at_risk += 1;
             }
         }
-        found.is_data_elsewhere &= lost == 0 && at_risk == 0;
+        found.is_data_elsewhere &= lost + unconfirmed + at_risk == 0;
         let (name, all) = (group.name(), group.partitions.len());
         if policy.is_consistent() {
             // The check of majorities covers both cases.
@@ -64,15 +69,21 @@ fn check_removal(proposal: &Proposal<'_>, groups: &[Group<'_>], found: &mut Asse
                 absent.iter().filter_map(|it| proposal.before.member(*it).cloned()).collect();
             let others = match absent.as_slice() {
                 [] => String::new(),
-                absent => format!(
-                    ", or bring back an owner that is down or refilling ({})",
-                    waiting::list(absent)
-                ),
+                absent => {
+                    format!(", or bring back an owner that is down ({})", waiting::list(absent))
+                }
             };
             found.refusals.push(format!(
                 "{lost} of {all} partitions of {name} (n={}) have no other live copy, so their keys would be lost. Start \
                  this server again and use `moim node leave`{others}",
                 policy.n
+            ));
+        }
+        if unconfirmed > 0 {
+            found.refusals.push(format!(
+                "{unconfirmed} of {all} partitions of {name} have their other copies only on servers that are refilling or \
+                 have halted. Those copies are kept, but the writes that they lack would be lost. After a power failure, \
+                 those are only the unsynced writes. Start this server again if you can"
             ));
         }
         if at_risk > 0 {

@@ -136,13 +136,19 @@ fn removing_the_only_copy_is_refused() {
 }
 
 #[test]
-fn owners_that_are_down_or_refilling_have_no_copy() {
+fn owners_that_are_down_or_refilling_do_not_allow_a_removal() {
     let seven = || Cluster::new("a a a a a a a", Vec::new());
     let found = seven().kill(&[1, 2, 3]).assess(remove(1));
     assert!(found.refusals[0].contains("host2, node 0000000000000003 at host3)"), "{found:#?}");
     let refilling =
         seven().kill(&[1, 2]).edit(|node, it| it.fitness.as_mut().unwrap().is_filled = node != 3);
-    assert_eq!(refilling.assess(remove(1)).partitions_without_copy, found.partitions_without_copy);
+    let partial = refilling.assess(remove(1));
+    assert_eq!((partial.partitions_without_copy, partial.is_data_elsewhere), (0, false));
+    let (refusal, count) = (&partial.refusals[0], found.partitions_without_copy);
+    assert!(
+        refusal.starts_with(&format!("{count} of")) && refusal.contains("copies are kept"),
+        "{refusal}"
+    );
     let warnings = ["cannot finish while node 0000000000000002", "only those owners acknowledged"];
     assert!(!seven().kill(&[1, 2]).expect(remove(1), &[], &warnings).is_data_elsewhere);
 }

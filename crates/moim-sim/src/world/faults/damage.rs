@@ -57,8 +57,24 @@ impl World {
         }
         self.count_fault("disks damaged");
         self.trace.line(self.now_us, format_args!("n{node} is damaged: {damaged:?}"));
-        let namespaces = &self.common.namespaces;
-        let salvaged = salvage(&self.servers[node], namespaces, damaged, &mut self.chance.faults);
+        let (server, random) = (&self.servers[node], &mut self.chance.faults);
+        let (lost, report) = choose_losses(server, damaged, random);
+        let lose = |(family, key): (Family, Bytes)| match server
+            .backup
+            .get(family, &key)
+            .filter(|_| random.chance(500))
+        {
+            Some(value) => Write::Put { family, key, value },
+            None => Write::Delete { family, key },
+        };
+        let losses = lost.into_iter().map(lose).collect();
+        self.salvage_disk(node, losses, &report);
+    }
+
+    /// Applies `losses` to the disk of a node that is down, and salvages it.
+    pub(in crate::world) fn salvage_disk(&mut self, node: usize, losses: Batch, report: &Report) {
+        let name = self.chance.faults.bits();
+        let salvaged = salvage(&self.servers[node], &self.common.namespaces, losses, report, name);
         self.servers[node].disk.replace(salvaged);
         self.disk_lost_us = Some(self.now_us);
     }
@@ -67,22 +83,14 @@ impl World {
 fn salvage(
     server: &Server,
     namespaces: &Namespaces,
-    damaged: Damaged,
-    random: &mut Random,
+    losses: Batch,
+    report: &Report,
+    name: u64,
 ) -> Disk {
-    let (lost, report) = choose_losses(server, damaged, random);
     let engine = MemoryEngine::new(None);
     let puts =
         |family| server.disk.all(family).map(move |(key, value)| Write::Put { family, key, value });
     let before: Batch = Family::ALL.into_iter().flat_map(puts).collect();
-    let lose = |(family, key): &(Family, Bytes)| {
-        let (family, key) = (*family, key.clone());
-        match server.backup.get(family, &key).filter(|_| random.chance(500)) {
-            Some(value) => Write::Put { family, key, value },
-            None => Write::Delete { family, key },
-        }
-    };
-    let losses: Batch = lost.iter().map(lose).collect();
     let mut progress = |_bytes| {};
     let mut salvage = Salvage::new(server.id(), &mut progress);
     // Any key may have been in the log, after the lost part.
@@ -92,7 +100,7 @@ fn salvage(
     let all = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let mut disk = Batch::new();
     engine.apply(&[before, losses], Durability::Synced).expect("memory does not fail");
-    salvage.repair(&engine, &report, namespaces, random.bits()).expect("memory does not fail");
+    salvage.repair(&engine, report, namespaces, name).expect("memory does not fail");
     for family in Family::ALL {
         let page =
             engine.scan(family, &[][..]..&[0xff; 64][..], all).expect("memory does not fail");

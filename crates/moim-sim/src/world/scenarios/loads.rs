@@ -24,10 +24,10 @@ use crate::world::server::LongTurn;
 use crate::world::{World, consistent};
 
 const MS: u64 = 1_000;
-const AVAILABLE: NamespaceId = NamespaceId(0);
+pub(super) const AVAILABLE: NamespaceId = NamespaceId(0);
 
 /// The items of a list. They take ten pages of rows.
-const ITEMS: u64 = 100;
+pub(super) const ITEMS: u64 = 100;
 
 /// Three quick nodes, and the namespace that a scenario uses.
 pub(super) struct Stage {
@@ -42,7 +42,7 @@ pub(super) struct Stage {
 /// The reply to a command, or whether its failure says that nothing was changed.
 type Reply = Result<Bytes, bool>;
 
-fn item(number: u64) -> String {
+pub(super) fn item(number: u64) -> String {
     format!("{number:0100}")
 }
 
@@ -111,12 +111,12 @@ impl Stage {
         (0..100).find_map(attempt).unwrap_or_else(|| panic!("{line} keeps failing"))
     }
 
-    fn fill(&mut self, node: usize, key: &str) {
+    pub(super) fn fill(&mut self, node: usize, key: &str) {
         let items: Vec<_> = (0..ITEMS).map(item).collect();
         self.retry(node, &format!("rpush {key} {}", items.join(" ")));
     }
 
-    fn items(&mut self, node: usize, key: &str) -> Vec<u64> {
+    pub(super) fn items(&mut self, node: usize, key: &str) -> Vec<u64> {
         split_array(&self.retry(node, &format!("lrange {key} 0 -1")))
             .unwrap()
             .iter()

@@ -4,6 +4,7 @@ mod away;
 mod backups;
 mod collections;
 mod commands;
+mod damage;
 mod histories;
 mod large_cluster;
 mod loads;

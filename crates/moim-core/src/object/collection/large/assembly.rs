@@ -124,7 +124,7 @@ fn head_after(stub: &Collection, earlier: Option<&Head>) -> (Head, bool) {
     (head, is_compatible)
 }
 
-fn allows(head: &Head, element: &Element) -> bool {
+pub(super) fn allows(head: &Head, element: &Element) -> bool {
     head.writer(element.id.actor).is_some_and(|it| it.could_add(element.id.time, head.mark))
 }
 

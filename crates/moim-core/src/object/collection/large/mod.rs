@@ -9,8 +9,11 @@
 //! | `delta` | the state before a write, and the changes of that write |
 //! | `page` | pages from another node, which leave out the elements that the receiver has |
 //! | `rows` | one row on disk for each element |
+//!
+//! `damaged` merges copies that may have lost rows.
 
 mod assembly;
+mod damaged;
 mod delta;
 mod page;
 mod rows;
@@ -18,6 +21,7 @@ mod rows;
 mod tests;
 
 pub use assembly::Assembly;
+pub use damaged::{DamagedCopies, Support, Tally};
 pub use page::PageResult;
 pub use rows::{AddedRow, Row, RowChanges, RowName};
 

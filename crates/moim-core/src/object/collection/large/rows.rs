@@ -81,7 +81,7 @@ impl RowCodec {
         &self.row
     }
 
-    fn decode(&mut self, row: Bytes) -> Result<Element, DecodeError> {
+    pub(super) fn decode(&mut self, row: Bytes) -> Result<Element, DecodeError> {
         let mut reader = Reader::new(row);
         reader.count("row format", ROW_FORMAT.into())?;
         let time = Hlc::from_u64(reader.u64("row time")?);
@@ -94,7 +94,7 @@ impl RowCodec {
         crate::fingerprint(self.encode(element))
     }
 
-    fn name(&mut self, element: &Element) -> RowName {
+    pub(super) fn name(&mut self, element: &Element) -> RowName {
         let mut name = RowName::default();
         let mut rest = &mut name[..];
         rest.put_u64(element.id.time.as_u64());

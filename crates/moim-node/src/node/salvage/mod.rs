@@ -6,34 +6,39 @@
 //! | lost record | consequence |
 //! |---|---|
 //! | an object or a tombstone | Its partition is refilled, and serves nothing until then. |
-//! | perhaps a row of a large collection | The collection is deleted, and its partition is refilled. |
+//! | perhaps a row of a large collection | The collection is set aside, and its partition is refilled. |
+//! | a record whose correction is a guess | It counts as lost, and its objects are set aside. |
 //! | a key of a consistent group | The group's keys are marked as damaged, and are replaced by a copy. |
 //! | a cell of a Merkle tree | The trees are computed again from the objects. |
 //! | a vote, a hint, or a record of unknown kind | The disk gets a new name and loses its votes. All partitions are refilled. |
 //!
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
-//! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough, unless
-//! the collection has no other owner.
+//! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough.
+//! `mending` restores an object that was set aside if the refill does not replace it. An object without another owner
+//! stays in place, with the rows that are left.
+//!
+//! Below feature level 3 nothing is set aside. Such a collection is deleted, and guesses are trusted.
 //!
 //! No counter is reused. Epochs and ids of rows include a random number of the run. The node's peers raise its
 //! generation and its batch number, as after the loss of a whole disk.
+
+mod pass;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_core::merkle::{Place, Trees};
-use moim_core::object::{Assembly, Collection};
 use moim_core::ring::{Partition, SLOTS};
 use moim_storage::salvage::{LostRange, Owner, Report};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
-use crate::consensus::salvage::{self as groups, Census};
+use self::pass::{Doubts, Pass};
+use crate::consensus::salvage as groups;
 use crate::copies::RefillTerms;
 use crate::keyspace::{self, StoredTrees};
+use crate::membership::FeatureLevel;
 use crate::namespace::Namespaces;
 use crate::stored::StoredObject;
-use crate::turn::field_deadline_ms;
 use crate::wire::StoredVotes;
 
 const PAGE: PageLimit = PageLimit { entries_max: 1_024, bytes_max: 1 << 20 };
@@ -103,16 +108,27 @@ impl<'a> Salvage<'a> {
     }
 
     /// Repairs an engine that has the losses of `report`. `disk` is a random number, which becomes the disk's new name
-    /// if it loses its votes. `configured` has the namespaces of the configuration.
+    /// if it loses its votes. `configured` has the namespaces of the configuration. Returns `None` if nothing is lost.
     pub fn repair(
-        self,
+        mut self,
         engine: &dyn Engine,
         report: &Report,
         configured: &Namespaces,
         disk: u64,
-    ) -> Result<Repaired, StorageError> {
+    ) -> Result<Option<Repaired>, StorageError> {
         let record = engine.get(Family::Meta, keyspace::META_RECORD)?;
         let record = record.and_then(|record| crate::wire::decode_record(record).ok());
+        let sets_aside = record.as_ref().is_some_and(|it| it.level >= FeatureLevel::LEVEL_3);
+        let report = if sets_aside { &report.with_wrong_guesses() } else { report };
+        if report.is_lossless() {
+            return Ok(None);
+        }
+        let guessed = report.guesses.iter().filter(|_| sets_aside).flat_map(|guess| &guess.writes);
+        self.doubtful_rows.extend(guessed.clone().filter_map(rows_of));
+        let guessed = guessed.filter_map(|write| match write {
+            Write::Put { family: Family::Data, key, value } => Some((key.clone(), value.clone())),
+            _ => None,
+        });
         let is_vital = |range: &LostRange| matches!(range.family, Family::Meta | Family::Hints);
         // Damage that the salvage has not found again may be anywhere.
         let has_lost_votes = report.has_unknown_loss
@@ -123,7 +139,6 @@ impl<'a> Salvage<'a> {
             let ranges = [keyspace::partitions_range(at, at), keyspace::rows_of_partition(at)];
             has_lost_votes || ranges.iter().any(|range| is_lost(report, range))
         };
-        // No refill can replace the only copy of a collection, so doubt is no reason to delete it.
         let namespaces = record.as_ref().map(|record| configured.in_record(record));
         let is_only_copy = |key: &Bytes| -> Option<bool> {
             let (ring, (place, ..)) = (&record.as_ref()?.ring, keyspace::place_of(key)?);
@@ -132,18 +147,24 @@ impl<'a> Salvage<'a> {
                 policy.is_some_and(|it| ring.holders_of(place.partition, &it.n).eq([self.own]));
             Some(ring.machines() == 1 || is_only_owner)
         };
-        let is_doubtful = |key: &Bytes, prefix: &[u8]| {
+        let may_lack_rows = |key: &Bytes, prefix: &[u8]| {
             let ranges = [(key.clone(), keyspace::after(key)), keyspace::rows_range(prefix)];
             let lacks_change = report.has_unknown_loss && self.doubtful_rows.contains(prefix);
-            (lacks_change || ranges.iter().any(|range| is_lost(report, range)))
-                && is_only_copy(key) != Some(true)
+            lacks_change || ranges.iter().any(|range| is_lost(report, range))
         };
-        let mut pass =
-            Pass::new(engine, all_partitions().filter(is_lacking).collect(), &is_doubtful)?;
+        let is_only_copy = &|key: &Bytes| is_only_copy(key) == Some(true);
+        let doubts = Doubts {
+            may_lack_rows: &may_lack_rows,
+            is_only_copy,
+            guessed: guessed.collect(),
+            sets_aside,
+        };
+        let mut pass = Pass::new(engine, all_partitions().filter(is_lacking).collect(), doubts)?;
         scan(engine, Family::Data, (Bytes::new(), keyspace::data_end()), |page| {
             (self.progress)(page.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
             pass.check_objects(page)
         })?;
+        pass.check_set_aside()?;
         pass.delete_orphaned_rows()?;
         pass.delete_orphaned_hints()?;
         let mut batch = pass.meta_writes(record.as_ref().map_or(0, |record| record.version))?;
@@ -154,20 +175,20 @@ impl<'a> Salvage<'a> {
             batch.extend([keyspace::META_COMPLETE, keyspace::META_LEFTOVERS].map(delete_meta));
         }
         engine.apply(&[batch], Durability::Synced)?;
-        Ok(Repaired { objects: pass.objects, has_lost_votes, has_record: record.is_some() })
+        Ok(Some(Repaired { objects: pass.objects, has_lost_votes, has_record: record.is_some() }))
     }
 }
 
-/// Makes the node compare all its partitions with the other owners before it serves them, because a power failure may
-/// have taken writes that it had acknowledged without a sync. Votes and consistent groups are always synced.
+/// Makes the node compare all its partitions with the other owners before it serves them, because a crash may have taken
+/// its last acknowledged writes. Either they were not synced, or the last record of the log is unreadable.
 ///
-/// The other owners may have lost power too. Their copies still count, because the configured durability accepts that.
-pub fn note_power_failure(engine: &dyn Engine) -> Result<(), StorageError> {
+/// The other owners may have crashed too. Their copies still count, so that a power failure needs no operator.
+pub fn note_lost_tail(engine: &dyn Engine) -> Result<(), StorageError> {
     if engine.get(Family::Meta, keyspace::META_RECORD)?.is_none() {
         return Ok(());
     }
     let terms = |stored: Option<RefillTerms>| {
-        stored.unwrap_or(RefillTerms { accepts_loss: true, is_salvaged: false })
+        stored.unwrap_or(RefillTerms { accepts_loss: true, ..RefillTerms::default() })
     };
     engine.apply(&[refill_writes(engine, all_partitions().collect(), terms)?], Durability::Synced)
 }
@@ -233,146 +254,5 @@ fn scan(
         visit(page.entries)?;
         let Some(next) = next else { return Ok(()) };
         from = next;
-    }
-}
-
-/// A pass over all objects.
-struct Pass<'a> {
-    engine: &'a dyn Engine,
-    /// Whether the large collection with this key and this prefix of rows may have lost a row.
-    is_doubtful: &'a dyn Fn(&Bytes, &[u8]) -> bool,
-    /// The partitions that may have lost an object.
-    lacking: BTreeSet<Partition>,
-    trees: Trees,
-    /// The prefixes of the rows that the kept stubs name.
-    named_rows: BTreeSet<Vec<u8>>,
-    groups: BTreeMap<Place, Census>,
-    objects: u64,
-}
-
-impl<'a> Pass<'a> {
-    /// Deletes the stored trees, and has the node rebuild the index of deadlines.
-    fn new(
-        engine: &'a dyn Engine,
-        lacking: BTreeSet<Partition>,
-        is_doubtful: &'a dyn Fn(&Bytes, &[u8]) -> bool,
-    ) -> Result<Self, StorageError> {
-        let family = Family::Trees;
-        let passed = engine.get(family, keyspace::TREES_PASSED)?;
-        let passed_ms =
-            passed.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes);
-        let (from, to) = (Bytes::new(), Bytes::from_static(&keyspace::TREES_END));
-        let mut batch = vec![Write::DeleteRange { family, from, to }];
-        batch.extend(keyspace::passed_writes(passed_ms));
-        let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
-        batch.push(Write::Put { family, key, value: Bytes::new() });
-        engine.apply(&[batch], Durability::Written)?;
-        let (trees, named_rows, groups) = (Trees::new(passed_ms), BTreeSet::new(), BTreeMap::new());
-        Ok(Self { engine, is_doubtful, lacking, trees, named_rows, groups, objects: 0 })
-    }
-
-    /// Counts the usable objects of a page, and deletes the others.
-    fn check_objects(&mut self, page: Vec<(Bytes, Bytes)>) -> Result<(), StorageError> {
-        let mut batch = Batch::new();
-        for (key, value) in page {
-            let Some((place, hash, user_key)) = keyspace::place_of(&key) else { continue };
-            let header = StoredObject::decode(value).ok().map(|stored| stored.header);
-            let stub = header.as_ref().and_then(|header| header.large());
-            let is_logged = header.as_ref().is_some_and(keyspace::is_logged);
-            let has_rows =
-                stub.map_or(Ok(true), |it| self.keep_rows(&key, (place, is_logged), it))?;
-            let Some(header) = header.filter(|_| has_rows) else {
-                self.lacking.insert(place.partition);
-                batch.push(Write::Delete { family: Family::Data, key });
-                continue;
-            };
-            self.objects += 1;
-            if is_logged {
-                self.groups.entry(place).or_default().count(&header);
-                continue;
-            }
-            self.trees.change(place, (user_key, hash), None, Some(&header));
-            if let Some(deadline_ms) = field_deadline_ms(&header) {
-                let key = keyspace::deadline_row(deadline_ms, &key);
-                batch.push(Write::Put { family: Family::Trees, key, value: Bytes::new() });
-            }
-        }
-        batch.extend(keyspace::cell_writes(self.trees.take_changes()));
-        self.engine.apply(&[batch], Durability::Written)
-    }
-
-    /// Whether a stub has its rows. If so, they are kept. A group's keys are not trusted anyway, so doubt is no reason
-    /// to delete them.
-    fn keep_rows(
-        &mut self,
-        key: &Bytes,
-        (place, is_logged): (Place, bool),
-        stub: &Collection,
-    ) -> Result<bool, StorageError> {
-        let Some(location) = stub.location() else { return Ok(false) };
-        let prefix = keyspace::rows_prefix(key, location.rows);
-        if !is_logged && (self.is_doubtful)(key, &prefix) {
-            return Ok(false);
-        }
-        if self.lacking.contains(&place.partition) {
-            let (mut assembly, mut is_valid) = (Assembly::new(stub, None), true);
-            scan(self.engine, Family::Data, keyspace::rows_range(&prefix), |page| {
-                is_valid &= assembly.add_rows(page.into_iter().map(|(_, row)| row)).is_ok();
-                Ok(())
-            })?;
-            let whole = assembly.finish(location.node).ok().filter(|_| is_valid);
-            if whole.is_none_or(|whole| whole.size().elements != stub.size().elements) {
-                return Ok(false);
-            }
-        }
-        self.named_rows.insert(prefix);
-        Ok(true)
-    }
-
-    /// Returns the writes that mark the lacking partitions and their groups. `version` is that of the stored record.
-    fn meta_writes(&self, version: u64) -> Result<Batch, StorageError> {
-        let mut stored = BTreeMap::new();
-        scan(self.engine, Family::Meta, keyspace::groups_range(), |page| {
-            stored.extend(page);
-            Ok(())
-        })?;
-        let mut batch = groups::mark(&stored, &self.groups, &self.lacking, version);
-        // Staged rows have no stub, so they were deleted.
-        let (from, to) = keyspace::staged_range();
-        batch.push(Write::DeleteRange { family: Family::Meta, from, to });
-        if !self.lacking.is_empty() {
-            let terms = RefillTerms { accepts_loss: false, is_salvaged: true };
-            batch.extend(refill_writes(self.engine, self.lacking.clone(), |_| terms)?);
-        }
-        Ok(batch)
-    }
-
-    fn delete_orphaned_rows(&self) -> Result<(), StorageError> {
-        let (family, first) = (Family::Data, PageLimit { entries_max: 1, ..PAGE });
-        let (mut next, end) = keyspace::all_rows();
-        while let Some((row, _)) = self.engine.scan(family, &next..&end, first)?.entries.pop() {
-            next = keyspace::after(&row);
-            let Some((prefix, id)) = keyspace::split_row(&row) else { continue };
-            let (from, to) = keyspace::rows_range(prefix);
-            next = next.max(to.clone());
-            // The id 0 is that of a group's index of deadlines.
-            if id != 0 && !self.named_rows.contains(prefix) {
-                let delete = Write::DeleteRange { family, from, to };
-                self.engine.apply(&[vec![delete]], Durability::Written)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn delete_orphaned_hints(&self) -> Result<(), StorageError> {
-        scan(self.engine, Family::Hints, (Bytes::new(), keyspace::data_end()), |page| {
-            let mut batch = Batch::new();
-            for (key, _) in page {
-                if self.engine.get(Family::Data, &key)?.is_none() {
-                    batch.push(Write::Delete { family: Family::Hints, key });
-                }
-            }
-            self.engine.apply(&[batch], Durability::Written)
-        })
     }
 }

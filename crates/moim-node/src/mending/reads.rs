@@ -1,0 +1,150 @@
+//! Reads pages of records from the disks of the owners, including this node's own.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_core::NodeId;
+use moim_core::merkle::Place;
+use moim_storage::Family;
+
+use super::ANSWER_MS;
+use crate::api::{Effect, ListedPage, ReadId};
+use crate::keyspace;
+use crate::message::{Message, OpId};
+use crate::recovery::{GroupCopy, RawPage, RawRead, RawRecords, RecoveryMessage};
+use crate::turn::Turn;
+
+/// A read that has no answer after this many milliseconds is sent again.
+const REPEAT_MS: u64 = 500;
+
+/// A page is assumed to have this many bytes for each record.
+const RECORD_BYTES: u64 = 256;
+
+/// Returns the key at which the page after this one starts.
+pub(super) fn next_key(page: &ListedPage) -> Option<Bytes> {
+    page.entries.last().filter(|_| page.more).map(|(key, _)| keyspace::after(key))
+}
+
+/// Reads that run in parallel.
+#[derive(Debug)]
+pub(super) struct Round {
+    reads: Vec<Read>,
+    began_mono_ms: u64,
+    repeat_mono_ms: u64,
+}
+
+#[derive(Debug)]
+struct Read {
+    owner: NodeId,
+    op: OpId,
+    range: RawRead,
+    page: Option<RawPage>,
+}
+
+impl Round {
+    pub(super) fn begin(reads: Vec<(NodeId, RawRead)>, turn: &mut Turn) -> Self {
+        let reads = reads
+            .into_iter()
+            .map(|(owner, range)| Read { owner, op: turn.next_op(), range, page: None })
+            .collect();
+        let mut round = Self { reads, began_mono_ms: turn.now.mono_ms, repeat_mono_ms: 0 };
+        round.ask(turn);
+        round
+    }
+
+    fn ask(&mut self, turn: &mut Turn) {
+        self.repeat_mono_ms = turn.now.mono_ms + REPEAT_MS;
+        for Read { owner, op, range, page } in &self.reads {
+            if page.is_none() && turn.can_ask(*owner) {
+                let read = RecoveryMessage::Read(*op, range.clone());
+                turn.send_plain(*owner, Message::Recovery(Box::new(read)));
+            }
+        }
+    }
+
+    /// Takes a page if its keys ascend within the range that was asked for (INV-9).
+    pub(super) fn on_page(&mut self, from: NodeId, op: OpId, page: RawPage) {
+        let keys = || page.listed.entries.iter().map(|(key, _)| key);
+        if let Some(read) = self.reads.iter_mut().find(|it| (it.owner, it.op) == (from, op))
+            && keys().is_sorted_by(|a, b| a < b)
+            && keys().all(|key| (&read.range.from..&read.range.to).contains(&key))
+        {
+            read.page = Some(page);
+        }
+    }
+
+    pub(super) fn has_failed(&self, turn: &Turn) -> bool {
+        turn.now.mono_ms >= self.began_mono_ms + u64::from(ANSWER_MS)
+    }
+
+    /// Returns the pages in the order of the reads, once all have arrived. Repeats the reads that are overdue.
+    pub(super) fn take_pages(&mut self, turn: &mut Turn) -> Option<Vec<RawPage>> {
+        if self.reads.iter().all(|read| read.page.is_some()) {
+            return self.reads.drain(..).map(|read| read.page).collect();
+        }
+        if turn.now.mono_ms >= self.repeat_mono_ms {
+            self.ask(turn);
+        }
+        None
+    }
+}
+
+/// Answers reads. It has at most one listing for each owner, because a job reads one page of an owner at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Supplier {
+    listings: BTreeMap<ReadId, (NodeId, OpId, RawRecords)>,
+}
+
+impl Supplier {
+    pub(crate) fn on_read(&mut self, asker: NodeId, op: OpId, read: RawRead, turn: &mut Turn) {
+        let is_busy = self.listings.values().any(|(other, ..)| *other == asker);
+        if is_busy || read.from >= read.to || turn.halted.is_some() {
+            return;
+        }
+        let (family, from, to) = match read.records {
+            RawRecords::SetAside => (
+                Family::Meta,
+                keyspace::set_aside_key(&read.from),
+                keyspace::set_aside_key(&read.to),
+            ),
+            RawRecords::Data | RawRecords::Group(_) => (Family::Data, read.from, read.to),
+        };
+        // A read sees only the batches that were committed before it.
+        turn.end_batch();
+        let limit = usize::try_from(turn.options.catch_up_page_bytes.div_ceil(RECORD_BYTES));
+        let (id, limit) = (turn.store.next_read(), limit.unwrap_or(usize::MAX));
+        self.listings.insert(id, (asker, op, read.records));
+        turn.effects.push(Effect::List { id, family, from, to, limit });
+    }
+
+    pub(crate) fn awaits(&self, id: ReadId) -> bool {
+        self.listings.contains_key(&id)
+    }
+
+    /// Sends a page. A read that has failed gets no answer, so it is sent again.
+    pub(crate) fn on_listed(
+        &mut self,
+        id: ReadId,
+        page: Option<ListedPage>,
+        own_copy: impl Fn(Place) -> Option<GroupCopy>,
+        turn: &mut Turn,
+    ) {
+        turn.stats.disk_reads_failed += u64::from(page.is_none());
+        let Some(((asker, op, records), mut listed)) = self.listings.remove(&id).zip(page) else {
+            return;
+        };
+        let (mut bytes, count) = (0, listed.entries.len());
+        listed.entries.retain_mut(|(key, value)| {
+            if records == RawRecords::SetAside {
+                *key = key.slice(keyspace::META_SET_ASIDE.len()..);
+            }
+            let fits = bytes < turn.options.catch_up_page_bytes;
+            bytes += (key.len() + value.len()) as u64;
+            fits
+        });
+        listed.more |= listed.entries.len() < count;
+        let copy = if let RawRecords::Group(place) = records { own_copy(place) } else { None };
+        let page = RecoveryMessage::Page(op, RawPage { listed, copy });
+        turn.send(asker, turn.store.last_batch(), Message::Recovery(Box::new(page)));
+    }
+}

@@ -1,0 +1,263 @@
+//! The pass over all objects of a salvaged disk. It removes the objects that cannot be trusted, and computes the Merkle
+//! trees from the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use moim_core::merkle::{Place, Trees};
+use moim_core::object::{Assembly, Collection, DamagedCopies, Header, Object};
+use moim_core::ring::Partition;
+use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
+
+use super::{PAGE, refill_writes, scan};
+use crate::consensus::salvage::{self as groups, Census};
+use crate::copies::RefillTerms;
+use crate::keyspace;
+use crate::stored::StoredObject;
+use crate::turn::field_deadline_ms;
+
+/// Tells which objects cannot be trusted.
+pub(super) struct Doubts<'a> {
+    /// Whether the large collection with this key and this prefix of rows may have lost a row.
+    pub(super) may_lack_rows: &'a dyn Fn(&Bytes, &[u8]) -> bool,
+    /// Whether a key has no other owner.
+    pub(super) is_only_copy: &'a dyn Fn(&Bytes) -> bool,
+    /// The keys and values whose correction may be wrong.
+    pub(super) guessed: BTreeSet<(Bytes, Bytes)>,
+    /// Whether such objects are set aside. Otherwise they are deleted.
+    pub(super) sets_aside: bool,
+}
+
+/// A pass over all objects.
+pub(super) struct Pass<'a> {
+    engine: &'a dyn Engine,
+    doubts: Doubts<'a>,
+    /// The partitions that may have lost an object.
+    lacking: BTreeSet<Partition>,
+    trees: Trees,
+    /// The prefixes of the rows that the kept stubs name.
+    named_rows: BTreeSet<Bytes>,
+    groups: BTreeMap<Place, Census>,
+    has_set_aside: bool,
+    pub(super) objects: u64,
+}
+
+impl<'a> Pass<'a> {
+    /// Deletes the stored trees, and has the node rebuild the index of deadlines.
+    pub(super) fn new(
+        engine: &'a dyn Engine,
+        lacking: BTreeSet<Partition>,
+        doubts: Doubts<'a>,
+    ) -> Result<Self, StorageError> {
+        let family = Family::Trees;
+        let passed = engine.get(family, keyspace::TREES_PASSED)?;
+        let passed_ms =
+            passed.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+        let (from, to) = (Bytes::new(), Bytes::from_static(&keyspace::TREES_END));
+        let mut batch = vec![Write::DeleteRange { family, from, to }];
+        batch.extend(keyspace::passed_writes(passed_ms));
+        let key = Bytes::from_static(keyspace::DEADLINES_INCOMPLETE);
+        batch.push(Write::Put { family, key, value: Bytes::new() });
+        engine.apply(&[batch], Durability::Written)?;
+        let (trees, named_rows, groups) = (Trees::new(passed_ms), BTreeSet::new(), BTreeMap::new());
+        Ok(Self {
+            engine,
+            doubts,
+            lacking,
+            trees,
+            named_rows,
+            groups,
+            has_set_aside: false,
+            objects: 0,
+        })
+    }
+
+    /// Counts the usable objects of a page, and deletes the others.
+    pub(super) fn check_objects(&mut self, page: Vec<(Bytes, Bytes)>) -> Result<(), StorageError> {
+        let mut batch = Batch::new();
+        for (key, value) in page {
+            let Some((place, hash, user_key)) = keyspace::place_of(&key) else { continue };
+            let Some(header) = self.usable(&key, value, place)? else {
+                self.lacking.insert(place.partition);
+                batch.push(Write::Delete { family: Family::Data, key });
+                continue;
+            };
+            self.objects += 1;
+            self.named_rows.extend(header.large().map(|stub| keyspace::rows_of_stub(&key, stub).0));
+            if keyspace::is_logged(&header) {
+                self.groups.entry(place).or_default().count(&header);
+                continue;
+            }
+            self.trees.change(place, (user_key, hash), None, Some(&header));
+            if let Some(deadline_ms) = field_deadline_ms(&header) {
+                let key = keyspace::deadline_row(deadline_ms, &key);
+                batch.push(Write::Put { family: Family::Trees, key, value: Bytes::new() });
+            }
+        }
+        batch.extend(keyspace::cell_writes(self.trees.take_changes()));
+        self.engine.apply(&[batch], Durability::Written)
+    }
+
+    /// Returns the header of an object that stays in place.
+    fn usable(
+        &self,
+        key: &Bytes,
+        value: Bytes,
+        place: Place,
+    ) -> Result<Option<Header>, StorageError> {
+        let Ok(StoredObject { header, encoded }) = StoredObject::decode(value) else {
+            return Ok(None);
+        };
+        // A group's keys are marked as damaged all together.
+        if keyspace::is_logged(&header) {
+            return Ok(Some(header));
+        }
+        let has_rows = header.large().map_or(Ok(true), |stub| self.has_rows(key, place, stub))?;
+        if has_rows && !self.doubts.guessed.contains(&(key.clone(), encoded.clone())) {
+            return Ok(Some(header));
+        }
+        if (self.doubts.is_only_copy)(key) {
+            return match header.large() {
+                Some(stub) => self.keep_remaining_rows(key, stub),
+                None => Ok(Some(header)),
+            };
+        }
+        let (family, key) = (Family::Meta, keyspace::set_aside_key(key));
+        let earlier = self.engine.get(family, &key)?.and_then(|it| StoredObject::decode(it).ok());
+        if self.doubts.sets_aside
+            && earlier.is_none_or(|it| it.header.written() <= header.written())
+        {
+            self.apply(vec![Write::Put { family, key, value: encoded }])?;
+        }
+        Ok(None)
+    }
+
+    /// Whether a stub certainly has all its rows.
+    fn has_rows(&self, key: &Bytes, place: Place, stub: &Collection) -> Result<bool, StorageError> {
+        let rows = keyspace::rows_of_stub(key, stub);
+        let Some(location) = stub.location().filter(|_| !(self.doubts.may_lack_rows)(key, &rows.0))
+        else {
+            return Ok(false);
+        };
+        if !self.lacking.contains(&place.partition) {
+            return Ok(true);
+        }
+        let (mut assembly, mut is_valid) = (Assembly::new(stub, None), true);
+        scan(self.engine, Family::Data, rows, |page| {
+            is_valid &= assembly.add_rows(page.into_iter().map(|(_, row)| row)).is_ok();
+            Ok(())
+        })?;
+        let whole = assembly.finish(location.node).ok().filter(|_| is_valid);
+        Ok(whole.is_some_and(|whole| whole.size().elements == stub.size().elements))
+    }
+
+    /// Replaces a large collection with the elements that are left of it, and returns the new stub.
+    fn keep_remaining_rows(
+        &self,
+        key: &Bytes,
+        stub: &Collection,
+    ) -> Result<Option<Header>, StorageError> {
+        let (family, (from, to)) = (Family::Data, keyspace::rows_of_stub(key, stub));
+        let mut copies = DamagedCopies::default();
+        copies.add_copy(stub, false);
+        scan(self.engine, family, (from.clone(), to.clone()), |page| {
+            copies.add_rows(page);
+            Ok(())
+        })?;
+        let Some((whole, location)) = copies.merge().zip(stub.location()) else { return Ok(None) };
+        self.apply(vec![Write::DeleteRange { family, from: from.clone(), to }])?;
+        let (stub, mut written) = (whole.to_stub(location), 0);
+        while (written as u64) < stub.size().elements {
+            let rows = whole.rows(written, PAGE.bytes_max as u64);
+            written += rows.len();
+            let puts = rows.into_iter().map(|(name, value)| Write::Put {
+                family,
+                key: keyspace::row_key(&from, &name),
+                value,
+            });
+            self.apply(puts.collect())?;
+        }
+        let StoredObject { header, encoded } = StoredObject::new(Object::Collection(stub));
+        self.apply(vec![Write::Put { family, key: key.clone(), value: encoded }])?;
+        Ok(Some(header))
+    }
+
+    /// Keeps the rows of the objects that this or an earlier salvage has set aside, and marks their partitions.
+    pub(super) fn check_set_aside(&mut self) -> Result<(), StorageError> {
+        let all = (keyspace::set_aside_key(&[]), keyspace::set_aside_key(&keyspace::data_end()));
+        scan(self.engine, Family::Meta, all, |page| {
+            for (key, value) in page {
+                let data_key = key.slice(keyspace::META_SET_ASIDE.len()..);
+                // Discarding the entry must not delete the rows of an object that is in place.
+                if let Some((place, ..)) = keyspace::place_of(&data_key)
+                    && let Ok(StoredObject { header, .. }) = StoredObject::decode(value)
+                    && self.doubts.sets_aside
+                    && header.large().is_none_or(|it| {
+                        self.named_rows.insert(keyspace::rows_of_stub(&data_key, it).0)
+                    })
+                {
+                    self.lacking.insert(place.partition);
+                    self.has_set_aside = true;
+                } else {
+                    self.apply(vec![Write::Delete { family: Family::Meta, key }])?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), StorageError> {
+        self.engine.apply(&[batch], Durability::Written)
+    }
+
+    /// Returns the writes that mark the lacking partitions and their groups. `version` is that of the stored record.
+    pub(super) fn meta_writes(&self, version: u64) -> Result<Batch, StorageError> {
+        let mut stored = BTreeMap::new();
+        scan(self.engine, Family::Meta, keyspace::groups_range(), |page| {
+            stored.extend(page);
+            Ok(())
+        })?;
+        let mut batch = groups::mark(&stored, &self.groups, &self.lacking, version);
+        // Staged rows have no stub, so they were deleted.
+        let (from, to) = keyspace::staged_range();
+        batch.push(Write::DeleteRange { family: Family::Meta, from, to });
+        if !self.lacking.is_empty() {
+            let terms = RefillTerms {
+                accepts_loss: false,
+                is_salvaged: true,
+                has_set_aside: self.has_set_aside,
+            };
+            batch.extend(refill_writes(self.engine, self.lacking.clone(), |_| terms)?);
+        }
+        Ok(batch)
+    }
+
+    pub(super) fn delete_orphaned_rows(&self) -> Result<(), StorageError> {
+        let (family, first) = (Family::Data, PageLimit { entries_max: 1, ..PAGE });
+        let (mut next, end) = keyspace::all_rows();
+        while let Some((row, _)) = self.engine.scan(family, &next..&end, first)?.entries.pop() {
+            next = keyspace::after(&row);
+            let Some((prefix, id)) = keyspace::split_row(&row) else { continue };
+            let (from, to) = keyspace::rows_range(prefix);
+            next = next.max(to.clone());
+            // The id 0 is that of a group's index of deadlines.
+            if id != 0 && !self.named_rows.contains(prefix) {
+                let delete = Write::DeleteRange { family, from, to };
+                self.engine.apply(&[vec![delete]], Durability::Written)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_orphaned_hints(&self) -> Result<(), StorageError> {
+        scan(self.engine, Family::Hints, (Bytes::new(), keyspace::data_end()), |page| {
+            let mut batch = Batch::new();
+            for (key, _) in page {
+                if self.engine.get(Family::Data, &key)?.is_none() {
+                    batch.push(Write::Delete { family: Family::Hints, key });
+                }
+            }
+            self.engine.apply(&[batch], Durability::Written)
+        })
+    }
+}

@@ -1,0 +1,142 @@
+//! Tests in which every owner loses other records. A forced recovery must keep the data that any owner still has.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_node::Input;
+use moim_node::recovery::RecoveryRequest;
+use moim_storage::salvage::Report;
+use moim_storage::{Batch, Family, Write};
+
+use super::loads::{AVAILABLE, ITEMS, Stage, item};
+use super::{SECOND_US, poll, wait};
+use crate::world::{World, consistent};
+
+fn namespaces() -> [NamespaceId; 2] {
+    [AVAILABLE, consistent::namespace()]
+}
+
+impl Stage {
+    /// Returns the record of a node whose value contains this item.
+    fn record(&mut self, node: usize, number: u64) -> (Bytes, Bytes) {
+        wait(&mut self.world, SECOND_US / 4);
+        let (text, mut all) = (item(number), self.world.servers[node].disk.all(Family::Data));
+        all.find(|(_, value)| value.windows(text.len()).any(|it| it == text.as_bytes())).unwrap()
+    }
+
+    /// Returns the damage that removes the record with this item.
+    fn lose(&mut self, node: usize, number: u64) -> Write {
+        Write::Delete { family: Family::Data, key: self.record(node, number).0 }
+    }
+
+    /// Returns the damage that undoes the later changes of the record with this item.
+    fn revive(&mut self, node: usize, number: u64) -> Write {
+        let (key, value) = self.record(node, number);
+        Write::Put { family: Family::Data, key, value }
+    }
+
+    /// Damages the disks of all three owners at once, and starts them again.
+    fn damage(&mut self, losses: [Batch; 3]) {
+        wait(&mut self.world, SECOND_US);
+        let report = Report { has_unknown_loss: true, ..Report::default() };
+        for (node, losses) in self.nodes.into_iter().zip(losses) {
+            if self.world.servers[node].is_up() {
+                self.world.crash_now(node, true);
+            }
+            self.world.salvage_disk(node, losses, &report);
+        }
+        self.nodes.into_iter().for_each(|node| self.world.start(node));
+        wait(&mut self.world, 4 * SECOND_US);
+    }
+
+    fn begin_recovery(&mut self) {
+        assert!(self.call(0, "exists {t}list").is_err(), "damaged data is served");
+        self.world
+            .hand(0, Input::Recover(RecoveryRequest { id: 1, is_dry_run: false, lost: None }));
+    }
+
+    fn await_recovery(&mut self) {
+        assert!(poll(&mut self.world, 120, World::is_ready), "{}", self.world.unready());
+    }
+
+    /// Asserts that the list has these items, whichever owner is down.
+    fn assert_list(&mut self, expected: &[u64]) {
+        for down in 0..3 {
+            self.world.crash_now(down, true);
+            assert_eq!(self.items((down + 1) % 3, "{t}list"), expected);
+            self.world.start(down);
+            self.await_recovery();
+        }
+        assert_eq!(self.world.orphaned_rows(), None);
+    }
+}
+
+#[test]
+fn a_list_keeps_its_items_and_its_pops_if_each_owner_has_lost_other_rows() {
+    for namespace in namespaces() {
+        let mut stage = Stage::new(namespace, |_| {});
+        let [a, b, c] = stage.nodes;
+        stage.fill(a, "{t}list");
+        let lost_pop = stage.revive(a, ITEMS - 1);
+        stage.retry(a, "rpop {t}list");
+        let losses =
+            [vec![lost_pop, stage.lose(a, 11)], vec![stage.lose(b, 22)], vec![stage.lose(c, 33)]];
+        stage.damage(losses);
+        // A second salvage must keep the copies that the first has set aside.
+        stage.damage([Vec::new(), Vec::new(), Vec::new()]);
+        stage.begin_recovery();
+        stage.await_recovery();
+        stage.retry(a, &format!("rpush {{t}}list {}", item(777)));
+        stage.assert_list(&(0..ITEMS - 1).chain([777]).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_list_lacks_only_the_item_that_all_owners_have_lost_despite_crashes() {
+    for namespace in namespaces() {
+        let mut stage = Stage::new(namespace, |_| {});
+        let [a, b, c] = stage.nodes;
+        stage.fill(a, "{t}list");
+        let losses = [(a, 22), (b, 22), (c, 33)]
+            .map(|(node, other)| vec![stage.lose(node, 11), stage.lose(node, other)]);
+        stage.damage(losses);
+        stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 20_000);
+        stage.begin_recovery();
+        for node in [a, b, c] {
+            wait(&mut stage.world, 2 * SECOND_US);
+            stage.world.crash_now(node, true);
+            stage.world.start(node);
+        }
+        stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 0);
+        stage.await_recovery();
+        stage.assert_list(&(0..ITEMS).filter(|&number| number != 11).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_group_gets_its_lost_keys_from_the_other_damaged_copies() {
+    let mut stage = Stage::new(consistent::namespace(), |_| {});
+    let [a, b, c] = stage.nodes;
+    let set = |key: u64, value: u64| format!("set {{t}}{key} {}", item(value));
+    for key in 1..=9 {
+        stage.retry(a, &set(key, key));
+    }
+    let of_a = vec![stage.lose(a, 1), stage.revive(a, 4), stage.revive(a, 5)];
+    stage.retry(a, &set(4, 44));
+    stage.retry(a, "del {t}5");
+    let losses = [of_a, vec![stage.lose(b, 2), stage.lose(b, 44)], vec![stage.lose(c, 3)]];
+    wait(&mut stage.world, SECOND_US);
+    stage.world.crash_now(c, true);
+    stage.retry(a, &set(6, 66));
+    stage.damage(losses);
+    stage.begin_recovery();
+    stage.await_recovery();
+    stage.retry(a, &set(9, 99));
+    stage.world.crash_now(a, true);
+    for (key, value) in [(1, 1), (2, 2), (3, 3), (4, 44), (6, 66), (7, 7), (8, 8), (9, 99)] {
+        assert_eq!(
+            stage.retry(b, &format!("get {{t}}{key}")),
+            format!("$100\r\n{}\r\n", item(value))
+        );
+    }
+    assert_eq!(stage.retry(b, "exists {t}5"), ":0\r\n");
+}
