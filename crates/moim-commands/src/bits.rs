@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use moim_core::object::Merge;
 
 use crate::table::{Command, Function};
 use crate::{Arguments, Expiry, Keys, Reply, number, syntax_error};
@@ -59,10 +60,18 @@ fn setbit(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     };
     let previous = keys.string(key)?.and_then(|value| bit_at(&value, offset));
     if previous != Some(bit) {
-        keys.edit(key, offset / 8 + 1, |value| {
-            let (byte, mask) = (&mut value[byte_index(offset)], bit_mask(offset));
-            *byte = if bit { *byte | mask } else { *byte & !mask };
-        })?;
+        let write = |keys: &mut Keys| {
+            keys.edit(key, offset / 8 + 1, |value| {
+                let (byte, mask) = (&mut value[byte_index(offset)], bit_mask(offset));
+                *byte = if bit { *byte | mask } else { *byte & !mask };
+            })
+        };
+        // A union would bring a cleared bit back, so clearing a bit replaces the string.
+        if previous == Some(true) {
+            write(keys)?;
+        } else {
+            keys.grow(key, Merge::Bitmap, write)?;
+        }
     }
     Ok(Reply::count(previous == Some(true)))
 }

@@ -421,8 +421,10 @@ pub enum Mutation {
     CompleteUnrecorded,
     /// A node continues its epoch in a collection that lacks its latest write.
     EpochAlwaysContinued,
-    /// The remnant of an expired collection replaces a collection that was refreshed later.
-    RemnantsPrevail,
+    /// An expired collection is forgotten although another owner may have moved its deadline.
+    ExpiredForgottenEarly,
+    /// A write neither records the increments that it removes nor keeps expired elements.
+    HistoryUnrecorded,
     /// A share of a counter is named by its node alone, so a new share replaces one that the node has lost.
     SharesUndated,
     /// A node continues its share of a counter although it has lost a write of that share.
@@ -459,7 +461,7 @@ impl Mutation {
 }
 
 /// The mutations that affect available namespaces.
-pub const MUTATIONS: [Mutation; 61] = [
+pub const MUTATIONS: [Mutation; 62] = [
     Mutation::AckBeforeSync,
     Mutation::ReuseEpoch,
     Mutation::WriteQuorumShort,
@@ -508,7 +510,8 @@ pub const MUTATIONS: [Mutation; 61] = [
     Mutation::EmptiedIsDeleted,
     Mutation::CompleteUnrecorded,
     Mutation::EpochAlwaysContinued,
-    Mutation::RemnantsPrevail,
+    Mutation::ExpiredForgottenEarly,
+    Mutation::HistoryUnrecorded,
     Mutation::SharesUndated,
     Mutation::SharesAlwaysContinued,
     Mutation::OwnCopyAssumed,

@@ -63,6 +63,8 @@ pub enum Change {
     Add(u64),
     /// Removes an element.
     Remove(u64),
+    /// Removes the field or member whose sum holds this element, with all increments that the request has read.
+    Take(u64),
     /// Removes the first item of a list.
     Pop,
     /// Deletes the key and adds an element. This request does not read the key, because the deletion
@@ -79,9 +81,20 @@ impl Change {
     pub fn added(self) -> Option<u64> {
         match self {
             Self::Add(element) | Self::Replace(element) | Self::Open(element, _) => Some(element),
-            Self::Get | Self::Read | Self::Remove(_) | Self::Pop | Self::Refresh(_) => None,
+            Self::Get
+            | Self::Read
+            | Self::Remove(_)
+            | Self::Take(_)
+            | Self::Pop
+            | Self::Refresh(_) => None,
         }
     }
+}
+
+/// Returns the elements that share a sum with this one.
+pub(crate) fn same_sum(element: u64) -> std::ops::Range<u64> {
+    let first = element - element % SUM_BITS;
+    first..first + SUM_BITS
 }
 
 /// Returns the action for a change. One write in four is sent as a script.
@@ -102,7 +115,9 @@ pub(crate) fn action(key: &str, layout: Layout, change: Change, operation: u64) 
         Change::Get => return Action::Get,
         Change::Read => vec![read()],
         Change::Add(element) => vec![read(), add(key, layout, element)],
-        Change::Remove(element) => vec![read(), remove(key, layout, element)],
+        Change::Remove(element) | Change::Take(element) => {
+            vec![read(), remove(key, layout, element)]
+        }
         Change::Pop => vec![read(), format!("lpop {key}")],
         Change::Replace(element) => vec![format!("del {key}"), add(key, layout, element)],
         Change::Open(element, at_ms) => vec![read(), add(key, layout, element), expire(at_ms)],
@@ -135,7 +150,8 @@ fn remove(key: &str, layout: Layout, element: u64) -> String {
         Layout::Set => format!("srem {key} {element}"),
         Layout::SortedSet => format!("zrem {key} {element}"),
         Layout::List => format!("lrem {key} 0 {element}"),
-        Layout::FieldSums | Layout::ScoreSums => unreachable!("clients remove no increments"),
+        Layout::FieldSums => format!("hdel {key} {}", element / SUM_BITS),
+        Layout::ScoreSums => format!("zrem {key} {}", element / SUM_BITS),
     }
 }
 

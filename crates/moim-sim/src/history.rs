@@ -415,6 +415,9 @@ impl Operation {
             }
             Answer::Elements(read) => match self.call {
                 Call::Change(Change::Remove(element)) => !read.contains(&element),
+                Call::Change(Change::Take(element)) => {
+                    !read.iter().any(|it| crate::collection::same_sum(element).contains(it))
+                }
                 Call::Change(Change::Pop | Change::Refresh(_)) => read.is_empty(),
                 _ => false,
             },

@@ -189,11 +189,11 @@ const COLLECTIONS: [(Mutation, Profile, u64); 8] = [
     (Mutation::ElementsRankedByTime, Profile::StandIns, 2),
     (Mutation::CollectionsOutrank, Profile::StandIns, 4),
     (Mutation::EmptiedIsDeleted, Profile::StandIns, 4),
-    (Mutation::RemnantsPrevail, Profile::TwoAway, 1),
+    (Mutation::HistoryUnrecorded, Profile::StandIns, 1),
 ];
 
 /// Rules whose absence the scenarios in `src/world/scenarios` notice.
-const IN_SCENARIOS: [Mutation; 19] = [
+const IN_SCENARIOS: [Mutation; 20] = [
     Mutation::PagesSkipHints,
     Mutation::PagesReadHintsLast,
     Mutation::PagesHoldNoWatermark,
@@ -211,6 +211,7 @@ const IN_SCENARIOS: [Mutation; 19] = [
     Mutation::FallbacksKnowAbsence,
     Mutation::CompleteNotInherited,
     Mutation::ForgottenByElement,
+    Mutation::ExpiredForgottenEarly,
     Mutation::IdsShareLane,
     Mutation::OwnersLoadLate,
 ];

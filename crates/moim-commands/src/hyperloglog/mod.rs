@@ -12,6 +12,7 @@ mod sketch;
 mod sparse;
 
 use bytes::Bytes;
+use moim_core::object::Merge;
 
 use self::estimate::{Observation, REGISTERS, Registers};
 use self::sketch::Sketch;
@@ -73,7 +74,7 @@ fn observe_all(
 fn store(keys: &mut Keys, key: &[u8], sketch: Sketch<Vec<u8>>) -> Result<(), Reply> {
     let mut bytes = sketch.into_bytes();
     sketch::invalidate_cache(&mut bytes);
-    keys.replace(key, bytes.into())
+    keys.grow(key, Merge::Sketch, |keys| keys.replace(key, bytes.into()))
 }
 
 fn pfadd(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
@@ -86,7 +87,9 @@ fn pfadd(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
             // `Keys::edit` would have to copy a string that is still shared.
             drop(held);
             if !new.is_empty() {
-                keys.edit(key, 0, |bytes| sketch::observe_in_dense(bytes, &new))?;
+                keys.grow(key, Merge::Sketch, |keys| {
+                    keys.edit(key, 0, |bytes| sketch::observe_in_dense(bytes, &new))
+                })?;
             }
             !new.is_empty()
         }

@@ -4,7 +4,7 @@
 //! the [`Increments`] since it was loaded, and the caller can store them as a sum. Any other write discards them.
 
 use bytes::Bytes;
-use moim_core::object::{Amount, Increments};
+use moim_core::object::{Amount, Increments, Merge};
 
 use super::{Collections, Keys};
 use crate::{Expiry, Reply};
@@ -14,6 +14,19 @@ impl Keys {
     pub fn add(&mut self, key: &[u8], sum: Bytes, amount: Amount) -> Result<(), Reply> {
         let increments = self.increments(key).and_then(|before| before.plus(amount));
         self.replace(key, sum)?;
+        self.record(key, increments);
+        Ok(())
+    }
+
+    /// Runs a write that only sets bits of a bitmap, or only raises registers of a sketch. Concurrent writes of that kind merge.
+    pub(crate) fn grow(
+        &mut self,
+        key: &[u8],
+        merge: Merge,
+        write: impl FnOnce(&mut Self) -> Result<(), Reply>,
+    ) -> Result<(), Reply> {
+        let increments = self.increments(key).and_then(|before| before.merging(merge));
+        write(self)?;
         self.record(key, increments);
         Ok(())
     }
@@ -74,6 +87,10 @@ mod tests {
             (None, "INCR k; EXPIRE k 9", new.plus(one)),
             (None, "SET k 0 EX 9 NX; INCR k", new.plus(one)),
             (None, "SET k 5 NX; INCR k", None),
+            (None, "SETBIT k 1 1; EXPIRE k 9", new.merging(Merge::Bitmap)),
+            (None, "SETBIT k 1 1; SETBIT k 1 0", None),
+            (None, "PFADD k a; PFMERGE k", new.merging(Merge::Sketch)),
+            (None, "PFADD k a; SETBIT k 0 1", None),
             (None, "SET k 0; INCR k", None),
             (Some("5"), "GETEX k EX 9; PERSIST k", Some(kept)),
             (Some("5"), "INCRBYFLOAT k 1", kept.plus(one)),

@@ -37,7 +37,9 @@ pub use collection::{
     AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
     Support, Tally, WeakCollection,
 };
-pub use collection::{Amount, Author, Collection, Contents, Element, Increments, Kind, stream};
+pub use collection::{
+    Amount, Author, Collection, Contents, Element, Increments, Kind, Merge, stream,
+};
 pub use context::Context;
 pub use draft::Draft;
 pub use encoding::{OBJECT_BYTES_MAX, expiry_of, hlc_of, is_plain_value};
@@ -255,8 +257,8 @@ impl Object {
     }
 
     /// Returns what can be reclaimed at `wall_ms`: the values whose expiry slice has passed. If replicas reclaimed them
-    /// sooner, each at its own moment, their Merkle trees would differ. A large collection stays, because its stub is
-    /// needed to delete its rows.
+    /// sooner, each at its own moment, their Merkle trees would differ. A collection stays whole until it is forgotten,
+    /// because another replica may have moved its deadline.
     pub fn reclaim(&self, wall_ms: u64) -> Reclaim {
         let is_due = |version: &Version| Slice::of(version).has_passed(wall_ms);
         match self {
@@ -265,13 +267,6 @@ impl Object {
             }
             Self::Siblings(siblings) if siblings.versions().iter().any(is_due) => {
                 Reclaim::Shrink(Self::Siblings(siblings.without(is_due)))
-            }
-            Self::Collection(collection)
-                if collection.kind().is_some()
-                    && !collection.is_large()
-                    && Slice::of(&collection.summary()).has_passed(wall_ms) =>
-            {
-                Reclaim::Shrink(Self::Collection(collection.remnant()))
             }
             _ => Reclaim::Keep,
         }

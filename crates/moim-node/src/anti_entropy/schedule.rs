@@ -105,7 +105,7 @@ impl AntiEntropy {
     /// Drops passed slices and starts the exchanges that are due.
     pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
         let grace_ms = turn.options.max_clock_skew_ms;
-        let passed_ms = turn.now.wall_ms.saturating_sub(grace_ms);
+        let passed_ms = turn.passed_ms().saturating_sub(grace_ms);
         if !keeps_passed_slices(turn) {
             let fallen = turn.store.pass_slices(passed_ms);
             Self::count_expired(&fallen, turn);

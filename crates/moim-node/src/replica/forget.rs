@@ -29,6 +29,9 @@ pub(super) enum ForgetAction {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForgetRules {
     pub(super) stable: Hlc,
+    /// Every write that moved a deadline up to this time has reached this replica. In Unix milliseconds.
+    pub(super) refreshes_known_ms: u64,
+    /// The time that most clocks have reached.
     pub(super) wall_ms: u64,
     /// How much later than this node another replica may see a deadline pass.
     pub(super) clock_error_ms: u64,
@@ -43,6 +46,9 @@ impl ForgetRules {
     /// An older version expires at most `max_ttl_ms` after this object's timestamp, because
     /// deadlines are capped to that and a timestamp is never behind the clock that capped the
     /// deadline.
+    ///
+    /// An expired collection also waits until its deadline is stable. Another owner may have moved
+    /// the deadline, and a write to the forgotten key would remove the elements there.
     pub(super) fn judge(&self, object: &Header, max_ttl_ms: Option<u64>) -> ForgetAction {
         let gone = object.version_headers().all(|version| match version.content {
             Content::Deleted | Content::Dropped => true,
@@ -52,7 +58,8 @@ impl ForgetRules {
             let written = object.written();
             let outlived = max_ttl_ms
                 .is_some_and(|ttl_ms| self.is_past(written.millis().saturating_add(ttl_ms)));
-            return if written <= self.stable || outlived {
+            let may_be_refreshed = matches!(object, Header::Collection(it) if it.kind().is_some() && it.expires_ms() > self.refreshes_known_ms);
+            return if (written <= self.stable && !may_be_refreshed) || outlived {
                 ForgetAction::Whole
             } else {
                 ForgetAction::Keep
@@ -87,9 +94,14 @@ impl Replica {
             }
             _ => turn.stable_until(target.place()),
         };
+        let refreshes_known_ms = match turn.options.mutation {
+            Some(Mutation::ExpiredForgottenEarly | Mutation::ForgottenByElement) => u64::MAX,
+            _ => stable.millis().saturating_sub(turn.options.max_clock_skew_ms),
+        };
         ForgetRules {
             stable,
-            wall_ms: turn.now.wall_ms,
+            refreshes_known_ms,
+            wall_ms: turn.passed_ms(),
             clock_error_ms: turn.options.max_clock_skew_ms,
             clock_pairs_max: turn.options.clock_pairs_max,
         }
@@ -101,7 +113,7 @@ impl Replica {
         let policy = turn.placement.policy(namespace);
         let Some(max_ttl_ms) = policy.and_then(|policy| policy.max_ttl_ms) else { return false };
         let margin_ms = 2 * turn.options.max_clock_skew_ms;
-        written.millis().saturating_add(max_ttl_ms).saturating_add(margin_ms) <= turn.now.wall_ms
+        written.millis().saturating_add(max_ttl_ms).saturating_add(margin_ms) <= turn.passed_ms()
     }
 
     /// Removes or prunes a key's object if that is safe.
@@ -181,7 +193,13 @@ mod tests {
 
     fn moment(stable_ms: u64, wall_ms: u64) -> ForgetRules {
         let stable = Hlc::from_millis(stable_ms);
-        ForgetRules { stable, wall_ms, clock_error_ms: ERROR_MS, clock_pairs_max: 32 }
+        ForgetRules {
+            stable,
+            refreshes_known_ms: stable_ms,
+            wall_ms,
+            clock_error_ms: ERROR_MS,
+            clock_pairs_max: 32,
+        }
     }
 
     fn version(written_ms: u64, expires_ms: u64) -> Version<()> {

@@ -93,11 +93,7 @@ impl Replica {
             JoinError::KindMismatch => ReplicaError::Namespace,
             JoinError::NeedsElements => ReplicaError::CatchUp,
         })?;
-        let is_remnant = matches!(held, Header::Collection(held) if held.is_remnant());
         Ok(match joined {
-            _ if is_remnant && turn.options.mutation == Some(Mutation::RemnantsPrevail) => {
-                JoinResult::Unchanged
-            }
             JoinResult::Merged(both)
                 if turn.options.mutation == Some(Mutation::DropConcurrentSibling) =>
             {

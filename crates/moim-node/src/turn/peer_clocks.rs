@@ -14,15 +14,10 @@ use moim_core::clock::Hlc;
 
 use crate::api::Now;
 
-/// If no peer reports its time for this many milliseconds, the node trusts its own clock.
-const UNHEARD_MS: u64 = 60_000;
-
 #[derive(Debug)]
 pub(super) struct PeerClocks {
     /// How many milliseconds each peer's clock is behind this node's. Negative if it is ahead.
     behind_ms: BTreeMap<NodeId, i64>,
-    /// The time of the node's start or of its last clock jump.
-    since: Now,
     /// The time of the latest turn.
     last: Now,
     /// The largest tolerated difference between clocks.
@@ -31,7 +26,7 @@ pub(super) struct PeerClocks {
 
 impl PeerClocks {
     pub(super) fn new(now: Now, skew_ms: u64) -> Self {
-        Self { behind_ms: BTreeMap::new(), since: now, last: now, skew_ms }
+        Self { behind_ms: BTreeMap::new(), last: now, skew_ms }
     }
 
     /// Advances to the time of a new turn, and forgets the peers' times if the clock has jumped.
@@ -39,7 +34,6 @@ impl PeerClocks {
         let expected_ms = self.last.wall_ms + now.mono_ms.saturating_sub(self.last.mono_ms);
         if now.wall_ms.abs_diff(expected_ms) > self.skew_ms {
             self.behind_ms.clear();
-            self.since = now;
         }
         self.last = now;
     }
@@ -64,8 +58,7 @@ impl PeerClocks {
     /// The time that most clocks have reached, in Unix milliseconds, or 0 if that is unknown.
     pub(super) fn passed_ms(&self, is_alone: bool) -> u64 {
         if self.behind_ms.is_empty() {
-            let is_unheard = self.last.mono_ms.saturating_sub(self.since.mono_ms) >= UNHEARD_MS;
-            return if is_alone || is_unheard { self.last.wall_ms } else { 0 };
+            return if is_alone { self.last.wall_ms } else { 0 };
         }
         let mut behind: Vec<i64> = self.behind_ms.values().copied().chain([0]).collect();
         behind.sort_unstable();
@@ -116,7 +109,7 @@ mod tests {
         clocks.pass(at(10, HOUR_MS));
         assert_eq!(clocks.passed_ms(false), 0);
         clocks.pass(at(70, HOUR_MS));
-        assert_eq!(clocks.passed_ms(false), at(70, HOUR_MS).wall_ms, "no peer has reported");
+        assert_eq!(clocks.passed_ms(false), 0, "no peer has reported");
         clocks.hear(NodeId(2), Hlc::from_millis(at(70, 0).wall_ms));
         assert_eq!(clocks.passed_ms(false), at(70, 0).wall_ms);
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::order::{Span, Verdict, explain};
 use super::{Findings, Levels, Property};
-use crate::collection::{Change, Layout};
+use crate::collection::{Change, Layout, same_sum};
 use crate::history::{Call, Operation};
 
 /// The most requests that a report about linearizability shows.
@@ -76,6 +76,13 @@ impl<'a> Writes<'a> {
             match (change, write.elements()) {
                 (Change::Remove(element), _) | (Change::Pop, Some(&[element, ..])) => {
                     key.removals.entry(element).or_default().push(write);
+                }
+                (Change::Take(element), read) => {
+                    for taken in
+                        same_sum(element).filter(|it| read.is_none_or(|read| read.contains(it)))
+                    {
+                        key.removals.entry(taken).or_default().push(write);
+                    }
                 }
                 (Change::Pop, None) => key.unanswered_pops.push(write),
                 _ => {}
@@ -224,6 +231,7 @@ fn run_on(held: &[u64], layout: Layout, request: &Operation) -> Option<Vec<u64>>
         Call::Change(Change::Replace(element)) => after = vec![element],
         Call::Change(Change::Add(element)) => after.push(element),
         Call::Change(Change::Remove(element)) => after.retain(|&other| other != element),
+        Call::Change(Change::Take(element)) => after.retain(|it| !same_sum(element).contains(it)),
         Call::Change(Change::Pop) if !after.is_empty() => _ = after.remove(0),
         _ => {}
     }

@@ -54,6 +54,9 @@ impl Collector {
             3..5 if is_deleted => Call::Change(Change::Replace(new)),
             0..35 => Call::Change(Change::Add(new)),
             35..60 if layout.is_sums() => Call::Change(Change::Add(new)),
+            60..70 if layout.is_sums() && !known.is_empty() => {
+                Call::Change(Change::Take(*random.pick(known)))
+            }
             35..75 if layout == Layout::List => Call::Change(Change::Pop),
             35..85 if !layout.is_sums() && !known.is_empty() => {
                 Call::Change(Change::Remove(*random.pick(known)))

@@ -3,6 +3,8 @@
 //! A counter is a collection with a single element, which has a [`Sum`]. Readers see it as the version of a string. Any
 //! other write of the string replaces the collection with a version again.
 //!
+//! From feature level 3 on, a bitmap or `HyperLogLog` is stored in the same way. Its [`Merge`] is a union instead of a sum.
+//!
 //! Every write of a counter replaces its element, even one that only changes the deadline. The element also carries a
 //! copy of the deadline. So if a concurrent version outranks the earlier writes, the latest write is still a whole
 //! string.
@@ -12,18 +14,43 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::element::Body;
-use super::sum::Sum;
+use super::sum::{self, Sum};
+use super::union;
 use super::{Amount, Collection, Contents, Element, Kind};
 use crate::NodeId;
 use crate::clock::Hlc;
 use crate::object::{Object, Version};
+
+/// The largest bitmap that merges. One object must hold the bitmaps of all sides of a split.
+const BITMAP_BYTES_MAX: usize = 1 << 20;
+
+/// How concurrent changes of a string combine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merge {
+    /// The increments of a number add up.
+    Sum,
+    /// Every bit that was set stays set.
+    Bitmap,
+    /// Each register of a `HyperLogLog` keeps its highest rank.
+    Sketch,
+}
+
+impl Merge {
+    /// Recognises a number or a sketch. Any string can be a bitmap, so a bitmap is not recognised.
+    fn of(value: &[u8]) -> Option<Self> {
+        sum::number(value)
+            .map(|_| Self::Sum)
+            .or_else(|| union::registers(value).map(|_| Self::Sketch))
+    }
+}
 
 /// The increments that lead from a stored string to its next value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Increments {
     /// Whether the key had no value, so that counting began at zero.
     pub from_zero: bool,
-    count: u64,
+    /// It is `None` if only the deadline has changed.
+    merge: Option<Merge>,
     /// The total of the integers. It wraps around, as in a share.
     integer: i64,
     /// The bits of the total of the floats, which is finite.
@@ -43,8 +70,20 @@ impl Increments {
             Amount::Integer(integer) => self.integer = self.integer.wrapping_add(integer),
             Amount::Float(float) => self.float_bits = (self.float() + float).to_bits(),
         }
-        self.count += 1;
-        self.float().is_finite().then_some(self)
+        self.merging(Merge::Sum).filter(|it| it.float().is_finite())
+    }
+
+    /// Returns the increments after a change that merges in this way. Returns `None` if an earlier one merges differently.
+    #[must_use]
+    pub fn merging(self, merge: Merge) -> Option<Self> {
+        self.merge
+            .is_none_or(|earlier| earlier == merge)
+            .then_some(Self { merge: Some(merge), ..self })
+    }
+
+    /// Whether a number was added. Below feature level 3, no other change turns a string into a counter.
+    pub fn is_sum(self) -> bool {
+        self.merge == Some(Merge::Sum)
     }
 
     fn float(self) -> f64 {
@@ -58,6 +97,19 @@ impl Collection {
         self.kind() == Some(Kind::Counter)
     }
 
+    /// Whether this is a counter whose number increments have changed.
+    pub fn has_counted(&self) -> bool {
+        let has_counted = |sum: &Sum| {
+            sum.folded != Hlc::ZERO
+                || sum.shares.iter().any(|it| it.integer != 0 || it.float.0 != 0.0)
+        };
+        self.is_counter()
+            && self
+                .contents()
+                .at(0)
+                .is_some_and(|it| it.is_incremented() && it.sum.as_deref().is_some_and(has_counted))
+    }
+
     /// Returns the string that a counter stands for, with the identity of its [summary](Self::summary).
     pub fn as_string(&self) -> Option<Version> {
         let contents = self.is_counter().then(|| self.contents())?;
@@ -68,7 +120,7 @@ impl Collection {
 
 impl Contents {
     /// Returns the counter that results from applying `increments` to the object `held`. The caller has computed its
-    /// value and deadline. Returns `None` if the key is not a counter yet and nothing was added to it.
+    /// value and deadline. Returns `None` if the result must be stored as a plain string.
     pub fn counter<V>(
         held: Option<&Object<V>>,
         increments: Increments,
@@ -78,9 +130,14 @@ impl Contents {
         let start = held.filter(|_| !increments.from_zero);
         let mut contents = match start {
             Some(Object::Collection(held)) if held.is_counter() => held.contents(),
-            _ if increments.count == 0 => return None,
             _ => Self::new(Kind::Counter),
         };
+        let stored = contents.at(0).map(Element::merge);
+        let merge =
+            increments.merge.or(stored).or_else(|| start.and_then(|_| Merge::of(&value)))?;
+        if stored.is_some_and(|stored| stored != merge) || value.len() > BITMAP_BYTES_MAX {
+            return None;
+        }
         let created_ms = match (start, contents.at(0).map(|element| &element.body)) {
             (_, Some(Body::Counter { created_ms, .. })) => *created_ms,
             (Some(Object::Lww(string)), _) => string.created_ms,
@@ -90,8 +147,10 @@ impl Contents {
             contents.set_expires_ms(expires_ms);
         }
         for amount in [Amount::Integer(increments.integer), Amount::Float(increments.float())] {
-            contents
-                .put(Body::Counter { value: value.clone(), created_ms, expires_ms }, Some(amount));
+            contents.put(
+                Body::Counter { value: value.clone(), created_ms, expires_ms, merge },
+                Some(amount),
+            );
         }
         // Nodes that turn the same string into a counter give it the same origin, so their increments add up.
         if let Some(Object::Lww(string)) = start {

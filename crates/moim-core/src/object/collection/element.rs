@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::counter::Merge;
 use super::place::Place;
 use super::sum::Sum;
 use crate::clock::{Actor, Dot, Hlc};
@@ -26,7 +27,7 @@ pub enum Kind {
     List,
     /// Entries and consumer groups.
     Stream,
-    /// A number that clients see as a string.
+    /// A number, bitmap or `HyperLogLog` that clients see as a string.
     Counter,
 }
 
@@ -99,6 +100,18 @@ pub(super) enum Body {
         value: Bytes,
         created_ms: u64,
         expires_ms: u64,
+        merge: Merge,
+    },
+    /// The removal of a field, score or counter. The module `receipt` explains it.
+    Receipt {
+        kind: Kind,
+        name: Bytes,
+    },
+    /// A write that found the key expired, with the newest write and the deadline that it read. The module `restart`
+    /// explains it.
+    Restart {
+        seen: Hlc,
+        expired_ms: u64,
     },
     /// The deadline of the whole key in Unix milliseconds, or 0 for none.
     Deadline {
@@ -115,6 +128,8 @@ pub(super) enum Key<'element> {
     Item(&'element Place),
     Record(&'element [u8]),
     Counter,
+    Receipt(Kind, &'element [u8]),
+    Restart,
     Deadline,
 }
 
@@ -145,8 +160,12 @@ impl Element {
             Body::Field { name, .. }
             | Body::Member { name }
             | Body::Scored { name, .. }
+            | Body::Receipt { name, .. }
             | Body::Record { name, .. } => name,
-            Body::Item { .. } | Body::Counter { .. } | Body::Deadline { .. } => &NO_BYTES,
+            Body::Item { .. }
+            | Body::Counter { .. }
+            | Body::Restart { .. }
+            | Body::Deadline { .. } => &NO_BYTES,
         }
     }
 
@@ -157,7 +176,11 @@ impl Element {
             | Body::Item { value, .. }
             | Body::Record { value, .. }
             | Body::Counter { value, .. } => value,
-            Body::Member { .. } | Body::Scored { .. } | Body::Deadline { .. } => &NO_BYTES,
+            Body::Member { .. }
+            | Body::Scored { .. }
+            | Body::Receipt { .. }
+            | Body::Restart { .. }
+            | Body::Deadline { .. } => &NO_BYTES,
         }
     }
 
@@ -176,6 +199,16 @@ impl Element {
         if let Body::Field { expires_ms, .. } = self.body { expires_ms } else { 0 }
     }
 
+    /// Returns how concurrent changes of its value combine.
+    pub(super) fn merge(&self) -> Merge {
+        if let Body::Counter { merge, .. } = self.body { merge } else { Merge::Sum }
+    }
+
+    /// Whether it is a number that includes increments.
+    pub(super) fn is_incremented(&self) -> bool {
+        self.merge() == Merge::Sum && self.sum.as_ref().is_some_and(|sum| !sum.shares.is_empty())
+    }
+
     pub(super) fn place(&self) -> Option<&Place> {
         if let Body::Item { place, .. } = &self.body { Some(place) } else { None }
     }
@@ -188,11 +221,13 @@ impl Element {
             Body::Item { place, .. } => Key::Item(place),
             Body::Record { name, .. } => Key::Record(name),
             Body::Counter { .. } => Key::Counter,
+            Body::Receipt { kind, name } => Key::Receipt(*kind, name),
+            Body::Restart { .. } => Key::Restart,
             Body::Deadline { .. } => Key::Deadline,
         }
     }
 
-    /// Returns the type of collection that has such elements, or `None` for a deadline.
+    /// Returns the type of collection that has such elements, or `None` if readers never see the element.
     pub(super) fn kind(&self) -> Option<Kind> {
         match self.body {
             Body::Field { .. } => Some(Kind::Hash),
@@ -201,7 +236,7 @@ impl Element {
             Body::Item { .. } => Some(Kind::List),
             Body::Record { .. } => Some(Kind::Stream),
             Body::Counter { .. } => Some(Kind::Counter),
-            Body::Deadline { .. } => None,
+            Body::Receipt { .. } | Body::Restart { .. } | Body::Deadline { .. } => None,
         }
     }
 
@@ -239,6 +274,8 @@ impl Element {
             | Body::Member { .. }
             | Body::Record { .. }
             | Body::Counter { .. }
+            | Body::Receipt { .. }
+            | Body::Restart { .. }
             | Body::Deadline { .. } => 0,
         };
         let sum = if self.sum.is_some() { Sum::TYPICAL_BYTES } else { 0 };

@@ -11,7 +11,7 @@ use super::element::{Body, Float, WriteId};
 use super::head::{Head, Rank, Writer};
 use super::place::{Level, Place};
 use super::sum::{Moment, Share, Sum};
-use super::{Collection, Element, Outline, Storage};
+use super::{Collection, Element, Kind, Merge, Outline, Storage};
 use crate::NodeId;
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Put, Reader};
@@ -32,9 +32,17 @@ const TAG_ITEM: u8 = 4;
 const TAG_DEADLINE: u8 = 5;
 const TAG_RECORD: u8 = 6;
 const TAG_COUNTER: u8 = 7;
+/// These four types exist from feature level 3 on.
+const TAG_BITMAP: u8 = 8;
+const TAG_SKETCH: u8 = 9;
+const TAG_RECEIPT: u8 = 10;
+const TAG_RESTART: u8 = 11;
 const TAG_HAS_SUM: u8 = 1 << 5;
 /// A field with a deadline of its own.
 const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;
+
+/// A receipt names the type of its element by the position in this list.
+const RECEIPT_KINDS: [Kind; 3] = [Kind::Hash, Kind::SortedSet, Kind::Counter];
 
 pub(super) fn digest(head: &Head) -> u128 {
     let mut bytes = Vec::with_capacity(80 + 80 * head.writers.len());
@@ -102,7 +110,7 @@ impl Collection {
         } else {
             let mut head = head(&mut reader)?;
             let elements = reader.rest();
-            let outline = validate(&mut head, Reader::new(elements.clone()))?;
+            let outline = validate(&mut head, &elements)?;
             Self::new(head, outline, Storage::Encoded(elements))
         };
         let front = (collection.object_kind(), collection.expires_ms(), collection.written());
@@ -119,16 +127,18 @@ fn check(holds: bool, field: &'static str) -> Result<(), DecodeError> {
 }
 
 /// Checks all elements, and counts them for each writer.
-fn validate(head: &mut Head, mut reader: Reader) -> Result<Outline, DecodeError> {
+fn validate(head: &mut Head, encoded: &Bytes) -> Result<Outline, DecodeError> {
+    let (mut reader, mut has_restart) = (Reader::new(encoded.clone()), false);
     let (mut outline, mut previous) = (Outline::default(), None::<Element>);
     while reader.remaining() > 0 {
         let (writer, element) = element(&mut reader, head)?;
         check(previous.is_none_or(|it| it.storage_order(&element).is_lt()), "order of elements")?;
         head.writers[writer].elements += 1;
         outline.note(&element);
+        has_restart |= matches!(element.body, Body::Restart { .. });
         previous = Some(element);
     }
-    Ok(outline)
+    Ok(if has_restart { Outline::of(&decode_elements(head, encoded.clone())) } else { outline })
 }
 
 pub(super) fn decode_elements(head: &Head, validated: Bytes) -> Elements {
@@ -216,7 +226,11 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
         Body::Scored { .. } => TAG_SCORED,
         Body::Item { .. } => TAG_ITEM,
         Body::Record { .. } => TAG_RECORD,
-        Body::Counter { .. } => TAG_COUNTER,
+        Body::Counter { merge: Merge::Sum, .. } => TAG_COUNTER,
+        Body::Counter { merge: Merge::Bitmap, .. } => TAG_BITMAP,
+        Body::Counter { merge: Merge::Sketch, .. } => TAG_SKETCH,
+        Body::Receipt { .. } => TAG_RECEIPT,
+        Body::Restart { .. } => TAG_RESTART,
         Body::Deadline { .. } => TAG_DEADLINE,
     };
     bytes.put_u8(if element.sum.is_some() { tag | TAG_HAS_SUM } else { tag });
@@ -246,10 +260,19 @@ pub(super) fn put_element(bytes: &mut Vec<u8>, head: &Head, element: &Element) {
             bytes.put_length_prefixed(name);
             bytes.put_length_prefixed(value);
         }
-        Body::Counter { value, created_ms, expires_ms } => {
+        Body::Counter { value, created_ms, expires_ms, .. } => {
             bytes.put_length_prefixed(value);
             bytes.put_varint(*created_ms);
             bytes.put_varint(*expires_ms);
+        }
+        Body::Receipt { kind, name } => {
+            let kind = RECEIPT_KINDS.iter().position(|other| other == kind);
+            bytes.put_varint(kind.expect("only these types have increments") as u64);
+            bytes.put_length_prefixed(name);
+        }
+        Body::Restart { seen, expired_ms } => {
+            put_earlier(bytes, *seen, element.id.time);
+            bytes.put_varint(*expired_ms);
         }
         Body::Deadline { expires_ms } => bytes.put_varint(*expires_ms),
     }
@@ -285,11 +308,25 @@ pub(super) fn element(reader: &mut Reader, head: &Head) -> Result<(usize, Elemen
             check(super::stream::is_valid(&name, &value), "record of a stream")?;
             Body::Record { name, value }
         }
-        (TAG_COUNTER, true) => Body::Counter {
+        (tag @ (TAG_COUNTER | TAG_BITMAP | TAG_SKETCH), true) => Body::Counter {
+            merge: match tag {
+                TAG_BITMAP => Merge::Bitmap,
+                TAG_SKETCH => Merge::Sketch,
+                _ => Merge::Sum,
+            },
             value: reader.slice("counter")?,
             created_ms: reader.varint("creation time of a counter")?,
             expires_ms: reader.varint("deadline of a counter")?,
         },
+        (TAG_RECEIPT, true) => Body::Receipt {
+            kind: RECEIPT_KINDS[reader.count("type of a receipt", RECEIPT_KINDS.len() - 1)?],
+            name: reader.slice("name in a receipt")?,
+        },
+        (TAG_RESTART, false) => {
+            let seen = earlier(reader, id.time, "time in a restart")?;
+            check(seen < id.time, "time in a restart")?;
+            Body::Restart { seen, expired_ms: reader.varint("deadline in a restart")? }
+        }
         (TAG_DEADLINE, false) => Body::Deadline { expires_ms: reader.varint("deadline")? },
         _ => return Err(DecodeError::Invalid("element tag")),
     };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::stream::Stream;
-use super::{Collection, Contents, Kind, State, Storage};
+use super::{Collection, Contents, State, Storage};
 
 impl Collection {
     /// Returns an equal collection that keeps its contents. This takes O(n), and several times the memory of the encoded
@@ -27,19 +27,9 @@ impl Collection {
 
     /// Returns the number of fields, members, items or entries that readers see, if that takes no look at the elements.
     /// Fields that have expired are included.
-    ///
-    /// A stub counts hidden elements too. It gives the length only if it has one writer, so that no element hides another,
-    /// and a deadline. Without a deadline it may or may not count the element that `PERSIST` leaves.
     pub fn known_length(&self) -> Option<usize> {
-        if self.is_indexed() {
-            let contents = self.contents();
-            return Some(Stream::of(contents.clone()).map_or(contents.len(), |it| it.len()));
-        }
-        let is_exact = self.is_large()
-            && self.0.head.writers.len() == 1
-            && self.expires_ms() != 0
-            && self.kind() != Some(Kind::Stream);
-        usize::try_from(is_exact.then(|| self.size().elements)?.checked_sub(1)?).ok()
+        let contents = self.is_indexed().then(|| self.contents())?;
+        Some(Stream::of(contents.clone()).map_or(contents.len(), |it| it.len()))
     }
 
     fn keeping(&self, contents: Contents) -> Self {

@@ -136,17 +136,16 @@ impl Collection {
         let mark = head.mark;
         head.writers.retain(|writer| Some(writer.rank()) > mark);
         head.clear_counts();
-        let mut outline = Outline::default();
         elements.retain(|element| {
             let Ok(at) = head.position(element.id.actor) else { return false };
             let stays = head.writers[at].could_add(element.id.time, mark);
             if stays {
                 head.writers[at].elements += 1;
-                outline.note(element);
             }
             stays
         });
         head.prune();
-        Self::new(head, outline, Storage::Decoded(Elements::from(elements)))
+        let elements = Elements::from(elements);
+        Self::new(head, Outline::of(&elements), Storage::Decoded(elements))
     }
 }

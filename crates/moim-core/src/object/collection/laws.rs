@@ -16,12 +16,28 @@ pub(super) enum Event {
     Wait(u64),
 }
 
+impl Event {
+    fn apply(&self, cluster: &mut Cluster) {
+        match *self {
+            Self::Write(at, write) => cluster.write(at, write),
+            Self::Send(from, to) => cluster.send(from, to),
+            Self::Restart(at) => cluster.restart(at),
+            Self::Settle(ref informed) => cluster.settle(informed),
+            Self::Reclaim(at) => cluster.reclaim(at),
+            Self::Wait(ms) => cluster.now_ms += ms,
+        }
+    }
+}
+
 pub(super) fn any_write() -> impl Strategy<Value = Write> {
     let name = || prop::sample::select(&["a", "b", "c"][..]);
     prop_oneof![
         1 => Just(Write::Set),
         2 => Just(Write::Del),
         1 => Just(Write::Assign),
+        1 => Just(Write::Take),
+        1 => (0_u8..128).prop_map(Write::SetBits),
+        1 => name().prop_map(Write::ZRem),
         4 => (-9_i64..9).prop_map(Write::Incr),
         1 => name().prop_map(Write::Replace),
         5 => name().prop_map(|name| Write::HSet(name, "5")),
@@ -33,7 +49,7 @@ pub(super) fn any_write() -> impl Strategy<Value = Write> {
         4 => (0_usize..9, name()).prop_map(|(at, item)| Write::Insert(at, item)),
         1 => (0_usize..9, name()).prop_map(|(at, item)| Write::LSet(at, item)),
         3 => Just(Write::Pop),
-        3 => prop_oneof![Just(0), 1_u64..6_000].prop_map(Write::Expire),
+        5 => prop_oneof![Just(0), 1_u64..30, 1_u64..6_000].prop_map(Write::Expire),
     ]
 }
 
@@ -53,14 +69,7 @@ pub(super) fn history(write: impl Strategy<Value = Write>) -> impl Strategy<Valu
 pub(super) fn play(events: &[Event]) -> (Cluster, Vec<Object>) {
     let (mut cluster, mut states) = (Cluster::new(), Vec::new());
     for event in events {
-        match *event {
-            Event::Write(at, write) => cluster.write(at, write),
-            Event::Send(from, to) => cluster.send(from, to),
-            Event::Restart(at) => cluster.restart(at),
-            Event::Settle(ref informed) => cluster.settle(informed),
-            Event::Reclaim(at) => cluster.reclaim(at),
-            Event::Wait(ms) => cluster.now_ms += ms,
-        }
+        event.apply(&mut cluster);
         for object in cluster.replicas.iter().filter_map(|replica| replica.object.as_ref()) {
             if !states.contains(object) {
                 states.push(object.clone());
@@ -117,6 +126,44 @@ proptest! {
         let amount = |event: &Event| if let Event::Write(_, Write::Incr(amount)) = event { *amount } else { 0 };
         let sum: i64 = events.iter().map(amount).sum();
         prop_assert_eq!(play(&events).0.healed(), if sum == 0 { String::new() } else { sum.to_string() });
+    }
+
+    #[test]
+    fn a_removal_takes_exactly_the_increments_that_it_has_seen(
+        events in history(prop_oneof![2 => Just(Write::Incr(0)), 1 => Just(Write::Take)]),
+        layout in 0..3,
+    ) {
+        // Each increment adds another power of two, so a number shows which increments it includes.
+        let (mut cluster, mut left) = (Cluster::new(), 0_i64);
+        let number = |shown: String| shown.trim_start_matches("a=x").trim_start_matches([' ', 'n', '=']).parse().unwrap_or(0_i64);
+        if layout == 2 {
+            cluster.write(0, Write::HSet("a", "x"));
+        }
+        for (bit, event) in events.iter().enumerate() {
+            match *event {
+                Event::Write(at, Write::Take) => {
+                    left &= !number(cluster.shown(at));
+                    cluster.write(at, if layout == 0 { Write::Take } else { Write::HDel("n") });
+                }
+                Event::Write(at, _) => {
+                    left |= 1 << bit;
+                    cluster.write(at, if layout == 0 { Write::Incr(1 << bit) } else { Write::HIncr("n", 1 << bit) });
+                }
+                _ => event.apply(&mut cluster),
+            }
+        }
+        prop_assert_eq!(number(cluster.healed()), left);
+    }
+
+    #[test]
+    fn every_write_to_an_expiring_hash_reads_back_and_replicas_converge(events in history(prop_oneof![
+        3 => (1_i64..9).prop_map(|it| Write::HIncr("n", it)),
+        2 => prop::sample::select(&[Write::HSet("n", "7"), Write::HSet("a", "x"), Write::HExpire("n", 0)][..]),
+        2 => Just(Write::HDel("n")),
+        3 => (0_u64..25).prop_map(Write::Expire),
+    ])) {
+        // `Cluster::write` and `Cluster::healed` make the assertions.
+        play(&events).0.healed();
     }
 
     #[test]

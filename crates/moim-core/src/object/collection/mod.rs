@@ -11,15 +11,18 @@
 //!
 //! - Collections with equal heads have equal elements, so the digest hashes only the head.
 //! - An empty collection is not a deletion. It removes only the elements that it has seen.
-//! - Expiry removes no element. An expired collection shrinks to a *remnant*. Of a remnant and a collection, the one
-//!   that was written last stays whole. Otherwise a replica that was away would strip a key that others have refreshed.
+//! - Expiry removes no element. Otherwise a replica that was away would strip a key that others have refreshed.
+//! - A *remnant* stands for a collection that a replica has forgotten, or that release 3 has compacted. Of a remnant and
+//!   a collection, the one that was written last stays whole.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `head`, `element`, `place`, `sum` | the parts of a collection |
 //! | `join` | merging with another collection or a version |
 //! | `contents`, `tree` | the indexed form that commands read and change |
-//! | `counter` | strings that were incremented |
+//! | `counter`, `union` | strings that merge: numbers, bitmaps and sketches |
+//! | `receipt` | the increments that a removal has taken |
+//! | `restart` | hiding the elements of an expired key that was written again |
 //! | `field_expiry` | the deadlines of single fields of a hash |
 //! | `indexed` | keeping the contents between commands |
 //! | `stream` | the records of a stream, and their merge rules |
@@ -37,20 +40,25 @@ mod indexed;
 mod join;
 mod large;
 mod place;
+mod receipt;
+mod restart;
 mod revise;
 pub mod stream;
 mod sum;
 mod tree;
+mod union;
 
 #[cfg(test)]
 mod laws;
+#[cfg(test)]
+mod split_tests;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 
 pub use contents::Contents;
-pub use counter::Increments;
+pub use counter::{Increments, Merge};
 pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
 pub use large::{
@@ -113,7 +121,7 @@ struct Outline {
 impl Outline {
     /// Returns the outline of these elements. Only a hash, or a mixture of kinds, needs a look at each of them.
     fn of(elements: &Elements) -> Self {
-        let mut outline = Self::default();
+        let (mut outline, elements) = (Self::default(), restart::current(elements));
         let deadlines = elements.partition_point(|element| element.kind().is_some());
         let kind_at = |rank| elements.get(rank).and_then(|element| element.kind());
         let last = deadlines.saturating_sub(1);
@@ -232,22 +240,24 @@ impl Collection {
         }
         let Some(kind) = self.kind() else { return Contents::new(Kind::Hash) };
         let stored = self.elements();
-        let start = stored.partition_point(|it| it.kind().is_some_and(|other| other < kind));
-        let end = stored.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
-        let of_kind = || stored.range(start..end).cloned().collect::<Vec<_>>();
+        let current = restart::current(&stored);
+        let start = current.partition_point(|it| it.kind().is_some_and(|other| other < kind));
+        let end = current.partition_point(|it| it.kind().is_some_and(|other| other <= kind));
+        let of_kind = || current.range(start..end).cloned().collect::<Vec<_>>();
         if kind == Kind::Stream {
             return stream::read(&of_kind(), self.expires_ms(), stored);
         }
         let is_same_key = |a: &Arc<Element>, b: &Arc<Element>| a.key() == b.key();
-        let mut neighbours = stored.range(start..end).zip(stored.range(start + 1..end));
+        let mut neighbours = current.range(start..end).zip(current.range(start + 1..end));
         // Unless concurrent writes have left several elements with one key, readers share the stored tree.
-        let visible = if neighbours.any(|(a, b)| a.id != b.id && is_same_key(a, b)) {
+        let mut visible: Elements = if neighbours.any(|(a, b)| a.id != b.id && is_same_key(a, b)) {
             of_kind().chunk_by(is_same_key).map(sum::resolve).collect::<Vec<_>>().into()
         } else {
-            let mut visible = stored.clone();
-            visible.remove_ranks(&(0..start).chain(end..stored.len()).collect::<Vec<_>>(), |_| {});
+            let mut visible = current.clone();
+            visible.remove_ranks(&(0..start).chain(end..current.len()).collect::<Vec<_>>(), |_| {});
             visible
         };
+        receipt::apply(&current, &mut visible);
         Contents::read(kind, visible, self.expires_ms(), stored)
     }
 

@@ -1,12 +1,16 @@
 //! Writes: turns the contents that commands have changed into the next state of the collection.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::contents::{Delta, Elements, find};
+use super::contents::{Delta, Elements, find, ranks_with};
 use super::element::{Body, Key, WriteId};
 use super::head::{Head, Rank, Writer};
+use super::receipt::{self, Receipts};
+use super::restart::{KEPT_BYTES_MAX, Restarts};
+use super::sum::{self, MISSING, moment};
 use super::tree::is_many;
 use super::{Collection, Contents, Element, Kind, Outline, Storage};
 use crate::clock::{Actor, Dot, Hlc};
@@ -40,21 +44,32 @@ impl Collection {
     /// Returns the collection that results from writing `contents`, which were read from `held` or started empty. This
     /// takes O(log n) for each changed element.
     pub fn revise<V>(held: Option<&Object<V>>, contents: &Contents, author: &Author) -> Self {
+        Self::revise_with_history(held, contents, author, None)
+    }
+
+    /// Like [`Self::revise`]. If `stable` is given, the write records removed increments and keeps expired elements, for a
+    /// merge with concurrent writes. It drops such records up to that time. Release 3 cannot read them.
+    pub fn revise_with_history<V>(
+        held: Option<&Object<V>>,
+        contents: &Contents,
+        author: &Author,
+        stable: Option<Hlc>,
+    ) -> Self {
         let newest = held.map_or(Hlc::ZERO, Object::written).max(author.complete);
         let author = Author { time: author.time.max(newest.next()), ..*author };
         let (mut revision, delta) = match (held, &contents.delta) {
             (Some(Object::Collection(held)), Some(delta)) if !held.is_remnant() => {
                 let start = (held.0.head.clone(), held.base());
-                (Revision::new(start, delta.stored.clone(), &author), Some(delta))
+                (Revision::new(start, delta.stored.clone(), &author, stable), Some(delta))
             }
-            _ => (
-                Revision::new(
-                    restart(held, contents.kind(), &author),
-                    Elements::default(),
-                    &author,
-                ),
-                None,
-            ),
+            _ => {
+                let revision =
+                    Revision::replacing(held, contents, &author, stable).unwrap_or_else(|| {
+                        let start = restart(held, contents.kind(), &author);
+                        Revision::new(start, Elements::default(), &author, stable)
+                    });
+                (revision, None)
+            }
         };
         match delta {
             Some(delta) => revision.apply(delta, contents),
@@ -62,8 +77,15 @@ impl Collection {
         }
         let expires_ms = contents.expires_ms();
         if delta.map_or(expires_ms != 0, |delta| delta.sets_deadline) {
-            revision.remove(revision.ranks_with(Key::Deadline));
+            revision.remove(ranks_with(&revision.elements, Key::Deadline));
             revision.add(&Element::pending(Body::Deadline { expires_ms }));
+        }
+        if let Some(stable) = stable {
+            let bytes_max =
+                if contents.is_new() { receipt::REFILLED_BYTES_MAX } else { receipt::BYTES_MAX };
+            let obsolete =
+                receipt::obsolete(&revision.elements, &revision.restarts, stable, bytes_max);
+            revision.remove_ranks(&obsolete);
         }
         let Revision { mut head, elements, id, .. } = revision;
         head.prune();
@@ -112,10 +134,18 @@ struct Revision {
     id: WriteId,
     /// The position of the write's writer in the head.
     writer: usize,
+    restarts: Restarts,
+    wall_ms: u64,
+    stable: Option<Hlc>,
 }
 
 impl Revision {
-    fn new((mut head, base): (Head, Stamp), elements: Elements, author: &Author) -> Self {
+    fn new(
+        (mut head, base): (Head, Stamp),
+        elements: Elements,
+        author: &Author,
+        stable: Option<Hlc>,
+    ) -> Self {
         let Author { time, complete, .. } = *author;
         let kept =
             author.kept.and_then(|actor| head.writer(actor)).filter(|kept| kept.base == base);
@@ -141,7 +171,108 @@ impl Revision {
                 at
             }
         };
-        Self { head, elements, id, writer }
+        let restarts = Restarts::default();
+        let mut revision =
+            Self { head, elements, id, writer, restarts, wall_ms: author.wall_ms, stable };
+        revision.settle_restarts();
+        revision
+    }
+
+    /// Starts a write of new contents that keeps the history of `held`. Returns `None` if the history cannot be kept.
+    fn replacing<V>(
+        held: Option<&Object<V>>,
+        contents: &Contents,
+        author: &Author,
+        stable: Option<Hlc>,
+    ) -> Option<Self> {
+        let Object::Collection(held) = held? else { return None };
+        if stable.is_none() || author.independent || held.is_remnant() || !held.has_elements() {
+            return None;
+        }
+        let has_expired = held.has_expired(author.wall_ms);
+        if has_expired && held.size().bytes > KEPT_BYTES_MAX {
+            return None;
+        }
+        let start = (held.whole().0.head.clone(), held.base().max(author.floor));
+        let mut revision = Self::new(start, held.elements(), author, stable);
+        if !has_expired {
+            revision.remove(ranks_with(&revision.elements, Key::Deadline));
+            let removed = revision.remove(0..receipt::ranks(&revision.elements).start);
+            revision.add_receipts(&removed, contents);
+            return Some(revision);
+        }
+        // Only one expired life is kept, so that a key with a short lifetime stays small.
+        if revision.restarts.latest.is_some() {
+            return None;
+        }
+        let (seen, expired_ms) = (held.written(), held.0.outline.expires_ms);
+        revision.add(&Element::pending(Body::Restart { seen, expired_ms }));
+        revision.restarts = Restarts::of(&revision.elements);
+        revision.restarts.latest.is_some().then_some(revision)
+    }
+
+    /// Removes the restarts that have no effect. Removes the others, with the elements that they hide, if they are stable.
+    fn settle_restarts(&mut self) {
+        let restarts = Restarts::of(&self.elements);
+        self.remove_ranks(&restarts.void);
+        if restarts.latest.is_none() || restarts.latest > self.stable {
+            self.restarts = restarts;
+            return;
+        }
+        let ended = self
+            .elements
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| restarts.hides(it) || it.key() == Key::Restart);
+        let ranks: Vec<usize> = ended.map(|(rank, _)| rank).collect();
+        self.remove_ranks(&ranks);
+    }
+
+    /// Adds a receipt for each `removed` number that `contents` do not continue.
+    fn add_receipts(&mut self, removed: &[Arc<Element>], contents: &Contents) {
+        let Some(stable) = self.stable else { return };
+        let (mut count, mut bytes) = (receipt::ranks(&self.elements).len(), 0);
+        for old in removed.chunk_by(|a, b| a.key() == b.key()) {
+            let last = &old[old.len() - 1];
+            let Some(kind) = last.kind() else { continue };
+            let is_incremented = old.iter().any(|it| it.is_incremented());
+            let is_number = || {
+                kind == Kind::Hash
+                    && count < receipt::UNCOUNTED_MAX
+                    && sum::number(last.value()).is_some()
+            };
+            // Another node may have refreshed an expired field, which must then keep its count.
+            if !(is_incremented || is_number()) || (1..=self.wall_ms).contains(&last.expires_ms()) {
+                continue;
+            }
+            let pending = moment(WriteId::pending());
+            let has_ended =
+                find(&contents.elements, last.key()).1.is_none_or(|new| match &new.sum {
+                    Some(sum) if sum.origin != pending => {
+                        sum.origin == MISSING && sum.shares.iter().all(|it| it.first == pending)
+                    }
+                    _ => is_incremented,
+                });
+            if !has_ended {
+                continue;
+            }
+            let body = Body::Receipt { kind, name: last.name().to_vec().into() };
+            let mut new = Element { id: self.id, body, sum: None };
+            let is_replaced =
+                |it: &Arc<Element>| it.id.actor == self.id.actor || it.id.time <= stable;
+            let ranks = ranks_with(&self.elements, new.key());
+            let ranks: Vec<_> =
+                ranks.filter(|&rank| self.elements.get(rank).is_some_and(is_replaced)).collect();
+            let mut earlier = self.remove_ranks(&ranks);
+            earlier.retain(|it| it.id.time > stable);
+            new.sum =
+                Some(Box::new(receipt::covering(old, &earlier, &self.head.writers[self.writer])));
+            (count, bytes) = (count + 1, bytes + new.bytes());
+            self.insert(new);
+            if bytes >= receipt::BYTES_MAX {
+                return;
+            }
+        }
     }
 
     fn apply(&mut self, delta: &Delta, contents: &Contents) {
@@ -153,7 +284,8 @@ impl Revision {
         let (start, end) = (rank_of(&|other| other < kind), rank_of(&|other| other <= kind));
         self.remove(end..rank_of(&|_| true));
         self.remove(0..start);
-        self.remove_ranks(&self.ranks_of(&delta.touched));
+        let removed = self.remove_ranks(&self.ranks_of(&delta.touched));
+        self.add_receipts(&removed, contents);
         for touched in delta.touched.iter().filter(|touched| touched.is_pending()) {
             if let (_, Some(element)) = find(&contents.elements, touched.key()) {
                 self.add(element);
@@ -164,7 +296,7 @@ impl Revision {
     /// Returns the ranks of all elements that have the key of one of these.
     fn ranks_of(&self, touched: &Elements) -> Vec<usize> {
         if !is_many(touched.len(), self.elements.len()) {
-            return touched.iter().flat_map(|it| self.ranks_with(it.key())).collect();
+            return touched.iter().flat_map(|it| ranks_with(&self.elements, it.key())).collect();
         }
         let (mut touched, mut ranks) = (touched.iter().peekable(), Vec::new());
         for (rank, element) in self.elements.iter().enumerate() {
@@ -184,28 +316,50 @@ impl Revision {
         ranks
     }
 
-    fn ranks_with(&self, key: Key<'_>) -> Range<usize> {
-        find(&self.elements, key).0..self.elements.partition_point(|element| element.key() <= key)
+    fn remove(&mut self, ranks: Range<usize>) -> Vec<Arc<Element>> {
+        self.remove_ranks(&ranks.collect::<Vec<_>>())
     }
 
-    fn remove(&mut self, ranks: Range<usize>) {
-        self.remove_ranks(&ranks.collect::<Vec<_>>());
-    }
-
-    fn remove_ranks(&mut self, ranks: &[usize]) {
-        self.elements.remove_ranks(ranks, |element| self.head.uncount(element.id.actor));
+    /// Removes and returns the elements with these ranks, except those that a restart hides.
+    fn remove_ranks(&mut self, ranks: &[usize]) -> Vec<Arc<Element>> {
+        let (mut ranks, mut removed) = (Cow::Borrowed(ranks), Vec::with_capacity(ranks.len()));
+        if self.restarts.latest.is_some() {
+            ranks
+                .to_mut()
+                .retain(|&rank| self.elements.get(rank).is_some_and(|it| !self.restarts.hides(it)));
+        }
+        self.elements.remove_ranks(&ranks, |element| {
+            self.head.uncount(element.id.actor);
+            removed.push(Arc::clone(element));
+        });
+        removed
     }
 
     fn add(&mut self, element: &Element) {
-        let writer = &mut self.head.writers[self.writer];
+        let writer = self.head.writers[self.writer];
         let mut element = Element { id: self.id, ..element.clone() };
         if let Body::Item { place, .. } = &mut element.body {
             place.assign(self.id.tiebreak());
         }
-        if let Some(sum) = &mut element.sum {
-            sum.assign(self.id, writer.first, writer.complete);
+        if let Some(mut sum) = element.sum.take() {
+            let receipts = Receipts::of(&element, &self.elements, &self.restarts);
+            // The value has outlived its removal, because a concurrent write changed its deadline. It counts as set again.
+            if receipts.cover(sum.origin) {
+                sum.origin = moment(self.id);
+            }
+            // Readers compare the shares with the receipts, so no share is folded while there is a receipt.
+            sum.assign(
+                self.id,
+                writer.first,
+                if receipts.is_empty() { writer.complete } else { Hlc::ZERO },
+            );
+            element.sum = Some(sum);
         }
-        writer.elements += 1;
+        self.insert(element);
+    }
+
+    fn insert(&mut self, element: Element) {
+        self.head.writers[self.writer].elements += 1;
         let rank = self.elements.partition_point(|other| other.storage_order(&element).is_lt());
         self.elements.insert(rank, Arc::new(element));
     }

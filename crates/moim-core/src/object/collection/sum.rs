@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::counter::Merge;
 use super::element::{Body, Element, Float, WriteId};
+use super::union;
 use crate::NodeId;
 use crate::clock::Hlc;
 
@@ -26,9 +28,9 @@ pub enum Amount {
 pub(super) type Moment = (Hlc, NodeId);
 
 /// The origin of a value that started at zero because it was missing.
-const MISSING: Moment = (Hlc::ZERO, NodeId(0));
+pub(super) const MISSING: Moment = (Hlc::ZERO, NodeId(0));
 
-fn moment(id: WriteId) -> Moment {
+pub(super) fn moment(id: WriteId) -> Moment {
     (id.time, id.actor.node)
 }
 
@@ -46,11 +48,11 @@ pub(super) struct Share {
 }
 
 impl Share {
-    fn new(first: Moment) -> Self {
+    pub(super) fn new(first: Moment) -> Self {
         Self { first, newest: first.0, integer: 0, float: Float(0.0) }
     }
 
-    fn add(&mut self, integer: i64, float: f64) {
+    pub(super) fn add(&mut self, integer: i64, float: f64) {
         self.integer = self.integer.wrapping_add(integer);
         self.float = Float((self.float.0 + float).clamp(f64::MIN, f64::MAX));
     }
@@ -162,7 +164,7 @@ impl Sum {
     }
 }
 
-fn origin_of(element: &Element) -> Moment {
+pub(super) fn origin_of(element: &Element) -> Moment {
     element.sum.as_ref().map_or_else(|| moment(element.id), |sum| sum.origin)
 }
 
@@ -176,13 +178,19 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
         return Arc::clone(winner);
     };
     let mut gain = Share::new(MISSING);
-    for other in concurrent.iter().filter_map(|element| element.sum.as_deref()) {
-        if other.origin == sum.origin {
-            sum.absorb(other, &mut gain);
-        }
+    let is_related =
+        |it: &&Arc<Element>| origin_of(it) == origin_of(winner) && it.merge() == winner.merge();
+    let related = concurrent.iter().filter(is_related);
+    for other in related.clone().filter_map(|element| element.sum.as_deref()) {
+        sum.absorb(other, &mut gain);
     }
+    let values = related.map(|element| element.value());
     let mut body = winner.body.clone();
     match &mut body {
+        Body::Counter { value, merge: Merge::Bitmap, .. } => *value = union::of_bitmaps(values),
+        Body::Counter { value, merge: Merge::Sketch, .. } => {
+            *value = union::of_sketches(values).unwrap_or_else(|| value.clone());
+        }
         Body::Field { value, .. } | Body::Counter { value, .. } => {
             *value = add_to_text(value, &gain).unwrap_or_else(|| value.clone());
         }
@@ -191,14 +199,24 @@ pub(super) fn resolve(concurrent: &[Arc<Element>]) -> Arc<Element> {
         | Body::Member { .. }
         | Body::Item { .. }
         | Body::Record { .. }
+        | Body::Receipt { .. }
+        | Body::Restart { .. }
         | Body::Deadline { .. } => {}
     }
     Arc::new(Element { id: winner.id, body, sum: Some(sum) })
 }
 
+/// Parses a finite decimal number.
+pub(super) fn number(text: &[u8]) -> Option<f64> {
+    /// Longer strings are not examined, so that large values cost nothing.
+    const BYTES_MAX: usize = 64;
+    let text = std::str::from_utf8(Some(text).filter(|text| text.len() <= BYTES_MAX)?).ok()?;
+    text.parse().ok().filter(|number: &f64| number.is_finite())
+}
+
 /// Adds to a decimal number. Returns `None` if the text stays as it is.
 #[expect(clippy::cast_precision_loss, reason = "a sum that involves a float is rounded")]
-fn add_to_text(text: &[u8], gain: &Share) -> Option<Bytes> {
+pub(super) fn add_to_text(text: &[u8], gain: &Share) -> Option<Bytes> {
     let text = std::str::from_utf8(text).ok()?;
     if gain.float.0 == 0.0 {
         if gain.integer == 0 {

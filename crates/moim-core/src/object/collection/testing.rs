@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{Amount, Author, Collection, Contents, Increments, Kind};
+use super::{Amount, Author, Collection, Contents, Increments, Kind, Merge};
 use crate::NodeId;
 use crate::clock::{Actor, Dot, Epoch, Hlc, HlcClock};
-use crate::object::{Content, JoinResult, Object, Reclaim, Stamp, Version};
+use crate::merkle::Slice;
+use crate::object::{Content, JoinResult, Object, Stamp, Version};
 
 /// A write. Positions in a list wrap around.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +17,10 @@ pub(super) enum Write {
     /// `GETSET` to 50, which is a revision.
     Assign,
     Incr(i64),
+    /// `GETDEL` of a counter.
+    Take,
+    /// Sets these bits in the first byte of a bitmap.
+    SetBits(u8),
     HSet(&'static str, &'static str),
     HIncr(&'static str, i64),
     HDel(&'static str),
@@ -25,6 +30,7 @@ pub(super) enum Write {
     Replace(&'static str),
     SAdd(&'static str),
     ZIncr(&'static str, f64),
+    ZRem(&'static str),
     Push(&'static str),
     Insert(usize, &'static str),
     LSet(usize, &'static str),
@@ -37,21 +43,31 @@ impl Write {
     /// Applies the write to contents. Returns `None` if it has no effect on them.
     fn apply(self, held: Option<Contents>) -> Option<Contents> {
         let kind = match self {
-            Self::Set | Self::Del | Self::Assign | Self::Incr(_) => return None,
+            Self::Set
+            | Self::Del
+            | Self::Assign
+            | Self::Incr(_)
+            | Self::Take
+            | Self::SetBits(_) => return None,
             Self::HSet(..)
             | Self::HIncr(..)
             | Self::HDel(_)
             | Self::HExpire(..)
             | Self::Replace(_) => Kind::Hash,
             Self::SAdd(_) => Kind::Set,
-            Self::ZIncr(..) => Kind::SortedSet,
+            Self::ZIncr(..) | Self::ZRem(_) => Kind::SortedSet,
             Self::Push(_) | Self::Insert(..) | Self::LSet(..) | Self::Pop => Kind::List,
             Self::Expire(_) => held.as_ref()?.kind(),
         };
         let mut it = held.unwrap_or_else(|| Contents::new(kind));
         (it.kind() == kind).then_some(())?;
         match self {
-            Self::Set | Self::Del | Self::Assign | Self::Incr(_) => {}
+            Self::Set
+            | Self::Del
+            | Self::Assign
+            | Self::Incr(_)
+            | Self::Take
+            | Self::SetBits(_) => {}
             Self::HSet(name, value) => _ = it.put_field(name.into(), value.into(), None),
             Self::Replace(name) => _ = it.put_field(name.into(), "0".into(), None),
             Self::HIncr(name, amount) => {
@@ -60,7 +76,7 @@ impl Write {
                 let sum = (old.ok()? + amount).to_string();
                 it.put_field(name.into(), sum.into(), Some(Amount::Integer(amount)));
             }
-            Self::HDel(name) => _ = it.remove(name.as_bytes()),
+            Self::HDel(name) | Self::ZRem(name) => _ = it.remove(name.as_bytes()),
             Self::HExpire(name, at_ms) => it.set_field_deadline(name.as_bytes(), at_ms),
             Self::SAdd(name) => _ = it.put_member(name.into()),
             Self::ZIncr(name, amount) => {
@@ -186,16 +202,42 @@ impl Cluster {
             Some(collection) => Some(collection.as_string()?),
             None => held.and_then(|held| held.live(self.now_ms).next().cloned()),
         };
-        let (increments, old, deadline) = match string {
-            Some(it) => (Increments::default(), text(it.value()?).parse().ok()?, it.expires_ms),
-            None => (Increments::from_zero(), 0_i64, 0),
+        let start = if string.is_some() { Increments::default() } else { Increments::from_zero() };
+        match write {
+            Write::Take => {
+                return held?
+                    .collection(self.now_ms)?
+                    .has_counted()
+                    .then(|| Contents::new(Kind::Counter));
+            }
+            Write::SetBits(bits) => {
+                let mut value =
+                    string.as_ref().and_then(Version::value).map_or(vec![0], |it| it.to_vec());
+                *value.first_mut()? |= bits;
+                let new = (value.into(), string.map_or(0, |it| it.expires_ms));
+                return Contents::counter(held, start.merging(Merge::Bitmap)?, new, self.now_ms);
+            }
+            Write::Expire(at_ms) => {
+                return Contents::counter(
+                    held,
+                    start,
+                    (string?.value()?.clone(), at_ms),
+                    self.now_ms,
+                );
+            }
+            _ => {}
+        }
+        let Write::Incr(by) = write else { return None };
+        let (old, expires_ms) = match string {
+            Some(it) => (text(it.value()?).parse().ok()?, it.expires_ms),
+            None => (0_i64, 0),
         };
-        let (increments, new, expires_ms) = match write {
-            Write::Incr(by) => (increments.plus(Amount::Integer(by))?, old + by, deadline),
-            Write::Expire(at_ms) => (increments, old, at_ms),
-            _ => return None,
-        };
-        Contents::counter(held, increments, (new.to_string().into(), expires_ms), self.now_ms)
+        Contents::counter(
+            held,
+            start.plus(Amount::Integer(by))?,
+            ((old + by).to_string().into(), expires_ms),
+            self.now_ms,
+        )
     }
 
     /// Writes contents at one replica.
@@ -218,7 +260,13 @@ impl Cluster {
             kept: Some(replica.actor),
             fresh,
         };
-        let new = Collection::revise(replica.object.as_ref(), contents, &author);
+        // Replicas become complete only when all are equal, so that time is stable too.
+        let new = Collection::revise_with_history(
+            replica.object.as_ref(),
+            contents,
+            &author,
+            Some(complete),
+        );
         replica.actor = new.writers().max_by_key(|&(_, newest)| newest).unwrap().0;
         replica.object = Some(Object::Collection(new.clone()));
         new
@@ -251,9 +299,9 @@ impl Cluster {
         }
     }
 
-    /// Lets all replicas exchange their objects.
+    /// Lets all replicas exchange their objects. A remnant can hold back a state, which then needs a second round.
     pub(super) fn heal(&mut self) {
-        for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)] {
+        for (from, to) in [(0, 1), (1, 2), (2, 0), (2, 1)].repeat(2) {
             self.send(from, to);
         }
     }
@@ -271,10 +319,12 @@ impl Cluster {
         }
     }
 
+    /// Drops an expired value or collection, as the compaction of release 3 does.
     pub(super) fn reclaim(&mut self, at: usize) {
-        let object = &mut self.replicas[at].object;
-        if let Some(Reclaim::Shrink(remnant)) = object.as_ref().map(|it| it.reclaim(self.now_ms)) {
-            *object = Some(remnant);
+        if let Some(object) = &mut self.replicas[at].object
+            && object.version_headers().all(|it| Slice::of(&it).has_passed(self.now_ms))
+        {
+            *object = object.emptied();
         }
     }
 

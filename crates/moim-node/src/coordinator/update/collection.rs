@@ -3,16 +3,45 @@
 //! A replica stores a collection whatever it holds, because collections merge and never outrank each other. The write is
 //! therefore never restamped, and its step never runs again because of it.
 
+use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Actor, Dot, Hlc};
 use moim_core::object::{
-    Author, Collection, Content, Contents, Header, JoinResult, Object, Stamp, Version,
+    Amount, Author, Collection, Content, Contents, Header, Increments, ItemMeta, JoinResult, Kind,
+    Object, Stamp, Version,
 };
 
 use super::commit::floor_of;
 use super::step::Part;
+use crate::membership::FeatureLevel;
 use crate::options::Mutation;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
+
+/// Returns the counter that stores the edit of a string, if the edit can merge with concurrent ones.
+pub(super) fn counter(held: Option<&Header>, edit: &Edit, turn: &Turn) -> Option<Contents> {
+    let (wall_ms, has_level_3) = (turn.now.wall_ms, turn.feature_level() >= FeatureLevel::LEVEL_3);
+    let live = held.and_then(|held| held.collection(wall_ms));
+    // `GETDEL` and `GETSET key 0` take the count that they have read, and leave concurrent increments.
+    let takes_count =
+        || has_level_3 && !edit.independent && live.is_some_and(Collection::has_counted);
+    let value = match &edit.value {
+        NewValue::String(value) => value,
+        NewValue::Deleted => return takes_count().then(|| Contents::new(Kind::Counter)),
+        NewValue::Collection(_) => return None,
+    };
+    let increments = match edit.increments {
+        Some(increments)
+            if has_level_3 || increments.is_sum() || (live.is_some() && !increments.from_zero) =>
+        {
+            increments
+        }
+        None if value.bytes == "0" && value.item == ItemMeta::NONE && takes_count() => {
+            Increments::from_zero().plus(Amount::Integer(0))?
+        }
+        _ => return None,
+    };
+    Contents::counter(held, increments, (value.bytes.clone(), value.expires_ms), wall_ms)
+}
 
 /// Returns the next state of the key that `part` has read. An `independent` write replaces the key as `DEL` would.
 pub(super) fn revised(
@@ -35,15 +64,21 @@ pub(super) fn revised(
         kept: kept.map(|epoch| Actor { node, epoch }),
         fresh: Actor { node, epoch: turn.epochs.unused() },
     };
+    let stable = (turn.feature_level() >= FeatureLevel::LEVEL_3)
+        .then(|| turn.stable_until(part.target.place()));
     let collection = match turn.options.mutation {
-        None => Collection::revise(held, contents, &author),
-        Some(mutation) => revised_wrongly(mutation, held, contents, author),
+        None => Collection::revise_with_history(held, contents, &author, stable),
+        Some(mutation) => revised_wrongly(mutation, held, contents, author, stable),
     };
     turn.epochs.note_write((key, node), &collection);
     if turn.options.mutation == Some(Mutation::OwnCopyAssumed) {
         turn.epochs.confirm((key, node), &collection);
     }
-    if collection.can_be_large() && turn.store.large.is_large(contents.bytes(), held) {
+    // Hidden elements count too. Their size takes O(n), so it is computed only if the visible elements are few.
+    let is_large = |bytes| turn.store.large.is_large(bytes, held);
+    if collection.can_be_large()
+        && (is_large(contents.bytes()) || is_large(collection.size().bytes))
+    {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
         return turn.store.large.encode_write(
             key,
@@ -63,15 +98,17 @@ fn revised_wrongly(
     held: Option<&Header>,
     contents: &Contents,
     mut author: Author,
+    mut stable: Option<Hlc>,
 ) -> Collection {
     match (mutation, held) {
         (Mutation::CollectionsOutrank, _) => author.independent |= contents.is_new(),
+        (Mutation::HistoryUnrecorded, _) => stable = None,
         (Mutation::CompleteUnrecorded, _) => author.complete = Hlc::ZERO,
         (Mutation::SharesUndated | Mutation::SharesAlwaysContinued, _) => {
             let first = if mutation == Mutation::SharesUndated { Hlc::ZERO } else { author.time };
             let mut contents = contents.clone();
             contents.continue_any_share(author.fresh.node, first, author.time);
-            return Collection::revise(held, &contents, &author);
+            return Collection::revise_with_history(held, &contents, &author, stable);
         }
         (Mutation::ExpiredElementsRemoved, Some(Header::Collection(_))) => author.wall_ms = 0,
         (Mutation::RestartStampedLate, Some(Header::Collection(held)))
@@ -92,10 +129,10 @@ fn revised_wrongly(
             let empty =
                 Collection::revise(None::<&Header>, &Contents::new(contents.kind()), &raise);
             if let Ok(JoinResult::Merged(raised)) = held.join(&Header::Collection(empty)) {
-                return Collection::revise(Some(&raised), contents, &author);
+                return Collection::revise_with_history(Some(&raised), contents, &author, stable);
             }
         }
         _ => {}
     }
-    Collection::revise(held, contents, &author)
+    Collection::revise_with_history(held, contents, &author, stable)
 }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use moim_commands::{Edit, NewValue};
 use moim_core::clock::{Dot, Hlc};
-use moim_core::object::{Contents, Header, Object, Stamp, Version};
+use moim_core::object::{Header, Object, Stamp, Version};
 use moim_core::ring::Partition;
 
 use super::collection;
@@ -87,11 +87,8 @@ impl Step {
 
     /// Turns the edit of a string that was only incremented into the edit of a counter, which is a collection.
     fn as_counter(&self, mut edit: Edit, turn: &Turn) -> Edit {
-        if let (NewValue::String(value), Some(increments)) = (&edit.value, edit.increments) {
-            let (held, new) = (self.held(&edit.key), (value.bytes.clone(), value.expires_ms));
-            if let Some(counter) = Contents::counter(held, increments, new, turn.now.wall_ms) {
-                edit.value = NewValue::Collection(counter);
-            }
+        if let Some(counter) = collection::counter(self.held(&edit.key), &edit, turn) {
+            edit.value = NewValue::Collection(counter);
         }
         edit
     }

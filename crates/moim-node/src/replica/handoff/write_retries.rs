@@ -470,7 +470,7 @@ impl Replica {
 
     /// Whether the object is an expired string or collection whose slice has passed on every clock.
     fn is_in_no_tree(encoded: &Bytes, turn: &Turn) -> bool {
-        let passed_ms = turn.now.wall_ms.saturating_sub(turn.options.max_clock_skew_ms);
+        let passed_ms = turn.passed_ms().saturating_sub(turn.options.max_clock_skew_ms);
         match Object::decode(encoded.clone()) {
             Ok(Object::Lww(version)) => Slice::of(&version).has_passed(passed_ms),
             Ok(Object::Collection(it)) => Slice::of(&it.summary()).has_passed(passed_ms),

@@ -208,6 +208,29 @@ fn an_owner_that_has_forgotten_an_expired_key_takes_the_refreshed_key_whole() {
         assert!(world.run_until(60 * SECOND_US, |world| holders(world).contains(&away)));
         elements(&mut world)
     };
-    assert_eq!(play(None), [1]);
+    // An owner of release 3 forgets this early. So does any owner in a namespace with a maximum TTL.
+    assert_eq!(play(Some(Mutation::ExpiredForgottenEarly)), [1]);
     assert_eq!(play(Some(Mutation::ForgottenByElement)), []);
+}
+
+#[test]
+fn a_write_after_the_deadline_does_not_strip_a_key_that_the_other_side_has_refreshed() {
+    let play = |mutation| {
+        let mut world = founded_with(1, Profile::Calm, mutation);
+        let owners = world.copies_of(&key(), "k");
+        let (first, away) = (owners[0].0, owners[2].0);
+        let deadline_ms = world.wall_ms(0) + 210_000;
+        ask(&mut world, 0, Call::Change(Change::Open(1, deadline_ms)), 3);
+        wait(&mut world, 200 * SECOND_US);
+        world.cut_off(away, 600 * SECOND_US);
+        ask(&mut world, first, Call::Change(Change::Refresh(0)), 2);
+        wait(&mut world, 120 * SECOND_US);
+        ask(&mut world, away, Call::Change(Change::Add(2)), 1);
+        world.heal_all();
+        wait(&mut world, 10 * SECOND_US);
+        elements(&mut world)
+    };
+    assert_eq!(play(None), [1, 2]);
+    assert_eq!(play(Some(Mutation::ExpiredForgottenEarly)), [2]);
+    assert_eq!(play(Some(Mutation::HistoryUnrecorded)), [2]);
 }

@@ -396,6 +396,11 @@ pub(super) fn find<'tree>(
     (rank, elements.get(rank).filter(|element| element.key() == key))
 }
 
+/// Returns the ranks of the elements with this key.
+pub(super) fn ranks_with(elements: &Elements, key: Key<'_>) -> Range<usize> {
+    find(elements, key).0..elements.partition_point(|element| element.key() <= key)
+}
+
 /// Contents are equal if readers cannot tell them apart.
 impl PartialEq for Contents {
     fn eq(&self, other: &Self) -> bool {
