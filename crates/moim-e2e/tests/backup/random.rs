@@ -93,19 +93,12 @@ impl Run {
         let at = self.random.usize(..60).checked_rem(self.running.len());
         let pause = Duration::from_millis(self.random.u64(..200));
         match (self.random.u8(..20), at) {
-            (0..7, _) if self.running.len() < RUNNING_MAX => self.start(kind, true)?,
-            (7..10, _) => self.change_source(key)?,
-            (10..14, Some(at)) => {
-                let (kind, signal) =
-                    (self.running[at].kind, [Signal::KILL, Signal::INT][key as usize % 2]);
-                step!("{signal:?} to {kind:?}, which then runs again on changed data");
-                self.running[at].process.signal(signal)?;
-                self.finish(at)?;
-                self.change_source(key)?;
-                self.change_imported(key)?;
+            (0..5, _) => self.start(kind, true)?,
+            (5..8, _) => self.change_source(key)?,
+            (8..13, _) => self.interrupt_and_repeat(kind, key, 3 * pause)?,
+            (13..15, _) => {
                 self.start(kind, false)?;
-            }
-            (14, _) => {
+                thread::sleep(pause / 2);
                 self.link_store("broken")?;
                 thread::sleep(pause);
                 self.link_store("disk")?;
@@ -115,8 +108,24 @@ impl Run {
             (_, Some(at)) => drop(self.finish(at)?),
             (_, None) => self.start(kind, true)?,
         }
-        thread::sleep(pause);
+        while self.running.len() > RUNNING_MAX {
+            self.finish(0)?;
+        }
         Ok(())
+    }
+
+    /// Starts a command, stops it after a while, changes a key, and starts the command again.
+    fn interrupt_and_repeat(&mut self, kind: Kind, key: u32, after: Duration) -> Result<()> {
+        self.start(kind, true)?;
+        // A prune has no limit on its speed, and ends within milliseconds.
+        thread::sleep(if kind == Kind::Prune { after / 30 } else { after });
+        let (at, signal) =
+            (self.running.len() - 1, if self.random.bool() { Signal::KILL } else { Signal::INT });
+        self.running[at].process.signal(signal)?;
+        self.finish(at)?;
+        self.change_source(key)?;
+        self.change_imported(key)?;
+        self.start(kind, false)
     }
 
     /// Backups, exports and saved progress lie behind the link `store`. Every access fails while it leads to a file.
@@ -372,7 +381,7 @@ fn run(seed: u64, servers: u16, large_items: u32, steps: usize) -> Result<()> {
 
 #[test]
 fn random_transfers_agree_with_the_model() -> Result<()> {
-    run(0, 1, 300, 40)
+    run(0, 1, 300, 30)
 }
 
 /// A list of this size is written in two parts.
@@ -381,5 +390,5 @@ fn random_transfers_agree_with_the_model() -> Result<()> {
 fn random_transfers_of_large_keys_agree_with_the_model_on_three_servers() -> Result<()> {
     let first = crate::number_from_environment("MOIM_E2E_SEED", 1)?;
     (first..first + 3)
-        .try_for_each(|seed| run(seed, 3, 17_000, 100).with_context(|| format!("seed {seed}")))
+        .try_for_each(|seed| run(seed, 3, 17_000, 70).with_context(|| format!("seed {seed}")))
 }

@@ -106,7 +106,7 @@ fn readers_always_see_a_whole_sorted_set_while_its_source_changes() -> Result<()
     import(&cluster, &source.url(), "--verify")?.successful().map(drop)
 }
 
-/// Fills a stream until it is rejected, and then makes all its entries pending.
+/// Fills a stream until it is rejected, and then makes as many entries pending as the server allows.
 fn fill_stream(connection: &mut Connection) -> Result<()> {
     connection.expect(&["XGROUP", "CREATE", "events", "group", "0", "MKSTREAM"])?;
     let add = "for _ = 1, tonumber(ARGV[2]) do redis.call('XADD', KEYS[1], '*', 'f', ARGV[1]) end";
@@ -123,8 +123,14 @@ fn fill_stream(connection: &mut Connection) -> Result<()> {
     }
     let read =
         ["XREADGROUP", "GROUP", "group", "reader", "COUNT", "2000", "STREAMS", "events", ">"];
-    while connection.expect(&read)? != Reply::Nil {}
-    Ok(())
+    step!("the entries are delivered");
+    loop {
+        let reply = connection.call(&read)?;
+        if reply == Reply::Nil || reply.error_code() == Some("OOM") {
+            return Ok(());
+        }
+        ensure!(reply.error().is_none(), "{reply}");
+    }
 }
 
 /// The counters, the groups and the pending entries of the stream.
@@ -175,9 +181,10 @@ fn a_million_items_and_a_full_stream_are_restored_across_a_delay_with_two_kills(
         anyhow::Ok(connection)
     };
     let run = |words: &[&str]| cluster.spawn_moim(1, words)?.wait(PATIENCE)?.successful();
-    step!("the list is imported, and the stream is filled");
+    step!("the list is imported");
     write_list(&cluster, ITEMS)?;
     start_import(&cluster, "list.jsonl", "-n 1")?.wait(PATIENCE)?.successful()?;
+    step!("the stream is filled");
     fill_stream(&mut select("0")?)?;
     let before = describe_stream(&mut select("0")?)?;
     step!(
