@@ -49,8 +49,15 @@ impl Batch {
             return (!self.answers.is_empty() || self.sweep.is_early)
                 .then(|| Proposal { answers: self.answers, ..Proposal::default() });
         }
-        let (contents, large) = self.contents(cx.turn);
-        let encoded = contents.encode();
+        let (mut contents, large) = self.contents(cx.turn);
+        let mut encoded = contents.encode();
+        // A command is not refused for the size of its reply, which only a repeated request needs.
+        if encoded.len() > ENTRY_BYTES_MAX
+            && let Some((_, longest)) = contents.replies.iter_mut().max_by_key(|(_, it)| it.len())
+        {
+            longest.clear();
+            encoded = contents.encode();
+        }
         if encoded.len() > ENTRY_BYTES_MAX {
             // The batch was small before its last command.
             let (pair_bytes, limit_bytes) = (encoded.len() as u64, ENTRY_BYTES_MAX as u64);

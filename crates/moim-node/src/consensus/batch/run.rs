@@ -30,7 +30,8 @@ use crate::turn::Turn;
 use crate::wanted::Wanted;
 use crate::wire::submission::{decode_outcome, encode_outcome};
 
-/// A longer outcome is not logged. If its request is repeated, the client learns only that the outcome is unknown.
+/// A longer outcome is logged only if its request has changed a key, because it may then be the only copy of popped
+/// elements. If a request without a logged outcome is repeated, the client learns only that the outcome is unknown.
 const LOGGED_OUTCOME_BYTES_MAX: usize = 1 << 20;
 
 /// The surroundings in which a request runs.
@@ -86,8 +87,8 @@ impl Batch {
         if let (Reply::Outcome(outcome), false) = (&reply, waiter.is_read())
             && (self.changes.len() > changes || cx.turn.keeps(Rule::AllOutcomesLogged))
         {
-            let encoded =
-                Some(encode_outcome(outcome)).filter(|it| it.len() <= LOGGED_OUTCOME_BYTES_MAX);
+            let encoded = Some(encode_outcome(outcome))
+                .filter(|it| it.len() <= LOGGED_OUTCOME_BYTES_MAX || self.changes.len() > changes);
             self.replies.insert(waiter.submission.id, encoded.unwrap_or_default());
             if self.time == self.base.time || self.time < waiter.submission.stamp {
                 self.stamp(cx.turn);

@@ -310,6 +310,20 @@ fn a_group_serves_again_after_turns_that_outlast_the_silence_limit() {
 }
 
 #[test]
+fn a_pop_with_a_large_reply_delivers_its_items_although_it_is_repeated() {
+    let mut stage = Stage::new(consistent::namespace(), |_| {});
+    let [a, b, _] = stage.nodes;
+    for _ in 0..24 {
+        stage.retry(a, &format!("rpush {{t}}list {}", "j".repeat(50_000)));
+    }
+    // The coordinator repeats the request while the owners sync their votes.
+    stage.world.servers.iter_mut().for_each(|server| server.disk_slow_us = 600 * MS);
+    stage.timeout_ms = Some(8_000);
+    let reply = stage.call(b, "lpop {t}list 24").expect("the popped items are lost");
+    assert_eq!(split_array(&reply).unwrap().len(), 24);
+}
+
+#[test]
 fn a_load_applies_the_entries_that_are_chosen_meanwhile() {
     let mut stage = Stage::new(consistent::namespace(), |_| {});
     let [a, b, _] = stage.nodes;
