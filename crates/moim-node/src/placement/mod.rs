@@ -14,6 +14,7 @@ mod moved;
 mod owner_table;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::merkle::Place;
@@ -36,7 +37,7 @@ pub(crate) use self::moved::OwnershipChange;
 #[derive(Debug)]
 pub(crate) struct Placement {
     own: NodeId,
-    record: Option<Record>,
+    record: Option<Arc<Record>>,
     configured: Namespaces,
     /// The configured namespaces, with the changes in the cluster record applied.
     namespaces: Namespaces,
@@ -77,7 +78,12 @@ impl Placement {
 
     /// The cluster record, which may not be durable yet.
     pub(crate) fn record(&self) -> Option<&Record> {
-        self.record.as_ref()
+        self.record.as_deref()
+    }
+
+    /// The same record, for a caller that changes the turn while it reads it.
+    pub(crate) fn shared_record(&self) -> Option<Arc<Record>> {
+        self.record.clone()
     }
 
     /// The version of the record; 0 if there is none.
@@ -95,7 +101,7 @@ impl Placement {
         self.consistent =
             self.namespaces.all().filter(|it| it.is_consistent()).map(Namespace::id).collect();
         self.consistent.sort_unstable();
-        let before = self.record.replace(record);
+        let before = self.record.replace(Arc::new(record));
         let partitions = self.ring().expect("the record was just set").partitions();
         let home = |policy: &Namespace| Some((policy.id(), partitions.of(policy.only_slot()?)));
         let homes = self.namespaces.all().filter_map(home).collect();
@@ -148,7 +154,7 @@ impl Placement {
 
     /// Updates the addresses of members in the record. Returns the record if it changed.
     pub(crate) fn move_members(&mut self, moved: &[MemberInfo]) -> Option<&Record> {
-        let record = self.record.as_mut()?;
+        let record = Arc::make_mut(self.record.as_mut()?);
         let mut changed = false;
         for info in moved {
             let members = record.members.iter_mut();

@@ -260,7 +260,9 @@ impl RingChange {
             self.asked.retain(moves_members);
         }
         self.watch_progress(turn);
-        let Some(record) = turn.record().cloned() else { return self.ask_to_join(turn) };
+        let Some(record) = turn.placement.shared_record().filter(|_| turn.adopted) else {
+            return self.ask_to_join(turn);
+        };
         if turn.halted.is_some() || turn.is_stopping() {
             return;
         }
@@ -274,7 +276,9 @@ impl RingChange {
     /// Proposes the next record, if there is one and it is this node's turn.
     pub(crate) fn propose_next(&mut self, turn: &mut Turn) {
         let serves = turn.halted.is_none() && !turn.is_stopping();
-        let Some(record) = turn.record().filter(|_| serves).cloned() else { return };
+        let Some(record) = turn.placement.shared_record().filter(|_| serves && turn.adopted) else {
+            return;
+        };
         self.drop_what_is_done(&record, turn);
         let now = turn.now.mono_ms;
         if self.attempt.as_ref().is_some_and(|attempt| attempt.is_over(now)) {
@@ -389,7 +393,7 @@ impl RingChange {
     /// Removes joining nodes that have died, because they would block the change.
     fn leave_out_the_dead(&mut self, record: &Record, turn: &Turn) {
         let Some(next) = &record.next else { return };
-        let views = turn.gossip.views(turn.now.mono_ms);
+        let views = std::cell::LazyCell::new(|| turn.gossip.views(turn.now.mono_ms));
         let is_lost = |node: NodeId| {
             views.iter().any(|view| {
                 let down_ms = turn.now.mono_ms.saturating_sub(view.since_mono_ms);

@@ -386,13 +386,13 @@ pub(super) fn moves(record: &Record, after: &Record, configured: &Namespaces) ->
 /// Returns the record that ends the running change, or `None` until all awaited members have
 /// finished.
 pub(super) fn ended(record: &Record, moved: &BTreeSet<NodeId>) -> Option<Record> {
-    let ring = record.next.clone()?;
+    let ring = record.next.as_ref()?;
     let awaited = awaited(record);
     if awaited.iter().any(|node| !moved.contains(node)) {
         return None;
     }
     let version = record.version + 1;
-    let mut ended = Record { version, ring, next: None, ..record.clone() };
+    let mut ended = Record { version, ring: ring.clone(), next: None, ..record.clone() };
     for agreed in ended.namespaces.values_mut() {
         if let NamespaceEntry::Defined(policy) = agreed {
             *policy = policy.wanted();

@@ -50,8 +50,10 @@ impl World {
                 _ => object.base().is_some_and(|base| base.written >= *version),
             })
         };
-        let policy = self.nodes().filter(|node| node.record() == Some(latest));
-        let policy = policy.last().and_then(|node| node.namespaces().get(namespace));
+        let mut nodes = self.servers.iter().filter_map(|server| server.node.as_ref());
+        let policy = nodes
+            .rfind(|node| node.record() == Some(latest))
+            .and_then(|node| node.namespaces().get(namespace));
         let Some(policy) = policy else { return };
         let keeps = |node: &NodeId| holds(node) && synced(node, Family::Hints).is_some();
         let next_n = policy.next_n.as_ref().unwrap_or(&policy.n);
