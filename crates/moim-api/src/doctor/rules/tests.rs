@@ -299,9 +299,9 @@ fn weak_secrets_and_a_missing_administrator_are_reported() {
         &survey,
         &[
             (Warning, Check::Password, "node.recover_access"),
-            (Warning, Check::Password, "fewer than 16 bytes"),
-            (Warning, Check::Password, "locked-out.md"),
+            (Note, Check::Password, "fewer than 16 bytes"),
             (Note, Check::Password, "node.peer_secret_file"),
+            (Note, Check::Password, "locked-out.md"),
         ],
     );
 }
@@ -353,6 +353,11 @@ fn a_disk_is_a_warning_near_its_limit_and_critical_above_it() {
     assert_findings(&survey, &[(Warning, Check::Disk, "85 % full, with 15.0 GiB left")]);
     process(&mut survey, 1).disk_used_percent_max = 95;
     assert_findings(&survey, &[]);
+    process(&mut survey, 1).disk_used_percent_max = 100;
+    local(&mut survey, 1).disk_available_bytes = GIB;
+    assert_findings(&survey, &[]);
+    local(&mut survey, 1).disk_available_bytes = GIB / 2;
+    assert_findings(&survey, &[(Warning, Check::Disk, "99 % full")]);
     "low".clone_into(&mut local(&mut survey, 1).disk_room);
     assert_findings(&survey, &[(Critical, Check::Disk, "rejects new values")]);
     "exhausted".clone_into(&mut local(&mut survey, 1).disk_room);
