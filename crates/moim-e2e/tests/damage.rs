@@ -557,6 +557,26 @@ fn a_namespace_with_one_copy_waits_for_a_recovery_and_keeps_its_other_data() -> 
 }
 
 #[test]
+fn a_namespace_with_one_copy_also_waits_if_the_cluster_record_is_lost() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.flag("--namespace", "1:n=1");
+    })?;
+    connect(&cluster, 1, "1")?.expect(&["SET", "lost", &value("1", 0)])?;
+    let has_key = |&server: &u16| find(&cluster, server, "commit-log", &value("1", 0)).is_ok();
+    let owner = ALL.into_iter().find(has_key).context("no server has the key")?;
+    cluster.kill(&[owner])?;
+    for (segment, _) in find(&cluster, owner, "commit-log", &value("1", 0))? {
+        fs::remove_file(segment)?;
+    }
+    cluster.launch(owner)?;
+    await_blocked(&cluster, owner)?;
+    let reply = connect(&cluster, owner, "1")?.call(&["GET", "lost"])?;
+    ensure!(reply.error_code().is_some(), "{reply}");
+    recover(&cluster)?;
+    cluster.await_ready(owner)
+}
+
+#[test]
 fn snapshots_of_running_servers_do_not_count_as_a_power_failure() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     let restored = [1, 2];

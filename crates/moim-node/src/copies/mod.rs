@@ -163,7 +163,8 @@ impl Copies {
     pub(crate) fn ring_changed(&mut self, placement: &Placement) {
         self.restart_transfers(placement);
         self.inherited.keep(|partition| placement.is_owner_of_any(partition));
-        if let Some(refill) = &mut self.refill {
+        // A salvage may have lost the record. Its refill keeps its terms until the record is back.
+        if let Some(refill) = self.refill.as_mut().filter(|_| placement.record().is_some()) {
             let owned: BTreeSet<_> = refill.terms.partitions(placement).collect();
             refill.keep(|partition| owned.contains(&partition));
             refill.block_unshared(placement);

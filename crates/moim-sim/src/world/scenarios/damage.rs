@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_node::Input;
 use moim_node::recovery::RecoveryRequest;
+use moim_node::{Input, keyspace};
 use moim_storage::salvage::Report;
 use moim_storage::{Batch, Family, Write};
 
@@ -109,6 +109,36 @@ fn a_list_lacks_only_the_item_that_all_owners_have_lost_despite_crashes() {
         stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 0);
         stage.await_recovery();
         stage.assert_list(&(0..ITEMS).filter(|&number| number != 11).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_hash_keeps_its_deadline_and_an_overwrite_that_only_one_owner_has() {
+    for namespace in namespaces() {
+        let mut stage = Stage::new(namespace, |_| {});
+        let [a, b, _] = stage.nodes;
+        for field in 1..=9 {
+            stage.retry(a, &format!("hset {{t}}hash {field} {}", item(field)));
+        }
+        stage.retry(a, "expire {t}hash 1000");
+        let mut losses = [vec![stage.revive(a, 4)], vec![stage.revive(b, 4)], Vec::new()];
+        stage.retry(a, &format!("hset {{t}}hash 4 {}", item(44)));
+        losses[0].push(stage.lose(a, 44));
+        losses[1].push(stage.lose(b, 44));
+        // Only the rows of the deadline are shorter than an item.
+        for (node, losses) in stage.nodes.into_iter().zip(&mut losses) {
+            let all = stage.world.servers[node].disk.all(Family::Data);
+            let short =
+                all.filter(|(key, row)| keyspace::place_of_row(key).is_some() && row.len() < 100);
+            losses.extend(short.map(|(key, _)| Write::Delete { family: Family::Data, key }));
+        }
+        assert!(!losses[2].is_empty(), "the deadline has no row");
+        stage.damage(losses);
+        stage.begin_recovery();
+        stage.await_recovery();
+        assert_eq!(stage.retry(b, "hlen {t}hash"), ":9\r\n");
+        assert_eq!(stage.retry(b, "hget {t}hash 4"), format!("$100\r\n{}\r\n", item(44)));
+        assert!(stage.retry(b, "ttl {t}hash").starts_with(b":9"));
     }
 }
 
