@@ -4,12 +4,12 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Runbook, Server, Workload, Writer, eventually, needs};
+use moim_e2e::{Cluster, Runbook, Workload, Writer, eventually, needs};
 
 const PASSWORD: &str = "a password that is long";
 
 /// Three servers with a password and a secret, each in its own zone.
-fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
+fn start_cluster(prepare: impl Fn(&Cluster) -> Result<()>) -> Result<Cluster> {
     let cluster = Cluster::new(3)?;
     let secret = cluster.write_file("secret", "the secret between the nodes")?;
     cluster.configure_all(|server| {
@@ -20,8 +20,8 @@ fn start_cluster(configure: impl Fn(&mut Server)) -> Result<Cluster> {
         server.set("node.redis_connections_max", 50);
         server.set("node.http_connections_max", 50);
         server.long_timeouts();
-        configure(server);
     });
+    prepare(&cluster)?;
     cluster.start_founders()?;
     Ok(cluster)
 }
@@ -50,7 +50,7 @@ fn await_findings(cluster: &Cluster, words: &[&str], code: i32, expected: &[&str
 #[test]
 #[ignore = "long"]
 fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> {
-    let cluster = start_cluster(|_| {})?;
+    let cluster = start_cluster(|_| Ok(()))?;
     let writer = Writer::start(&cluster, &[1], Workload::default());
     writer.await_writes(100)?;
     await_findings(&cluster, &[], 0, &[])?;
@@ -104,7 +104,7 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
 #[test]
 #[ignore = "long"]
 fn the_doctor_reports_a_join_that_waits_for_a_dead_server() -> Result<()> {
-    let cluster = start_cluster(|_| {})?;
+    let cluster = start_cluster(|_| Ok(()))?;
     let written = Writer::fill(&cluster, &[1, 2], Workload::default())?;
     cluster.kill(&[3])?;
     cluster.launch(4)?;
@@ -120,14 +120,17 @@ fn the_doctor_reports_a_join_that_waits_for_a_dead_server() -> Result<()> {
 #[ignore = "long"]
 fn the_doctor_reports_settings_and_limits_that_do_not_fit() -> Result<()> {
     needs::program("prlimit")?;
-    let cluster = start_cluster(|server| match server.number {
-        1 => server.set("node.zone", "zone-2"),
-        2 => {
-            server.wrapper = vec!["prlimit".to_owned(), "--nofile=512".to_owned()];
-            server.set("node.redis_connections_max", 10_000);
-        }
-        // The server listens on 127.0.0.1 only.
-        _ => server.set("node.advertise_client", "127.0.0.2"),
+    let cluster = start_cluster(|cluster| {
+        cluster.configure_all(|server| match server.number {
+            1 => server.set("node.zone", "zone-2"),
+            2 => {
+                server.wrapper = vec!["prlimit".to_owned(), "--nofile=512".to_owned()];
+                server.set("node.redis_connections_max", 10_000);
+            }
+            // The server listens on 127.0.0.1 only.
+            _ => server.set("node.advertise_client", "127.0.0.2"),
+        });
+        Ok(())
     })?;
     await_findings(&cluster, &[], 1, &["warning files 2", "warning address", "warning zones"])
 }
@@ -155,7 +158,11 @@ fn the_doctor_reports_a_disk_before_and_after_it_is_full() -> Result<()> {
 #[ignore = "long"]
 fn the_doctor_reports_an_upgrade_until_it_is_finished() -> Result<()> {
     let old = needs::release(2)?;
-    let cluster = start_cluster(|server| server.program.clone_from(&old))?;
+    let cluster = start_cluster(|cluster| {
+        cluster.configure_all(|server| server.program.clone_from(&old));
+        // Release 2 does not report its disk limit, so the doctor would warn of a nearly full host.
+        (1..=3).try_for_each(|server| cluster.mount_small_disk(server, 1_024).map(drop))
+    })?;
     let upgrade = |server| {
         let program = moim_e2e::moim_binary()?;
         cluster.stop(server)?;
@@ -184,7 +191,7 @@ fn break_and_correct_clock(
     needs::program("curl")?;
     let correct = format!(
         "#!/bin/sh\n[ \"$*\" = 'chronyc makestep' ] &&\n\
-         exec curl -fsS --noproxy '*' -X POST -u moim:secret http://{}/v1/dev/clock\n",
+         exec curl -fsS --noproxy '*' -X POST -u 'default:{PASSWORD}' http://{}/v1/dev/clock\n",
         cluster.addresses(3).http
     );
     fs::set_permissions(cluster.write_file("bin/sudo", correct)?, Permissions::from_mode(0o755))?;
@@ -226,7 +233,7 @@ fn repair_and_confirm(cluster: &Cluster, mut runbook: Runbook) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
-    let cluster = start_cluster(|_| {})?;
+    let cluster = start_cluster(|_| Ok(()))?;
     let writer = Writer::start(&cluster, &[1, 2], Workload::default());
     writer.await_writes(100)?;
     let mut runbook = break_and_correct_clock(&cluster, "ahead=1h", || {
@@ -261,7 +268,7 @@ fn runbook_for_a_clock_that_is_ahead() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn runbook_for_a_clock_that_is_behind() -> Result<()> {
-    let cluster = start_cluster(|_| {})?;
+    let cluster = start_cluster(|_| Ok(()))?;
     let writer = Writer::start(&cluster, &[1, 2], Workload::default());
     writer.await_writes(100)?;
     let mut runbook = break_and_correct_clock(&cluster, "behind=1h", || writer.await_writes(100))?;
