@@ -292,6 +292,13 @@ impl List {
                 ["id", "keys", "size", "state", "cluster", "namespaces"].map(str::to_owned);
             let rows = [heading.to_vec()].into_iter().chain(listing.backups.iter().map(row));
             print::raw(print::table(&rows.collect::<Vec<_>>()).as_bytes())?;
+            for Summary { id, .. } in
+                listing.backups.iter().filter(|it| !it.without_snapshot.is_empty())
+            {
+                print::note(&format!(
+                    "backup {id} is not a snapshot, so it may have a part of a transaction"
+                ));
+            }
         }
         for id in listing.unfinished.iter().filter(|_| !self.output.json) {
             print::note(&format!("backup {id} is running or was interrupted"));

@@ -3,6 +3,7 @@
 //! After a disaster, the newest backup is often the wrong one: the timer may have saved the new,
 //! empty cluster. So the newest backup is taken only if there is no reason to doubt it.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::manifest::{self, Manifest, Summary};
@@ -19,13 +20,17 @@ pub(super) fn choose(place: &Place, id: Option<&str>, namespace: Option<&str>) -
         return Manifest::named_or_newest(place, id);
     }
     let (mut candidates, mut newest, mut damaged) = (Vec::new(), None, None);
+    let mut snapshots = BTreeSet::new();
     for id in manifest::ids(place)? {
         match Manifest::fetch(place, &id)? {
             Ok(manifest) if namespace.is_none_or(|name| manifest.namespace(name).is_some()) => {
                 let mut summary = manifest.summary();
                 if let Some(saved) = namespace.and_then(|name| manifest.namespace(name)) {
                     summary.keys = saved.keys();
+                    summary.without_snapshot.retain(|name| *name == saved.policy.name);
                 }
+                let exact = manifest.namespaces.iter().filter(|saved| saved.is_log_snapshot());
+                snapshots.extend(exact.map(|saved| saved.policy.name.clone()));
                 candidates.push(summary);
                 (newest, damaged) = (Some(manifest), None);
             }
@@ -35,7 +40,7 @@ pub(super) fn choose(place: &Place, id: Option<&str>, namespace: Option<&str>) -
     }
     // Without a candidate, the newest backup gives the error that names the cause.
     let Some(newest) = newest else { return Manifest::named_or_newest(place, None) };
-    match damaged.or_else(|| doubt(&candidates, namespace.is_some())) {
+    match damaged.or_else(|| doubt(&candidates, &snapshots, namespace.is_some())) {
         None => Ok(newest),
         Some(reason) => Err(Error::failed(format!(
             "{reason}; choose a backup with --id:{}",
@@ -45,7 +50,12 @@ pub(super) fn choose(place: &Place, id: Option<&str>, namespace: Option<&str>) -
 }
 
 /// Returns a reason why the last of these backups may not be the one that the operator wants.
-fn doubt(candidates: &[Summary], wants_one_namespace: bool) -> Option<String> {
+/// `snapshots` names the namespaces of which any of them has a snapshot.
+fn doubt(
+    candidates: &[Summary],
+    snapshots: &BTreeSet<String>,
+    wants_one_namespace: bool,
+) -> Option<String> {
     let (newest, older) = candidates.split_last()?;
     let is_partial = newest.namespace.is_some() || newest.keys_only;
     let has_other_scope =
@@ -55,6 +65,9 @@ fn doubt(candidates: &[Summary], wants_one_namespace: bool) -> Option<String> {
         "the place has backups of several clusters".to_owned()
     } else if !newest.complete {
         "the newest backup is incomplete".to_owned()
+    } else if newest.without_snapshot.iter().any(|name| snapshots.contains(name)) {
+        "the newest backup may have a part of a transaction, and an older one is a snapshot"
+            .to_owned()
     } else if !wants_one_namespace && is_partial && older.iter().any(has_other_scope) {
         "the newest backup has only a part of the cluster".to_owned()
     } else if newest.keys.saturating_mul(2) < most_keys {
@@ -80,7 +93,8 @@ fn describe(candidates: &[Summary]) -> String {
         let keys = text::counted(backup.keys, "key");
         let cluster = text::visible(backup.cluster.as_bytes());
         let state = if backup.complete { "complete" } else { "incomplete" };
-        write!(lines, "\n  {}  {keys}, {state}, cluster {cluster}{part}", backup.id).ok();
+        let snapshot = if backup.without_snapshot.is_empty() { "" } else { ", not a snapshot" };
+        write!(lines, "\n  {}  {keys}, {state}{snapshot}, cluster {cluster}{part}", backup.id).ok();
     }
     lines
 }

@@ -277,6 +277,11 @@ impl SavedNamespace {
         self.segments.iter().map(|segment| segment.keys.unwrap_or_else(|| records(segment))).sum()
     }
 
+    /// Whether this is a snapshot that was taken from the logs, which needs feature level 3.
+    pub(super) fn is_log_snapshot(&self) -> bool {
+        !self.lacks_snapshot() && self.segments.iter().any(|segment| segment.is_snapshot)
+    }
+
     /// A segment with a fingerprint is a snapshot too, because it did not change while it was read.
     pub(super) fn lacks_snapshot(&self) -> bool {
         let is_exact =

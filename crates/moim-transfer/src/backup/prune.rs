@@ -102,7 +102,7 @@ impl Planner<'_> {
         let mut kept = retention.select(&backups);
         for newest_first in by_scope(&backups) {
             if newest_first.iter().any(|backup| !kept.contains(&backup.id)) {
-                let Some(more) = self.find_undamaged(&newest_first)? else { return Ok(None) };
+                let Some(more) = self.find_last_copies(&newest_first)? else { return Ok(None) };
                 kept.extend(more);
             }
         }
@@ -135,6 +135,22 @@ impl Planner<'_> {
         plan.damaged = verdicts.filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
         (plan.files, plan.bytes) = (plan.unused_files.len(), plan.unused_files.values().sum());
         Ok(Some(plan))
+    }
+
+    /// Returns the backups that must stay under any retention. One is the newest undamaged backup. For each
+    /// namespace of which it has no snapshot, the newest undamaged snapshot stays too.
+    fn find_last_copies(&mut self, newest_first: &[&Summary]) -> Result<Option<Vec<String>>> {
+        let Some(mut ids) = self.find_undamaged(newest_first)? else { return Ok(None) };
+        let newest = newest_first.iter().find(|backup| ids.contains(&backup.id));
+        for name in newest.into_iter().flat_map(|backup| &backup.without_snapshot) {
+            let mut snapshots = newest_first.to_vec();
+            snapshots.retain(|it| {
+                it.complete && it.namespaces.contains(name) && !it.without_snapshot.contains(name)
+            });
+            let Some(more) = self.find_undamaged(&snapshots)? else { return Ok(None) };
+            ids.extend(more);
+        }
+        Ok(Some(ids))
     }
 
     /// Returns the id of the newest complete backup whose files are undamaged. If there is none, it

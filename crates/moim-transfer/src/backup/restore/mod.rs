@@ -125,8 +125,8 @@ pub fn restore(
     if !manifest.summary().complete {
         job.progress.note("warning: this backup is incomplete, so keys may be missing or old");
     }
-    if sources.iter().any(|saved| saved.lacks_snapshot()) {
-        job.progress.note("warning: this backup is no snapshot, so a consistent namespace may have a part of a transaction");
+    if sources.iter().any(|saved| saved.keys() > 0 && saved.lacks_snapshot()) {
+        job.progress.note("warning: this backup is not a snapshot, so a consistent namespace may have a part of a transaction");
     }
     let result = Restored { id: manifest.id.clone(), ..Restored::default() };
     let mut writer = Writer { database, reader, options, job, result };

@@ -62,3 +62,49 @@ fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_if_the_cluster_has_s
         world.assert_backup_equals_source();
     }
 }
+
+/// Changes the group, and makes the snapshots of later backups fail.
+fn overload(world: &World) {
+    transaction(&world.source);
+    world.source.forced_state.set(Some(DeltaState::TooLarge));
+    world.source.expired_values.set(1);
+}
+
+#[test]
+fn failed_backups_do_not_displace_the_last_snapshot() {
+    let world = with_one_large_group(&World::new());
+    world.create().unwrap();
+    let (good, contents) = (world.create().unwrap().backup.id, world.source.snapshot());
+    overload(&world);
+    for _ in 0..2 {
+        world.create().unwrap_err();
+        assert_eq!(world.prune().unwrap().kept.len(), 2);
+        assert_eq!(world.contents_of(&good).as_ref(), Ok(&contents));
+    }
+    world.source.forced_state.set(None);
+    let newest = world.create().unwrap().backup.id;
+    assert_eq!(world.prune().unwrap().kept, [newest]);
+}
+
+#[test]
+fn a_restore_does_not_prefer_a_failed_backup_to_a_snapshot() {
+    let world = with_one_large_group(&World::new());
+    let good = world.create().unwrap().backup.id;
+    overload(&world);
+    world.create().unwrap_err();
+    let error = world.restore(&everything()).unwrap_err().to_string();
+    assert!(error.contains(&good) && error.matches("not a snapshot").count() == 1, "{error}");
+    let other = RestoreOptions { namespace: Some("0".to_owned()), ..RestoreOptions::default() };
+    assert_ne!(world.restore(&other).unwrap().id, good);
+}
+
+#[test]
+fn a_restore_takes_the_newest_backup_of_a_cluster_that_has_no_snapshots() {
+    let world = with_one_large_group(&World::new());
+    world.source.lacks_deltas.set(true);
+    assert!(world.create().unwrap().backup.without_snapshot.is_empty());
+    overload(&world);
+    let newest = world.create().unwrap().backup;
+    assert_eq!(newest.without_snapshot, ["carts"]);
+    assert_eq!(world.restore(&everything()).unwrap().id, newest.id);
+}

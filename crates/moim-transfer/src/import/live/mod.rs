@@ -247,8 +247,10 @@ impl Copier<'_> {
         let changes = self.copy_differences()?;
         if changes > 0 {
             self.import.job.progress.note(&format!(
-        "warning: {} changed during the import, so Moim may lack the source's latest writes; to migrate, stop the \
-                 writers first or use --follow", counted(changes, "key")));
+                "warning: {} changed during the import, so Moim may lack the source's latest \
+                 writes; to migrate, stop the writers first or use --follow",
+                counted(changes, "key")
+            ));
         }
         Ok(())
     }
