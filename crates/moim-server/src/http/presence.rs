@@ -20,10 +20,35 @@ impl Presence {
     /// Whether the client has closed its connection. The request's body must have been read.
     ///
     /// This asks the kernel, because the runtime may not have seen the event yet when the process continues after a pause.
+    ///
+    /// A client sends nothing while it waits for its batch. So unread bytes are taken for the alert with which a proxy closes
+    /// TLS, which hides the end of the stream. If they are something else, the client only has to retry.
     pub(super) fn has_left(&self) -> bool {
         match self.0.peek(&mut [0]) {
-            Ok(bytes) => bytes == 0,
+            Ok(_) => true,
             Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_closed_connection_is_noticed_behind_an_unread_tls_alert() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let presence = Presence(Arc::new(listener.accept().unwrap().0));
+        presence.0.set_nonblocking(true).unwrap();
+        assert!(!presence.has_left());
+        client.write_all(&[21, 3, 3, 0, 2, 1, 0]).unwrap();
+        drop(client);
+        // The next check then waits until the bytes have arrived.
+        presence.0.set_nonblocking(false).unwrap();
+        assert!(presence.has_left());
     }
 }
