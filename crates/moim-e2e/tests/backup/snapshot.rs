@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use moim_e2e::{Cluster, Connection, Reply, Server, eventually, wait_until};
+use moim_e2e::{
+    Cluster, Connection, Reply, Server, TIMEOUT, eventually, wait_until, wait_until_within,
+};
 
 const ACCOUNTS: u64 = 3_000;
 const JOBS: u64 = 2_000;
@@ -102,5 +104,34 @@ fn a_backup_of_a_consistent_group_has_no_part_of_a_transaction() -> Result<()> {
             .successful()?;
         audit(&mut select(&cluster, 1, &copy)?)?;
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_busy_list_that_is_too_large_for_a_snapshot_is_still_backed_up() -> Result<()> {
+    const ITEMS: i64 = 90;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 800 << 20);
+        server.flag("--namespace", "1:mode=consistent,slots=one");
+    })?;
+    let (mut connection, item) = (select(&cluster, 2, "1")?, "x".repeat(500_000));
+    for _ in 0..ITEMS {
+        connection.expect(&["RPUSH", "jobs", &item])?;
+    }
+    let create = ["backup", "create", "--to", "backups", "-n", "1", "--allow-no-snapshot"];
+    let mut backup = cluster.spawn_moim(3, &create)?;
+    wait_until_within(10 * TIMEOUT, "the backup ends", || {
+        connection.expect(&["RPUSH", "jobs", "later"])?;
+        Ok(!backup.is_running()?)
+    })?;
+    backup.wait(TIMEOUT)?.successful()?;
+
+    let restore = ["backup", "restore", "--from", "backups", "-n", "1", "--into", "0"];
+    cluster.spawn_moim(1, &restore)?.wait(10 * TIMEOUT)?.successful()?;
+    let length = cluster.call(1, &["LLEN", "jobs"])?;
+    ensure!(matches!(length, Reply::Integer(ITEMS..)), "the list has {length} items");
+    ensure!(cluster.call(1, &["LINDEX", "jobs", &(ITEMS - 1).to_string()])?.text() == Some(item));
     Ok(())
 }

@@ -16,12 +16,11 @@ use moim_commands::payload::{self, DumpError};
 use moim_commands::transfer::{Elements, Parts, SUPERSEDED, Unfinished};
 use moim_commands::{Content, Kind as CollectionKind, OwnedArguments};
 use moim_core::object::{Collection, Size};
-use moim_node::Outcome;
 use moim_node::api::{Action, Failure};
 use moim_node::membership::FeatureLevel;
-use moim_node::objects::{Objects, Query};
 
 use super::level_2;
+use super::pages::read_whole;
 use super::replace::{KeyWriter, NotWritten};
 use crate::http::document::RejectionReason;
 use crate::http::operation::unexpected;
@@ -152,17 +151,7 @@ impl KeyWriter<'_> {
         if old.has_elements() {
             return Some(old);
         }
-        // Only a page returns a collection of any size.
-        let key = &self.record.key;
-        let policy_slot =
-            |node: &moim_node::Node| Some(node.namespaces().get(self.scope.id)?.slot_of(key));
-        let partition = self.scope.partitions.of(self.site.context.handle.view(policy_slot)?);
-        let query =
-            Query::Page { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
-        let outcome = self.send(Action::Objects { query, allow_incomplete: true }).await.ok()?;
-        let Outcome::Objects(objects) = outcome else { return None };
-        let Objects::Page(page) = *objects else { return None };
-        let (_, found) = page.entries.into_iter().find(|(name, _)| name == key)?;
+        let found = read_whole(self.site, self.scope, &self.record.key, true).await.ok()??;
         found.collection.filter(|whole| whole.digest() == old.digest() && whole.has_elements())
     }
 

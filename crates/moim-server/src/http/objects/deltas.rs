@@ -11,6 +11,7 @@ use hyper::http::request::Parts;
 use moim_api::record::Record;
 use moim_commands::acl::{Permissions, Rights};
 use moim_core::clock::Hlc;
+use moim_core::object::Collection;
 use moim_node::api::{Action, Failure, Found, Intent};
 use moim_node::consistent::Operation;
 use moim_node::membership::FeatureLevel;
@@ -18,6 +19,7 @@ use moim_node::objects::{self, KeyState, Objects};
 use moim_node::{Outcome, Request};
 
 use super::backup::document;
+use super::pages::read_whole;
 use super::read::{SHOWN_KEY_BYTES, record_of};
 use super::{Scope, TIMEOUT_MS};
 use crate::http::access::{Caller, check_command};
@@ -148,10 +150,7 @@ async fn describe(
         let mut fetched = None;
         if value == KeyState::Omitted {
             state = if delta.has_more { DeltaState::Behind } else { DeltaState::TooLarge };
-            fetched = match ask(site, scope, key.clone(), Action::Fetch).await {
-                Outcome::Found(found) => Some(found),
-                other => return Err(refusal(site, other)),
-            };
+            fetched = Some(fetch(site, scope, &key).await?);
         }
         keys.push((key, value, fetched));
     }
@@ -165,6 +164,21 @@ async fn describe(
     };
     let position = Some(delta.position.as_u64().to_string());
     Ok(Delta { state, position, records })
+}
+
+/// Reads a key with all its elements.
+async fn fetch(site: &Site, scope: &Scope, key: &Bytes) -> Result<Found, Refusal> {
+    let found = match ask(site, scope, key.clone(), Action::Fetch).await {
+        Outcome::Found(found) => found,
+        other => return Err(refusal(site, other)),
+    };
+    if found.unfinished().is_some()
+        || found.collection.as_ref().is_none_or(Collection::has_elements)
+    {
+        return Ok(found);
+    }
+    let why = "a large key was deleted while it was read; retry the request";
+    read_whole(site, scope, key, false).await?.ok_or_else(|| Kind::Unfinished.because(why))
 }
 
 /// Fails if an import is replacing one of the keys, because a backup would save that key as deleted.

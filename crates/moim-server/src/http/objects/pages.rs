@@ -167,6 +167,23 @@ pub(super) fn bytes_of((key, found): &(Bytes, Found)) -> u64 {
     (key.len() + values.map(Bytes::len).sum::<usize>()) as u64 + elements
 }
 
+/// Reads one key as a page, because only a page returns the elements of a collection of any size.
+pub(super) async fn read_whole(
+    site: &Site,
+    scope: &Scope,
+    key: &Bytes,
+    allow_incomplete: bool,
+) -> Result<Option<Found>, Refusal> {
+    let slot = site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.slot_of(key)));
+    let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
+    let query = Query::Page { partition, from_hash: moim_node::keyspace::key_hash(key), limit: 1 };
+    let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
+    let Objects::Page(page) = ask(site, scope, &selection, query).await? else {
+        return Err(unexpected());
+    };
+    Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
+}
+
 /// Summarises a range of partitions that is not empty.
 pub(super) async fn survey(
     site: &Site,
