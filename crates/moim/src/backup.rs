@@ -111,10 +111,10 @@ struct Create {
     /// changed since. The backup may then lack the writes since that run began.
     #[arg(long)]
     allow_stale: bool,
-    /// Exit with 0 even if clients change a consistent namespace too fast for a snapshot. The backup
-    /// may then have a part of a transaction.
+    /// Exit with 1 instead of warning if a consistent namespace is not saved as a snapshot. The backup
+    /// is kept, but may have a part of a transaction.
     #[arg(long)]
-    allow_no_snapshot: bool,
+    require_snapshot: bool,
     /// Read all files back, and finish the backup only if they are undamaged.
     #[arg(long)]
     verify: bool,
@@ -260,7 +260,7 @@ impl Create {
             keys_only: self.keys_only,
             allow_incomplete: self.allow_incomplete,
             allow_stale: self.allow_stale,
-            allow_no_snapshot: self.allow_no_snapshot,
+            require_snapshot: self.require_snapshot,
             verify: self.verify,
             recipients: Recipients::parse(&self.encrypt_to)?,
             ..CreateOptions::default()

@@ -101,8 +101,6 @@ backup:
   schedule: "15 2 * * *"
   # If empty, there is no limit.
   bytesPerSecond: 50MB
-  # Lets the job succeed although clients change a consistent namespace too fast for a snapshot.
-  allowNoSnapshot: false
   keep: {last: 3, daily: 7, weekly: 4}
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   envSecret: ""

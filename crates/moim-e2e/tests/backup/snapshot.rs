@@ -120,7 +120,7 @@ fn a_busy_list_that_is_too_large_for_a_snapshot_is_still_backed_up() -> Result<(
     for _ in 0..ITEMS {
         connection.expect(&["RPUSH", "jobs", &item])?;
     }
-    let create = ["backup", "create", "--to", "backups", "-n", "1", "--allow-no-snapshot"];
+    let create = ["backup", "create", "--to", "backups", "-n", "1"];
     let mut backup = cluster.spawn_moim(3, &create)?;
     wait_until_within(10 * TIMEOUT, "the backup ends", || {
         connection.expect(&["RPUSH", "jobs", "later"])?;

@@ -29,7 +29,6 @@ volumeMounts:
 {{- end -}}
 {{- $credentials := ternary (list "--instance-credentials") list $backup.instanceCredentials -}}
 {{- $create := concat (list "moim" "backup" "create" "--verify" "--to" $backup.place) $credentials -}}
-{{- if $backup.allowNoSnapshot }}{{ $create = append $create "--allow-no-snapshot" }}{{ end -}}
 {{- with $backup.bytesPerSecond }}{{ $create = append $create (printf "--bytes-per-second=%s" (include "moim.text" .)) }}{{ end -}}
 {{- $prune := concat (list "moim" "backup" "prune" "--from" $backup.place "--yes") $credentials -}}
 {{- range $rule, $count := $backup.keep }}{{ $prune = append $prune (printf "--keep-%s=%d" $rule (int $count)) }}{{ end -}}

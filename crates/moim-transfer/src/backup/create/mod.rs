@@ -46,8 +46,8 @@ pub struct CreateOptions {
     pub allow_incomplete: bool,
     /// Whether to keep the files of an interrupted run even if their keys have changed since.
     pub allow_stale: bool,
-    /// Whether to succeed although a consistent namespace could not be saved as a snapshot.
-    pub allow_no_snapshot: bool,
+    /// Whether to fail if a consistent namespace could not be saved as a snapshot.
+    pub require_snapshot: bool,
     /// Whether to read all files back before the backup is finished.
     pub verify: bool,
     /// The public keys for which the backup is encrypted.
@@ -67,7 +67,7 @@ impl Default for CreateOptions {
             keys_only: false,
             allow_incomplete: false,
             allow_stale: false,
-            allow_no_snapshot: false,
+            require_snapshot: false,
             verify: false,
             recipients: Recipients::default(),
             file_bytes: 8 << 20,
@@ -125,9 +125,10 @@ pub fn create(
     finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
     let backup = manifest.summary();
-    let snapshots = check_snapshots(database, &backup, options);
+    // Below feature level 3 there are no snapshots, so their lack is no reason for the alert.
+    let has_failed = |name: &String| !matches!(database.read_deltas(name, &[]), Ok(None));
     if backup.complete
-        && snapshots.is_ok()
+        && !backup.without_snapshot.first().is_some_and(has_failed)
         && let Err(error) = database.report_backup(backup.started_ms)
     {
         job.progress.note(&format!(
@@ -137,27 +138,20 @@ pub fn create(
     if let Err(error) = start.journal.remove() {
         job.progress.note(&format!("warning: the backup is finished, but: {error}"));
     }
-    snapshots?;
+    if options.require_snapshot {
+        check_snapshots(&backup)?;
+    }
     let reused_files = manifest.files().filter(|file| copier.is_in_base(file)).count();
     let resumed = !start.header.inherited.is_empty();
     Ok(Created { backup, resumed, reused_files, verified: options.verify })
 }
 
-/// Fails if the backup lacks a snapshot, unless the cluster's feature level has no snapshots.
-fn check_snapshots(
-    database: &dyn Database,
-    backup: &Summary,
-    options: &CreateOptions,
-) -> Result<()> {
+/// Fails if the backup lacks a snapshot.
+fn check_snapshots(backup: &Summary) -> Result<()> {
     let Some(name) = backup.without_snapshot.first() else { return Ok(()) };
-    let is_accepted = options.allow_no_snapshot || options.allow_incomplete;
-    if is_accepted || database.read_deltas(name, &[])?.is_none() {
-        return Ok(());
-    }
     Err(Error::failed(format!(
-        "backup {} is saved, but may have a part of a transaction, because clients changed the consistent \
-         namespace '{name}' too fast for a snapshot; back up again when they write less, raise \
-         --bytes-per-second, or accept such backups with --allow-no-snapshot",
+        "backup {} is saved, but may have a part of a transaction, because it has no snapshot of the consistent \
+         namespace '{name}'; finish any upgrade, back up again when clients write less, or raise --bytes-per-second",
         backup.id
     )))
 }

@@ -47,18 +47,18 @@ fn a_backup_has_all_of_a_transaction_or_none_of_it() {
 }
 
 #[test]
-fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_if_the_cluster_has_snapshots() {
+fn a_copy_that_is_no_snapshot_is_kept_and_fails_the_command_only_on_request() {
     for state in [None, Some(DeltaState::TooLarge), Some(DeltaState::Gone)] {
         let world = with_one_large_group(&World::new());
         world.source.lacks_deltas.set(state.is_none());
         world.source.forced_state.set(state);
         // The fingerprint cannot show that nothing has changed.
         world.source.expired_values.set(1);
-        assert_eq!(world.create().is_ok(), state.is_none());
+        assert_eq!(world.create().unwrap().backup.without_snapshot, ["carts"]);
         assert_eq!(world.source.reported_ms.get().is_some(), state.is_none());
         world.assert_backup_equals_source();
-        let accepting = CreateOptions { allow_no_snapshot: true, ..small_files() };
-        assert_eq!(world.create_with(&accepting).unwrap().backup.without_snapshot, ["carts"]);
+        let strict = CreateOptions { require_snapshot: true, ..small_files() };
+        assert!(world.create_with(&strict).unwrap_err().to_string().contains("has no snapshot"));
         world.assert_backup_equals_source();
     }
 }
@@ -71,13 +71,13 @@ fn overload(world: &World) {
 }
 
 #[test]
-fn failed_backups_do_not_displace_the_last_snapshot() {
+fn backups_without_a_snapshot_do_not_displace_the_last_snapshot() {
     let world = with_one_large_group(&World::new());
     world.create().unwrap();
     let (good, contents) = (world.create().unwrap().backup.id, world.source.snapshot());
     overload(&world);
     for _ in 0..2 {
-        world.create().unwrap_err();
+        world.create().unwrap();
         assert_eq!(world.prune().unwrap().kept.len(), 2);
         assert_eq!(world.contents_of(&good).as_ref(), Ok(&contents));
     }
@@ -87,11 +87,11 @@ fn failed_backups_do_not_displace_the_last_snapshot() {
 }
 
 #[test]
-fn a_restore_does_not_prefer_a_failed_backup_to_a_snapshot() {
+fn a_restore_does_not_prefer_a_newer_backup_to_a_snapshot() {
     let world = with_one_large_group(&World::new());
     let good = world.create().unwrap().backup.id;
     overload(&world);
-    world.create().unwrap_err();
+    world.create().unwrap();
     let error = world.restore(&everything()).unwrap_err().to_string();
     assert!(error.contains(&good) && error.matches("not a snapshot").count() == 1, "{error}");
     let other = RestoreOptions { namespace: Some("0".to_owned()), ..RestoreOptions::default() };
