@@ -121,6 +121,10 @@ impl Head {
 
     /// Whether a head that may be damaged has the length and the checksum of the bytes that follow it.
     pub(super) fn matches_payload(checksums: Checksums, bytes: &[u8]) -> bool {
+        // Disk format 1 has no salt, so the records from a file's earlier use would match too.
+        if checksums.salt == 0 {
+            return false;
+        }
         let u32_at = |at: usize| bytes.get(at..)?.first_chunk().copied().map(u32::from_be_bytes);
         let payload = || bytes.get(HEAD_BYTES..)?.get(..usize::try_from(u32_at(8)?).ok()?);
         payload().is_some_and(|it| !it.is_empty() && u32_at(4) == Some(checksums.of_payload(it)))

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::log::record::Checksums;
+use crate::salvage::{Ending, Tail};
 
 /// The first record takes so much, and the value of the second begins so far into it.
 const FIRST_BYTES: usize = 160;
@@ -77,4 +78,21 @@ fn a_log_of_disk_format_1_is_replayed_and_goes_on() {
     history.append_synced(100);
     history.close_and_open();
     assert_eq!(history.groups, [7, 2]);
+}
+
+#[test]
+fn an_old_record_in_a_reused_segment_of_disk_format_1_is_not_damage() {
+    let mut segment = b"MoimLog1".to_vec();
+    segment.extend([2, 1, 9, 9, OPTIONS.segment_bytes].map(u64::to_be_bytes).concat());
+    segment.extend(crc32fast::hash(&segment).to_be_bytes());
+    segment.resize(HEADER_BLOCK_BYTES, 0);
+    let mut old = Vec::new();
+    record::encode(&mut old, &group(1, 0));
+    record::seal((&mut old, 0), Checksums { life: 1, salt: 0 }, Kind::Group, (1, 1));
+    segment.extend(old);
+
+    let mut history = History::new();
+    history.append_synced(0);
+    history.files.open("segment-000001").unwrap().write_through(0, &segment).unwrap();
+    assert_eq!(check_tail(&history.files, Ending::Unknown), Ok(Tail::Intact));
 }
