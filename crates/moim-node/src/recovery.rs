@@ -219,7 +219,7 @@ pub struct Standing {
     pub in_contact: BTreeSet<NodeId>,
     /// The consistent groups in which it has lost its votes or some of its keys.
     pub without_vote: BTreeSet<Place>,
-    /// Its refill, if that cannot finish without a recovery.
+    /// Its refill, if that cannot finish without a recovery. Otherwise, the partitions whose groups are being mended.
     pub blocked_refill: Option<BlockedRefill>,
 }
 

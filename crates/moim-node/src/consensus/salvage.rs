@@ -123,6 +123,12 @@ impl Group {
         self.hard.damaged.is_some() && self.copy.is_none()
     }
 
+    /// Whether this owner keeps damaged keys whose loss a recovery up to the record `version` has accepted.
+    fn awaits_mending(&self, version: u64) -> bool {
+        let damaged = self.hard.damaged.filter(|_| self.copy.is_none());
+        damaged.is_some_and(|it| recoveries(it.record) < recoveries(version))
+    }
+
     /// Whether this owner's damaged keys may include writes that an owner at this index lacks.
     pub(super) fn has_damaged_keys_beyond(&self, index: u64) -> bool {
         let accepted = self.hard.accepted.as_ref().map_or(0, |(_, entry)| entry.state.index);
@@ -188,15 +194,17 @@ impl Consensus {
         self.with_group(place, turn, |group, cx| group.adopt_mended_keys(state, cx));
     }
 
+    /// Returns the partitions in which a group still has damaged keys after a forced recovery.
+    pub(crate) fn unmended_partitions(&self, turn: &Turn) -> BTreeSet<Partition> {
+        let groups = self.groups.values().filter(|it| it.awaits_mending(turn.placement.version()));
+        groups.map(|group| group.place.partition).collect()
+    }
+
     /// Returns the groups with damaged keys whose loss a forced recovery has accepted. Each comes with the owners whose
     /// copies can be read, in order of preference.
     pub(crate) fn groups_to_mend(&mut self, turn: &Turn) -> Vec<(Place, Owners)> {
         let version = turn.placement.version();
-        let is_before_recovery = |group: &Group| {
-            let damaged = group.hard.damaged.filter(|_| group.copy.is_none());
-            damaged.is_some_and(|it| recoveries(it.record) < recoveries(version))
-        };
-        let mut due = self.groups.values().filter(|it| is_before_recovery(it)).peekable();
+        let mut due = self.groups.values().filter(|it| it.awaits_mending(version)).peekable();
         if recoveries(version) == 0 || due.peek().is_none() || !self.shared.is_disk_named {
             self.upkeep.recovered_mono_ms = None;
             return Vec::new();

@@ -37,7 +37,8 @@ impl Node {
             RecoveryMessage::Ask { op, holds } => {
                 let own = (self.ring_change.disk(), self.kept_record > turn.placement.version());
                 let without_vote = self.consensus.without_vote(turn).collect();
-                self.recovery.on_ask(from, (op, holds), own, without_vote, turn);
+                let groups = (without_vote, self.consensus.unmended_partitions(turn));
+                self.recovery.on_ask(from, (op, holds), own, groups, turn);
             }
             RecoveryMessage::Answer { op, standing } => {
                 self.recovery.on_answer(from, op, standing, turn);

@@ -20,6 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use moim_core::NodeId;
 use moim_core::merkle::Place;
+use moim_core::ring::Partition;
 
 use super::forced::Survey;
 use crate::membership::{BLOCKED_REFILLS_SINCE, RECOVERY_SINCE, Record, recovered_version};
@@ -99,13 +100,14 @@ impl Recovery {
     }
 
     /// Answers a leader. `disk` names this node's disk, and `is_adopting` says whether a later
-    /// record is on its way to that disk.
+    /// record is on its way to that disk. `unmended` has the partitions whose groups an earlier
+    /// recovery is still mending.
     pub(crate) fn on_ask(
         &mut self,
         leader: NodeId,
         (op, holds): (OpId, bool),
         (disk, is_adopting): (u64, bool),
-        without_vote: BTreeSet<Place>,
+        (without_vote, unmended): (BTreeSet<Place>, BTreeSet<Partition>),
         turn: &mut Turn,
     ) {
         let Some(record) = turn.record().filter(|record| !record.excludes(leader)) else { return };
@@ -119,7 +121,10 @@ impl Recovery {
         let in_contact = in_contact(record, turn);
         let is_understood =
             leader == turn.own() || turn.peers.speaks(leader, BLOCKED_REFILLS_SINCE);
-        let blocked_refill = blocked_refill(turn).filter(|_| is_understood);
+        // The leader would otherwise report that those groups have no copy.
+        let mending = (!unmended.is_empty())
+            .then_some(BlockedRefill { partitions: unmended, is_salvaged: true });
+        let blocked_refill = blocked_refill(turn).or(mending).filter(|_| is_understood);
         let standing = Standing {
             version: record.version,
             disk,

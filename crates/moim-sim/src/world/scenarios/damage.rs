@@ -56,6 +56,10 @@ impl Stage {
 
     fn await_recovery(&mut self) {
         assert!(poll(&mut self.world, 120, World::is_ready), "{}", self.world.unready());
+        assert!(
+            self.world.nodes().all(|node| node.groups().diverged == 0),
+            "mending raised an alarm"
+        );
     }
 
     /// Asserts that the list has these items, whichever owner is down.
@@ -169,4 +173,24 @@ fn a_group_gets_its_lost_keys_from_the_other_damaged_copies() {
         );
     }
     assert_eq!(stage.retry(b, "exists {t}5"), ":0\r\n");
+}
+
+#[test]
+fn a_second_recovery_counts_and_keeps_the_copies_that_are_being_mended() {
+    let mut stage = Stage::new(consistent::namespace(), |_| {});
+    let [a, b, c] = stage.nodes;
+    stage.fill(a, "{t}list");
+    let losses = [(a, 11), (b, 22), (c, 33)].map(|(node, number)| vec![stage.lose(node, number)]);
+    stage.damage(losses);
+    stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 100_000);
+    stage.begin_recovery();
+    wait(&mut stage.world, 2 * SECOND_US);
+    stage.world.hand(1, Input::Recover(RecoveryRequest { id: 2, is_dry_run: false, lost: None }));
+    wait(&mut stage.world, SECOND_US);
+    let plan = stage.node(1).recovery_outcome(2).unwrap().as_ref().unwrap();
+    assert!(plan.namespaces.iter().all(|it| it.without_copy == 0), "{plan:?}");
+    assert!(plan.namespaces.iter().any(|it| it.is_consistent && it.may_lack_writes > 0));
+    stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 0);
+    stage.await_recovery();
+    stage.assert_list(&(0..ITEMS).collect::<Vec<_>>());
 }
