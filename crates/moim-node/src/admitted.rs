@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use crate::api::{Failure, Intent, Outcome, ReplicaError};
 use crate::namespace::Conflict;
-use crate::owners::{Centres, OwnerSets, Owners, Voters};
+use crate::owners::{Centres, OwnerSets, Owners, Voters, majority};
 use crate::stored::StoredObject;
 use crate::target::Target;
 
@@ -55,6 +55,8 @@ pub(crate) struct AdmittedRequest {
     /// together, only the first counts. Otherwise one request with a short timeout would get
     /// healthy peers skipped.
     pub(crate) counts_misses: bool,
+    /// Whether the request runs in a fenced step.
+    pub(crate) is_fenced: bool,
     /// How often the read has started again because its result was replaced during the write-back.
     pub(crate) rereads: u8,
 }
@@ -93,6 +95,17 @@ impl AdmittedRequest {
     pub(crate) fn is_strong(&self, copies: u8) -> bool {
         let (r, w) = self.usual;
         r.resolve(copies).saturating_add(w.resolve(copies)) > copies
+    }
+
+    /// Whether a group decides the steps of this request's namespace, at a feature level that has such groups. A local level
+    /// must not wait for other data centres, and a single owner has nobody to ask.
+    pub(crate) fn has_fenced_steps(&self) -> bool {
+        let (copies, usual_w) = (self.sets.in_force, self.usual.1);
+        let is_local = !self.centres.is_empty() && (usual_w.is_local() || self.w.is_local());
+        self.conflict == Conflict::Lww
+            && copies > 1
+            && usual_w.resolve(copies) >= majority(copies)
+            && !is_local
     }
 
     /// Whether the namespace counts data centres and has owners in this one. Without local owners,

@@ -342,6 +342,10 @@ pub enum ReplicaError {
     /// The replica does not have the elements of a large collection yet. Loading or fetching them has failed, or has
     /// outlasted the request.
     CatchUp,
+    /// The replica may have missed a write since the read began, so the read must start again.
+    ReadAgain,
+    /// The coordinator has not stored its own copy, because no other node has accepted the write.
+    Alone,
 }
 
 impl fmt::Display for ReplicaError {
@@ -360,6 +364,8 @@ impl fmt::Display for ReplicaError {
             Self::Forgotten => f.write_str("refuses a version that was replaced long ago"),
             Self::TooLarge => f.write_str("cannot store the merged siblings: too large"),
             Self::CatchUp => f.write_str("has not loaded or fetched a large collection yet"),
+            Self::ReadAgain => f.write_str("may have missed a write during the read"),
+            Self::Alone => f.write_str("keeps no write that no other node has"),
             Self::Unsupported => f.write_str("does not understand the request (older version)"),
             Self::HintsFull(limit_bytes) => {
                 write!(f, "its hint store is full ({limit_bytes} bytes)")

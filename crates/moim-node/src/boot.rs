@@ -41,6 +41,8 @@ pub struct Boot {
     pub stored_bookmarks: Option<Bytes>,
     /// The value of [`crate::keyspace::META_FORMER_RECORD`] on disk.
     pub stored_former_record: Option<Bytes>,
+    /// The entries in [`crate::keyspace::META_FENCES`] on disk.
+    pub stored_fences: Vec<(Bytes, Bytes)>,
     /// Without a stored record, the number of founders including this node, or 0 to join an
     /// existing cluster.
     pub founding_members: usize,
@@ -75,6 +77,7 @@ impl Boot {
             stored_votes: None,
             stored_leftovers: None,
             stored_bookmarks: None,
+            stored_fences: Vec::new(),
             stored_former_record: None,
             founding_members: 1,
             partitions: PartitionCount::DEFAULT,

@@ -19,6 +19,7 @@
 //! | `coordinator` | the write path, the read path and read repair |
 //! | `replica` | this node's copies of keys, hints and write retries |
 //! | `consensus`, [`consistent`], [`group`], [`rule`] | consistent namespaces: the protocol, its interface, its messages and its rules |
+//! | `fence`, [`fenced`] | deciding the steps of available namespaces by a majority, and the messages for that |
 //! | `anti_entropy` | comparing Merkle trees, repairing differences and refilling a lost disk |
 //! | `mending` | merging the damaged copies of several owners after a forced recovery |
 //! | `stability` | deciding when tombstones can be forgotten |
@@ -52,6 +53,8 @@ mod copies;
 mod drain;
 mod epochs;
 pub mod exchange;
+mod fence;
+pub mod fenced;
 pub mod gossip;
 pub mod group;
 pub mod heat;

@@ -13,6 +13,7 @@ use moim_core::{NamespaceId, NodeId};
 
 use crate::api::{Outcome, ReplicaError, Request};
 use crate::exchange::{Answer, ExchangeQuestion, Terms};
+use crate::fenced::{FenceMessage, GroupMessage};
 use crate::gossip::entry::GossipEntry;
 use crate::heat::HeatReport;
 use crate::membership::{Record, Settings};
@@ -202,6 +203,8 @@ pub enum Message {
     CatchUp(Box<CatchUpMessage>),
     /// A message about consistent groups.
     Consensus(Box<crate::group::ConsensusMessage>),
+    /// A message about fenced steps.
+    Fence(Box<FenceMessage>),
     /// Asks a replica for its copy of a key.
     Read {
         /// The id to reply with.
@@ -442,6 +445,25 @@ impl Message {
             Self::Objects { question, .. } => Some(&mut question.budget_ms),
             Self::WriteGroup(group) => Some(&mut group.budget_ms),
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
+            Self::Fence(_) => self.write_budget_ms_mut(),
+            _ => None,
+        }
+    }
+
+    /// The same, if this is a request that must not take effect late. Between nodes it may hold a deadline instead (see
+    /// `turn/pulses`).
+    pub(crate) fn write_budget_ms_mut(&mut self) -> Option<&mut u32> {
+        match self {
+            Self::Write { budget_ms, .. }
+            | Self::Hint { budget_ms, .. }
+            | Self::Forward { budget_ms, .. } => Some(budget_ms),
+            Self::WriteGroup(group) => Some(&mut group.budget_ms),
+            Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
+            Self::Relay { write, .. } => Some(&mut write.budget_ms),
+            Self::Fence(message) => match &mut **message {
+                FenceMessage::Group(_, _, GroupMessage::Accept(it)) => it.budget_ms.as_mut(),
+                _ => None,
+            },
             _ => None,
         }
     }

@@ -1,7 +1,10 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
+use crate::rule::{FenceRule, Rule};
+
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Options {
     /// The default timeout of a request, in milliseconds.
     pub request_timeout_ms: u32,
@@ -178,6 +181,8 @@ pub struct Options {
     /// The timeout of one question in an exchange, in milliseconds. It must allow for reading a
     /// page of entries from disk.
     pub exchange_answer_ms: u32,
+    /// Whether steps are fenced from feature level 3 on. Tests turn this off to run merging steps in every failure.
+    pub fences: bool,
     /// A deliberate bug that the simulator is expected to catch. Always `None` outside the
     /// simulator.
     pub mutation: Option<Mutation>,
@@ -262,6 +267,7 @@ impl Options {
         background_bytes_per_second_max: 64 << 20,
         exchange_interval_ms: 10_000,
         exchange_answer_ms: 5_000,
+        fences: true,
         mutation: None,
     };
 }
@@ -450,13 +456,16 @@ pub enum Mutation {
     /// The owners load a large collection only when its write arrives.
     OwnersLoadLate,
     /// Consistent namespaces break this rule.
-    Without(crate::rule::Rule),
+    Without(Rule),
+    /// Fenced steps break this rule.
+    Unfenced(FenceRule),
 }
 
 impl Mutation {
-    /// Every mutation, including one for each rule of the consensus protocol.
+    /// Every mutation, including one for each rule of consistent groups and of fenced steps.
     pub fn all() -> impl Iterator<Item = Self> {
-        MUTATIONS.into_iter().chain(crate::rule::Rule::ALL.iter().copied().map(Self::Without))
+        let of_fences = FenceRule::ALL.iter().copied().map(Self::Unfenced);
+        MUTATIONS.into_iter().chain(Rule::ALL.iter().copied().map(Self::Without)).chain(of_fences)
     }
 }
 

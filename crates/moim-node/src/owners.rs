@@ -48,6 +48,25 @@ impl OwnerSets {
         Voters { in_force: (1 << self.in_force) - 1, next: self.next }
     }
 
+    /// Whether the `owners` for which `counts` holds reach a level.
+    pub(crate) fn is_reached(
+        self,
+        level: Level,
+        centres: &Centres,
+        owners: &[NodeId],
+        counts: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        self.voters_for(level, centres).iter().all(|it| it.is_reached(level, owners, &counts))
+    }
+
+    /// Whether every majority of the owners reaches a level.
+    pub(crate) fn majority_reaches(self, level: Level, centres: &Centres) -> bool {
+        let is_enough = |copies: u8| copies == 0 || level.resolve(copies) <= majority(copies);
+        (centres.is_empty() || level != Level::EachQuorum)
+            && is_enough(self.in_force)
+            && is_enough(count(self.next))
+    }
+
     /// Returns the groups in which a level must be reached separately. A local level uses the owners in this node's
     /// data centre, and `EACH_QUORUM` uses one group per data centre. Other levels, or a data centre without owners,
     /// use all owners.
@@ -103,6 +122,19 @@ impl Voters {
     /// Whether the owner at this index belongs to the group.
     pub(crate) fn has(self, at: usize) -> bool {
         (self.in_force | self.next) >> at & 1 == 1
+    }
+
+    /// Whether the `owners` for which `counts` holds reach a level among the current owners and among the future ones.
+    pub(crate) fn is_reached(
+        self,
+        level: Level,
+        owners: &[NodeId],
+        counts: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let counted = owners.iter().enumerate().filter(|&(_, &owner)| counts(owner));
+        let counted: u32 = counted.map(|(at, _)| 1 << at).sum();
+        let is_enough = |set: u32| set == 0 || count(counted & set) >= level.resolve(count(set));
+        counted != 0 && is_enough(self.in_force) && is_enough(self.next)
     }
 
     /// Returns how many replies from the whole group guarantee enough from both the current and the future owners.

@@ -38,6 +38,8 @@ pub(crate) struct Peer {
     heard_mono_ms: u64,
     /// When the oldest unanswered ping was sent.
     pinged_mono_ms: Option<u64>,
+    /// The peer has announced that it is busy, so its silence counts only from this time.
+    excused_mono_ms: u64,
     missed: u32,
     /// Whether [`Peers::take_overdue`] has returned it since it was last heard.
     is_overdue: bool,
@@ -92,6 +94,7 @@ impl Peers {
             connected: false,
             heard_mono_ms: mono_ms,
             pinged_mono_ms: None,
+            excused_mono_ms: 0,
             missed: 0,
             is_overdue: false,
             leaving: false,
@@ -206,6 +209,13 @@ impl Peers {
         (skipped, peer.record)
     }
 
+    /// Records that a peer will be busy until this time.
+    pub(crate) fn excuse(&mut self, node: NodeId, until_mono_ms: u64) {
+        if let Some(peer) = self.by_id.get_mut(&node) {
+            peer.excused_mono_ms = until_mono_ms;
+        }
+    }
+
     /// Records that a request to a peer timed out.
     pub(crate) fn missed(&mut self, node: NodeId, mono_ms: u64, options: &Options) {
         if let Some(peer) = self.by_id.get_mut(&node) {
@@ -223,7 +233,7 @@ impl Peers {
         for (&node, peer) in &mut self.by_id {
             let quiet_ms = mono_ms.saturating_sub(peer.heard_mono_ms);
             if peer.connected && quiet_ms >= interval_ms {
-                peer.pinged_mono_ms.get_or_insert(mono_ms);
+                peer.pinged_mono_ms.get_or_insert(mono_ms.max(peer.excused_mono_ms));
                 silent.push(node);
             }
             peer.judge(mono_ms, options);
@@ -350,6 +360,12 @@ impl Peers {
         self.by_id.iter().filter(|(_, peer)| peer.connected).map(|(&node, _)| node).collect()
     }
 
+    /// The peers for which [`Self::is_reachable`] does not hold, in order.
+    pub(crate) fn unreachable(&self) -> impl Iterator<Item = NodeId> {
+        let lost = self.iter().filter(|(_, peer)| peer.state != PeerState::Up || peer.leaving);
+        lost.map(|(node, _)| node)
+    }
+
     /// All known peers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.by_id.iter().map(|(&node, peer)| (node, peer))
@@ -431,6 +447,18 @@ mod tests {
         let options = Options::default();
         let times = briefly_silent(two_peers(&options), None, &options);
         assert_eq!(times, (400..=1_400).step_by(100).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_silence_of_a_busy_peer_counts_from_the_end_of_its_excuse() {
+        let options = Options::default();
+        let mut peers = two_peers(&options);
+        peers.excuse(NodeId(2), 1_000);
+        let is_lost = |&mono_ms: &u64| {
+            peers.tick(mono_ms, &options);
+            !peers.is_reachable(NodeId(2))
+        };
+        assert_eq!((100..3_000).step_by(100).find(is_lost), Some(1_300));
     }
 
     #[test]

@@ -1,14 +1,14 @@
-//! The rules of the consensus protocol, which the simulator switches off one at a time to prove that it would notice.
+//! The rules of the two protocols with votes. The simulator switches them off one at a time to prove that it would notice.
 
 macro_rules! rules {
-    ($($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
-        /// A rule of the consensus protocol. [`Mutation::Without`](crate::options::Mutation) switches it off.
+    ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
+        $(#[$about])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Rule {
+        pub enum $rules {
             $($(#[$doc])* $variant,)*
         }
 
-        impl Rule {
+        impl $rules {
             /// All rules.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
@@ -23,6 +23,8 @@ macro_rules! rules {
 }
 
 rules! {
+    /// A rule of consistent groups. [`Mutation::Without`](crate::options::Mutation) switches it off.
+    Rule:
     /// An owner accepts no entry under a ballot below the one that it has promised.
     Promise "promise",
     /// A vote is durable before it is sent.
@@ -83,4 +85,49 @@ rules! {
     TokenReached "token-reached",
     /// A watcher whose position has left the log is told so.
     ReportedGaps "reported-gaps",
+}
+
+rules! {
+    /// A rule of fenced steps. [`Mutation::Unfenced`](crate::options::Mutation) switches it off.
+    FenceRule:
+    /// A step goes through its group whenever an owner has a majority.
+    Fence "fence",
+    /// An owner takes no part in a ballot below the one that it has promised.
+    Promise "fence-promise",
+    /// A new leader first finishes the entry of the latest vote in its majority.
+    Recover "fence-recover",
+    /// It drops that entry instead if a majority has not voted for it.
+    Unchosen "fence-unchosen",
+    /// A leader that loses its majority withdraws its vote for the steps that are not chosen.
+    Withdraw "fence-withdraw",
+    /// A leader's first step replaces all earlier votes, even if it writes nothing.
+    Seal "fence-seal",
+    /// A step that only reads several keys has its ballot confirmed afterwards.
+    Confirm "fence-confirm",
+    /// A read waits while its replica has an open vote on its key.
+    Hold "fence-hold",
+    /// An owner asks for its vote to be settled if the leader does not finish it.
+    Settle "fence-settle",
+    /// A ring change waits for the votes that were given before it began.
+    MoveWaits "fence-move-waits",
+    /// A request or write that arrives after its deadline is dropped.
+    Deadline "fence-deadline",
+    /// A leader runs a retry only if the owners have not stored an earlier attempt.
+    Recall "fence-recall",
+    /// An owner counts for that only if its memory reaches back to the first attempt.
+    Reach "fence-reach",
+    /// A leader runs only attempts that were sent after its takeover.
+    FreshAttempts "fence-fresh-attempts",
+    /// The reply of a retry is stored even if it has written nothing.
+    KeepRetries "fence-keep-retries",
+    /// A request that may have run in a fenced step does not run in a merging one.
+    NoRerun "fence-no-rerun",
+    /// A node that has just been cut off does not read from a fallback that reaches the missing owners.
+    Consent "fence-consent",
+    /// A node sends its requests through a peer if only its own link to the first owner is down.
+    Relay "fence-relay",
+    /// The coordinator of a plain write stores its own copy only after another node has answered.
+    OwnLast "fence-own-last",
+    /// An owner repairs the keys that a peer wrote just before it was lost.
+    Orphans "fence-orphans",
 }

@@ -318,6 +318,12 @@ pub struct NodeStats {
     pub pauses: u64,
     /// Times that gossip showed another process using this node's id.
     pub rival_words: u64,
+    /// Times that this node became the leader of a partition in an available namespace.
+    pub fence_takeovers: u64,
+    /// Requests that went on without a leader, because no owner had a majority.
+    pub unfenced_requests: u64,
+    /// Steps that this node has voted for and not stored yet.
+    pub open_votes: u64,
     /// Times that this node became the leader of a consistent group.
     pub takeovers: u64,
     /// Entries of consistent groups that this node has applied.

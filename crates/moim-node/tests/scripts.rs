@@ -212,6 +212,7 @@ impl World {
         let everything = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
         let page = machine.disk.scan(Family::Trees, &b""[..]..&TREES_END, everything);
         stored_trees.add(&page.expect("memory does not fail").entries).expect("well formed");
+        let fences = machine.disk.scan(Family::Meta, moim_node::keyspace::META_FENCES, everything);
         let boot = Boot {
             info: info(id, (id - 1) / self.shards + 1, machine.address),
             run: id * 0x10 + machine.starts,
@@ -225,6 +226,7 @@ impl World {
             stored_batch: stored(moim_node::keyspace::META_BATCH),
             stored_votes: stored(moim_node::keyspace::META_VOTES),
             stored_bookmarks: stored(moim_node::keyspace::META_BOOKMARKS),
+            stored_fences: fences.expect("memory does not fail").entries,
             stored_leftovers: stored(moim_node::keyspace::META_LEFTOVERS),
             stored_former_record: stored(moim_node::keyspace::META_FORMER_RECORD),
             founding_members,
@@ -945,7 +947,7 @@ fn run(script: &str) -> String {
         if let Some(count) = command.strip_prefix("nodes ") {
             let (count, limit) = count.split_once(' ').unwrap_or((count, ""));
             // Staleness checks would clutter the traces of messages.
-            let mut options = Options { staleness_one_in: 0, ..Options::default() };
+            let mut options = Options { staleness_one_in: 0, fences: false, ..Options::default() };
             match limit.split_once('=').map(|(name, bytes)| (name, bytes.parse())) {
                 Some(("hints_bytes_max", Ok(bytes))) => options.hints_bytes_max = bytes,
                 Some(("cache_bytes", Ok(bytes))) => options.cache_bytes = bytes,

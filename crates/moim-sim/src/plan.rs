@@ -28,6 +28,9 @@ const RIVALS: u32 = 300;
 /// Runs of a thousand in which clients run programs on several keys.
 const STEPS: u32 = 200;
 
+/// Runs of a thousand, of those with fenced steps as their workload, that have one fault at a time.
+const ONE_FAULT: u32 = 400;
+
 /// The size of a page of a large collection, in bytes. A page has two or three elements, and a dozen are staged.
 const PAGE_BYTES: u64 = 40;
 
@@ -90,6 +93,8 @@ pub enum Workload {
     Collections,
     /// They use a consistent namespace. A seed never draws this workload either.
     Consistent,
+    /// They use one slot as if it were one Redis. A seed never draws this workload either.
+    Fenced,
 }
 
 impl Workload {
@@ -101,6 +106,7 @@ impl Workload {
             Self::Steps => "steps",
             Self::Collections => "collections",
             Self::Consistent => "consistent",
+            Self::Fenced => "fenced",
         }
     }
 }
@@ -115,12 +121,19 @@ impl FromStr for Workload {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = [Self::Usual, Self::Rivals, Self::Steps, Self::Collections, Self::Consistent]
-            .into_iter()
-            .find(|of| of.name() == name);
+        let found = [
+            Self::Usual,
+            Self::Rivals,
+            Self::Steps,
+            Self::Collections,
+            Self::Consistent,
+            Self::Fenced,
+        ]
+        .into_iter()
+        .find(|of| of.name() == name);
         found.ok_or_else(|| {
             format!(
-                "unknown workload '{name}': use usual, rivals, steps, collections or consistent"
+                "unknown workload '{name}': use usual, rivals, steps, collections, consistent or fenced"
             )
         })
     }
@@ -141,6 +154,8 @@ pub struct Settings {
     pub ring_changes: Option<bool>,
     /// Whether the run ends with a lost majority and a forced recovery; drawn from the seed if `None`.
     pub recovery: Option<bool>,
+    /// Whether the nodes fence steps. Otherwise all steps merge, as they do below feature level 3.
+    pub fences: bool,
     /// A rule of the node that is switched off.
     pub mutation: Option<Mutation>,
     /// Whether to keep the trace.
@@ -156,6 +171,11 @@ impl Settings {
         self.recovery.unwrap_or(is_drawn).then_some(random)
     }
 
+    /// Like [`Self::of_seed`], but all steps merge.
+    pub fn unfenced(seed: u64) -> Self {
+        Self { fences: false, ..Self::of_seed(seed) }
+    }
+
     /// A run of 2,000 requests with everything drawn from the seed.
     pub fn of_seed(seed: u64) -> Self {
         Self {
@@ -165,6 +185,7 @@ impl Settings {
             workload: None,
             ring_changes: None,
             recovery: None,
+            fences: true,
             mutation: None,
             trace: false,
         }
@@ -228,6 +249,8 @@ pub struct Plan {
     pub logged: bool,
     /// Whether the cluster is founded at the lowest feature level, and upgraded during the run.
     pub upgrades: bool,
+    /// Whether the nodes fence steps.
+    pub fences: bool,
     /// Whether limits of nodes are so tight that requests meet them.
     pub tight: bool,
     /// Copies in each of two data centres, if they are counted there.
@@ -260,6 +283,7 @@ fn draw_workload(
     let drawn = if random.fork("steps").chance(STEPS) { Workload::Steps } else { drawn };
     match profile {
         _ if wanted == Some(Workload::Consistent) => Workload::Consistent,
+        _ if wanted == Some(Workload::Fenced) => Workload::Fenced,
         Profile::Contention if wanted == Some(Workload::Collections) => Workload::Collections,
         Profile::Contention => Workload::Rivals,
         // What rivals know of a text they know of its namespace; and they ask at levels that one clock can fail.
@@ -306,7 +330,8 @@ fn draw_lull((workload, operations): (Workload, usize), rivals: &mut Random) -> 
 /// In half of the runs with collections, a few elements make a collection large. Slow loads always need that.
 fn draw_threshold(profile: Profile, workload: Workload, random: &Random) -> Option<u64> {
     let mut random = random.fork("large collections");
-    let has_collections = matches!(workload, Workload::Collections | Workload::Consistent);
+    let has_collections =
+        matches!(workload, Workload::Collections | Workload::Consistent | Workload::Fenced);
     (has_collections && (random.chance(500) || profile == Profile::SlowLoads))
         .then(|| *random.pick(&[0, 30, 60]))
 }
@@ -319,18 +344,40 @@ fn needs_changes(profile: Profile) -> bool {
 impl Plan {
     /// Draws a plan.
     pub fn draw(settings: &Settings, random: &mut Random) -> Self {
-        if settings.workload != Some(Workload::Consistent) {
+        let is_fenced = settings.workload == Some(Workload::Fenced);
+        if settings.workload != Some(Workload::Consistent) && !is_fenced {
             return Self::draw_cluster(settings, random);
         }
         let of_groups = &mut random.fork("groups");
-        let drawn = Groups::draw_profile(of_groups).or_damage(settings.seed);
+        let drawn = Groups::draw_profile(of_groups);
+        let is_one_fault = is_fenced && of_groups.chance(ONE_FAULT);
+        let drawn = match () {
+            () if is_one_fault => Profile::Calm,
+            () if is_fenced => drawn,
+            () => drawn.or_damage(settings.seed),
+        };
         let profile = settings.profile.unwrap_or(drawn);
         let has_changes = of_groups.chance(groups::RING_CHANGES) || needs_changes(profile);
-        let ring_changes = settings.ring_changes.or(Some(has_changes));
+        let ring_changes = settings.ring_changes.or(Some(has_changes && !is_one_fault));
         let settings = Settings { profile: Some(profile), ring_changes, ..*settings };
         let mut plan = Self::draw_cluster(&settings, random);
         Groups::add_to(&mut plan, of_groups);
+        if is_fenced {
+            plan.fit_to_fences();
+        }
         plan
+    }
+
+    /// Turns a plan for a consistent namespace into one for fenced steps, with the same faults.
+    fn fit_to_fences(&mut self) {
+        self.groups = None;
+        // With more copies, W would no longer be a majority.
+        self.nemesis.faults.retain(|(_, fault)| *fault != Fault::Copies);
+        if self.profile == Profile::Calm {
+            // A failover must fit into the request timeout.
+            self.latency_us = (self.latency_us.0, self.latency_us.1.min(10_000));
+            self.sync_us = (self.sync_us.0, self.sync_us.1.min(10_000));
+        }
     }
 
     fn draw_cluster(settings: &Settings, random: &mut Random) -> Self {
@@ -400,6 +447,7 @@ impl Plan {
             upgrades,
             tight: profile != Profile::Calm && random.chance(150),
             by_centre: draw_centres(&shape, random),
+            fences: settings.fences,
             groups: None,
             shape,
             nemesis,
@@ -451,6 +499,17 @@ impl Plan {
         if self.counts_by_centre() { CENTRE_NAMES[node % CENTRES] } else { "dc" }
     }
 
+    /// Whether all steps at the usual levels of a strict namespace are fenced, and no owner votes with an outdated disk.
+    pub fn is_fenced_throughout(&self) -> bool {
+        let unfences = [Fault::Copies, Fault::Namespace, Fault::OldDisk, Fault::DamagedDisks];
+        let Shape { n, w, .. } = self.shape;
+        self.fences
+            && n > 1
+            && 2 * w > n
+            && self.profile != Profile::Centres
+            && !self.nemesis.has_any(&unfences)
+    }
+
     /// Whether nothing makes a node forget what it owes to others: no crash and no lost disk.
     pub fn keeps_owed(&self) -> bool {
         let forgets = [
@@ -481,8 +540,9 @@ impl Plan {
 
     /// What nodes are told.
     pub fn options(&self, mutation: Option<Mutation>) -> Options {
-        let Self { cache_bytes, clock_pairs_max, .. } = *self;
-        let mut options = Options { cache_bytes, clock_pairs_max, mutation, ..Options::default() };
+        let Self { cache_bytes, clock_pairs_max, fences, .. } = *self;
+        let mut options =
+            Options { cache_bytes, clock_pairs_max, fences, mutation, ..Options::default() };
         if cache_bytes < 1 << 20 {
             // Its values are small, and those that leave memory before their headers have to be among them.
             options.cached_value_large_bytes = 0;

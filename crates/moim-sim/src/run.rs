@@ -15,7 +15,7 @@ use crate::plan::{Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::workload::Client;
-use crate::world::{GroupsAct, World};
+use crate::world::{FencedAct, GroupsAct, World};
 
 /// Founding takes a few round trips; this is generous, in microseconds.
 const FOUNDING_US_MAX: u64 = 20_000_000;
@@ -81,10 +81,11 @@ impl Report {
             None => "",
         };
         let recovery = if self.settings.recovery == Some(true) { " --recovery" } else { "" };
+        let unfenced = if self.settings.fences { "" } else { " --unfenced" };
         let mutation = mutation.map(|mutation| format!(" --mutation {}", mutation_name(mutation)));
         let mutation = mutation.unwrap_or_default();
         format!(
-            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{mutation}"
+            "moim-sim --seed {seed} --operations {operations}{profile}{workload}{ring}{recovery}{unfenced}{mutation}"
         )
     }
 }
@@ -156,6 +157,7 @@ pub fn mutation_name(mutation: moim_node::options::Mutation) -> &'static str {
         Mutation::WakeUpsDropped => "wake-ups-dropped",
         Mutation::OwnersLoadLate => "owners-load-late",
         Mutation::Without(rule) => rule.name(),
+        Mutation::Unfenced(rule) => rule.name(),
     }
 }
 
@@ -165,6 +167,9 @@ pub fn run(settings: Settings) -> Report {
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         if stage.world.plan.workload == Workload::Consistent {
             return stage.play_groups(&settings);
+        }
+        if stage.world.plan.workload == Workload::Fenced {
+            return stage.play_fenced(&settings);
         }
         stage.play();
         stage.play_last_act(&settings);
@@ -187,7 +192,7 @@ pub(crate) struct Stage {
     pub(crate) audit_from: u64,
     /// When clients had made their last request and clocks were right again, in microseconds.
     pub(crate) worked_until_us: u64,
-    /// The number of requests in a consistent namespace, and of those that got a reply.
+    /// The number of requests that are not in the history, and of those that got a reply.
     requests_in_groups: (usize, usize),
 }
 
@@ -259,6 +264,17 @@ impl Stage {
         self.note_end(played);
     }
 
+    /// Plays a whole run on the slots of an available namespace.
+    fn play_fenced(&mut self, settings: &Settings) {
+        if self.found().is_some() {
+            let mut act =
+                FencedAct::new(&mut self.world, Random::new(settings.seed).fork("requests"));
+            let played = act.play();
+            self.requests_in_groups = act.requests();
+            self.note_end(played);
+        }
+    }
+
     fn note_end(&mut self, played: Result<(), (Property, String)>) {
         let broken = self.world.broken.take().map(|why| (Property::NodesRun, why));
         if let Some((property, what)) = broken.or_else(|| played.err()) {
@@ -298,7 +314,8 @@ impl Stage {
         let owners_stay =
             matches!(profile, Profile::Calm | Profile::Lossy | Profile::Contention) && is_fixed;
         let upgrades = self.world.plan.upgrades;
-        Conditions { levels, undisturbed, owners_stay, upgrades, clock_pairs_max }
+        let is_fenced = self.world.plan.is_fenced_throughout();
+        Conditions { levels, undisturbed, owners_stay, is_fenced, upgrades, clock_pairs_max }
     }
 
     pub(crate) fn fail(&mut self, property: Property, what: String) {

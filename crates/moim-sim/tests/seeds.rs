@@ -222,7 +222,7 @@ const FOUND_IN_CHANGES: &[(u64, Profile, Workload, &str)] = &[
 fn what_was_found_while_the_ring_changed_stays_fixed() {
     for &(seed, profile, workload, found) in FOUND_IN_CHANGES {
         let (profile, workload, ring_changes) = (Some(profile), Some(workload), Some(true));
-        let report = run(Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) });
+        let report = run(Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) });
         let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
         let violations = violations.join("\n");
         assert!(violations.is_empty(), "{}\n{found}\n{violations}", report.reproduce());
@@ -234,7 +234,7 @@ fn what_was_found_stays_fixed() {
     for &(seed, profile, found) in FOUND {
         let (profile, workload) = (Some(profile), Some(Workload::Usual));
         let ring_changes = Some(false);
-        let settings = Settings { profile, workload, ring_changes, ..Settings::of_seed(seed) };
+        let settings = Settings { profile, workload, ring_changes, ..Settings::unfenced(seed) };
         let report = run(settings);
         let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
         assert!(
@@ -251,7 +251,8 @@ fn what_was_found_stays_fixed() {
 #[test]
 fn forced_recoveries_that_once_failed_succeed() {
     for seed in [1, 2, 10, 31] {
-        let settings = Settings { operations: 60, recovery: Some(true), ..Settings::of_seed(seed) };
+        let settings =
+            Settings { operations: 60, recovery: Some(true), ..Settings::unfenced(seed) };
         let report = run(settings);
         assert_eq!(report.violations, [], "{}", report.reproduce());
         assert_eq!(report.faults.get("forced recoveries"), Some(&1), "{}", report.reproduce());
@@ -262,7 +263,7 @@ fn forced_recoveries_that_once_failed_succeed() {
 /// transfer anyway, because it had no room for a write that it had missed in another partition.
 #[test]
 fn rescues_of_full_disks_that_once_stalled_finish() {
-    let reports = [248, 464].map(|seed| run(Settings::of_seed(seed)));
+    let reports = [248, 464].map(|seed| run(Settings::unfenced(seed)));
     for report in &reports {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
@@ -305,7 +306,7 @@ const FOUND_AS_DRAWN: &[(u64, &str)] = &[
 #[test]
 fn runs_that_once_failed_pass() {
     for &(seed, found) in FOUND_AS_DRAWN {
-        let report = run(Settings::of_seed(seed));
+        let report = run(Settings::unfenced(seed));
         assert_eq!(report.violations, [], "{}\n{found}", report.reproduce());
     }
 }
@@ -313,14 +314,14 @@ fn runs_that_once_failed_pass() {
 /// A node on an old copy of its disk registered that disk's name after the current one, and lost its vote.
 #[test]
 fn a_node_on_an_old_disk_gets_its_vote_back() {
-    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(5) });
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::unfenced(5) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
 /// The check expected a wake-up for a push that another data centre had made at a local level.
 #[test]
 fn waiting_clients_are_woken_within_their_data_centre() {
-    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(440) });
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::unfenced(440) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -329,7 +330,7 @@ fn waiting_clients_are_woken_within_their_data_centre() {
 fn a_removed_node_hands_over_its_large_collections() {
     for seed in [410_318, 410_842, 411_904, 412_215] {
         let workload = Some(Workload::Collections);
-        let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
+        let report = run(Settings { workload, operations: 500, ..Settings::unfenced(seed) });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -338,7 +339,7 @@ fn a_removed_node_hands_over_its_large_collections() {
 #[test]
 fn a_read_starts_again_if_its_write_back_loses_its_elements() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(411_115) });
+    let report = run(Settings { workload, operations: 500, ..Settings::unfenced(411_115) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
 }
 
@@ -347,7 +348,7 @@ fn a_read_starts_again_if_its_write_back_loses_its_elements() {
 fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
     for seed in [421_243, 421_543] {
         let workload = Some(Workload::Collections);
-        let report = run(Settings { workload, operations: 500, ..Settings::of_seed(seed) });
+        let report = run(Settings { workload, operations: 500, ..Settings::unfenced(seed) });
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
@@ -356,6 +357,22 @@ fn a_large_hash_that_is_created_again_is_not_rewritten_with_each_write() {
 #[test]
 fn a_write_to_a_deleted_namespace_leaves_no_hint() {
     let workload = Some(Workload::Collections);
-    let report = run(Settings { workload, operations: 500, ..Settings::of_seed(701_786) });
+    let report = run(Settings { workload, operations: 500, ..Settings::unfenced(701_786) });
     assert_eq!(report.violations, [], "{}", report.reproduce());
+}
+
+#[test]
+fn the_seeds_that_found_bugs_in_fenced_steps_pass() {
+    for (seeds, operations, bug) in [
+        (&[11, 71, 84, 92][..], 600, "a lost message or a relay without a link let a request fail"),
+        (&[110, 158], 700, "a node that had been cut off read its old copy with a fallback"),
+        (&[166], 2_000, "a read ended with a fallback while it was fetching a newer copy"),
+        (&[206], 700, "a request waited at a relay for an owner that received nothing"),
+    ] {
+        for &seed in seeds {
+            let workload = Some(Workload::Fenced);
+            let report = run(Settings { workload, operations, ..Settings::of_seed(seed) });
+            assert_eq!(report.violations, [], "{bug}: {}", report.reproduce());
+        }
+    }
 }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
-use crate::api::{Action, DiskRoom, Failure, Intent, NotReady, Queue, Request};
+use crate::api::{Action, Failure, Intent, NotReady, Queue, Request};
 use crate::consistent::{Operation as ConsistentOperation, Watch};
 use crate::namespace::{Namespace, PAIR_BYTES_MAX};
 use crate::options::Mutation;
@@ -57,7 +57,7 @@ impl Coordinator {
             }
             // The owners of a group do not wait for this node's disk.
             if !policy.is_consistent() {
-                Self::admit_change(deadline_mono_ms, turn)?;
+                turn.admit_write(deadline_mono_ms)?;
             }
         }
         let unfounded = Failure::NotReady(NotReady::Stopping);
@@ -89,26 +89,9 @@ impl Coordinator {
             group: None,
             frees_room: false,
             counts_misses: true,
+            is_fenced: false,
             rereads: 0,
         })
-    }
-
-    /// Rejects a write that would wait too long for the disk. A full disk does not count as
-    /// overload here. In that case another node coordinates the write, or `serve` rejects it with
-    /// its own error.
-    fn admit_change(deadline_mono_ms: u64, turn: &Turn) -> Result<(), Failure> {
-        if turn.disk_room == DiskRoom::Exhausted {
-            return Ok(());
-        }
-        if turn.store.unsynced_bytes() >= turn.options.unsynced_bytes_max {
-            let limit = turn.options.unsynced_bytes_max;
-            return Err(Failure::Overloaded { queue: Queue::UnsyncedBytes, limit });
-        }
-        if turn.sync_outlasts(deadline_mono_ms) {
-            let limit = deadline_mono_ms.saturating_sub(turn.now.mono_ms);
-            return Err(Failure::Overloaded { queue: Queue::SyncDelay, limit });
-        }
-        Ok(())
     }
 
     /// How many replicas must hold a joined version before a read may return it, for each group of
@@ -188,13 +171,7 @@ impl Coordinator {
             }
             match self.operations.remove(id) {
                 Some(Operation::Write(write)) => self.write_anew(write, turn),
-                Some(Operation::Read(mut read)) => {
-                    let next = read.next.take();
-                    let mut job = read.into_job();
-                    Self::place_anew(&mut job.admitted, turn);
-                    self.begin_read(job, turn);
-                    self.read_ended(id, next, turn);
-                }
+                Some(Operation::Read(read)) => self.restart_read(id, read, turn),
                 _ => unreachable!("only writes and reads have a target"),
             }
         }
@@ -221,7 +198,7 @@ impl Coordinator {
         let Some(policy) = turn.placement.policy(admitted.target.namespace) else { return };
         let (owners, sets) = Self::owners(admitted.target.partition, policy, turn);
         admitted.centres = turn.placement.centres(&owners, policy);
-        admitted.usual = (policy.r, policy.w);
+        admitted.usual = (if admitted.is_fenced { admitted.usual.0 } else { policy.r }, policy.w);
         debug_assert!(
             admitted.record <= turn.placement.version(),
             "the record version moved backwards"

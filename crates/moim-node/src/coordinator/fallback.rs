@@ -13,16 +13,72 @@
 
 use moim_core::NodeId;
 
+use super::failed_writes::OwnCopy;
+use super::holders::{CopyState, Holder, HolderReply, ReadOp};
 use super::slots::{Vote, VoteSummary};
 use super::write::WriteOp;
 use super::{Coordinator, Operation};
 use crate::admitted::AdmittedRequest;
+use crate::api::ReplicaError;
 use crate::message::{Message, OpId, ReadPart};
 use crate::options::Mutation;
+use crate::rule::FenceRule;
 use crate::turn::Timer;
 use crate::turn::Turn;
 
+/// After this many milliseconds, the state of a link is no longer taken for the start or end of this node's own outage.
+const SETTLED_MS: u64 = 3_000;
+
+impl ReadOp {
+    /// Whether the read needs a fallback only because this node has just been cut off. The fallback then reaches the
+    /// silent owners, and they have writes that the result would miss.
+    pub(super) fn distrusts_fallbacks(&self, turn: &Turn) -> bool {
+        let admitted = self.admitted();
+        if self.holders.last().is_none_or(|last| !last.is_fallback)
+            || !(self.is_sloppy() && turn.fences() && admitted.has_fenced_steps())
+            || !turn.keeps_fence(FenceRule::Consent)
+        {
+            return false;
+        }
+        let is_settled = |node| {
+            turn.peers.get(node).is_none_or(|it| it.since_mono_ms + SETTLED_MS <= turn.now.mono_ms)
+        };
+        let fallbacks = self.holders.iter().filter(|it| it.is_fallback && it.node != turn.own());
+        let mut fallbacks =
+            fallbacks.filter(|it| it.reply.state() != CopyState::Unknown).map(|it| it.node);
+        fallbacks.any(|fallback| {
+            let is_cut_off = |owner: &&Holder| match owner.reply {
+                HolderReply::Failed(ReplicaError::Unreachable | ReplicaError::NoAnswer(_)) => {
+                    !(is_settled(fallback) && is_settled(owner.node))
+                }
+                // The owner has sent a different digest, and its object is on the way.
+                HolderReply::Asked(ReadPart::Object, _) if self.mismatch => true,
+                // An owner may also be late because its disk is slow, so the read usually tries only once more.
+                HolderReply::Asked(_, asked_ms) => {
+                    asked_ms < admitted.started_mono_ms + u64::from(turn.options.stand_in_after_ms)
+                        || !is_settled(fallback)
+                }
+                _ => false,
+            };
+            let owners = self.holders.iter().filter(|holder| !holder.is_fallback);
+            owners.filter(is_cut_off).any(|owner| turn.peer_reaches(fallback, owner.node))
+        })
+    }
+}
+
 impl Coordinator {
+    /// Lets a read that does not trust its fallbacks start again, unless an owner answers first.
+    pub(super) fn read_again_soon(id: OpId, turn: &mut Turn) {
+        turn.timers
+            .set(turn.now.mono_ms + u64::from(turn.options.read_retry_ms), Timer::ReadAgain(id));
+    }
+
+    pub(crate) fn on_read_again(&mut self, id: OpId, turn: &mut Turn) {
+        if let Some(Operation::Read(read)) = self.operations.remove(id) {
+            self.restart_read(id, read, turn);
+        }
+    }
+
     /// The first reachable fallback for this key for which `asked` returns `false`.
     pub(super) fn next_fallback(
         admitted: &AdmittedRequest,
@@ -133,7 +189,10 @@ impl Coordinator {
         let budget_ms = turn.budget_ms(deadline);
         let (namespace, key) = (target.namespace, target.shared_key());
         let message = Message::Hint { op: id, namespace, key, owner, object, budget_ms };
-        turn.send(node, turn.clock_bound_batch(written), message);
+        match &mut op.own_copy {
+            OwnCopy::Last(waiting) if node == turn.own() => *waiting = Some(message),
+            _ => turn.send(node, turn.clock_bound_batch(written), message),
+        }
     }
 
     /// Asks one more fallback for the key of a read. Returns whether there was one.

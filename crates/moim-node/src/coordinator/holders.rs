@@ -194,7 +194,7 @@ impl ReadOp {
             complete: Hlc::ZERO,
         };
         let holders = owners.map(holder).collect();
-        let alone = !job.admitted.sloppy;
+        let alone = !job.admitted.sloppy || job.admitted.is_fenced;
         Self {
             job,
             next: None,

@@ -14,6 +14,7 @@
 //! | `admission` | checking limits, and resolving levels and owners |
 //! | `write` | sending a write to all owners and acknowledging it at W |
 //! | `restamp` | resending a write that was superseded or whose owners changed |
+//! | `failed_writes` | keeping a write that has failed from taking effect much later |
 //! | `slots` | counting the votes on a write |
 //! | `fallback` | asking fallbacks in place of unreachable owners |
 //! | `full_disks` | keeping keys readable while owners have full disks |
@@ -28,6 +29,7 @@
 //! | `staleness` | sampling reads to measure how stale they are |
 //! | `sibling_write` | writes in `siblings` namespaces |
 //! | `update` | read-modify-write requests, with one queue for each slot |
+//! | `attempts` | taking such requests to the leader that fences their steps |
 //! | `submission` | taking requests in consistent namespaces to the leader of their group |
 //! | `notifying` | keyspace notifications for writes that are not programs |
 //! | `heat` | collecting the load reports of all members |
@@ -37,8 +39,10 @@
 //! | `objects` | reading a namespace for a backup |
 
 mod admission;
+mod attempts;
 mod counting;
 mod elements;
+mod failed_writes;
 mod fallback;
 mod full_disks;
 mod heat;
@@ -75,8 +79,10 @@ use crate::api::{
     Action, Effect, Failure, Found, Intent, NotReady, Outcome, Queue, ReplicaError, Request,
     RequestId,
 };
+use crate::fenced::{Answer, FenceTask, Ticket};
 use crate::message::{Message, OpId, ReadResult, WriteResult};
 use crate::overload::Shedding;
+use crate::rule::FenceRule;
 use crate::status::StalenessView;
 use crate::stored::StoredObject;
 use crate::target::Target;
@@ -104,7 +110,7 @@ pub(crate) struct Coordinator {
     staleness: Staleness,
     shedding: Shedding,
     lww_counter: u64,
-    /// The number of the last request in a consistent namespace.
+    /// The number of the last request that went to a leader.
     last_submission: u64,
     /// The stamp of the token that came with the request that is being admitted.
     fresh_after: Option<Hlc>,
@@ -117,6 +123,8 @@ pub(crate) enum Origin {
     Client(RequestId),
     /// A node that forwarded its client's request.
     Forwarded(NodeId, OpId),
+    /// This node's `fence`, which leads the request's group.
+    Fenced(Box<Ticket>),
     /// A step of a slot's queue.
     Step(StepPart),
     /// A deletion that first has to read the versions that it deletes.
@@ -288,6 +296,25 @@ impl Coordinator {
             turn.stats.writes += 1;
             self.begin_reads_before(&job.admitted.target, turn);
         }
+        if Self::needs_fence(&job, &request.action, turn) {
+            return self.begin_attempts(job, request, turn);
+        }
+        self.serve_or_forward(job, request, turn);
+    }
+
+    /// Whether a request goes to the leader of a fenced group. A node forwards only those that it has found no leader for.
+    fn needs_fence(job: &Job, action: &Action, turn: &Turn) -> bool {
+        let admitted = &job.admitted;
+        action.is_serialised()
+            && turn.fences()
+            && admitted.has_fenced_steps()
+            && !(action.is_read() && admitted.r.is_local() && !admitted.centres.is_empty())
+            && !matches!(job.origin, Origin::Forwarded(..))
+            && turn.keeps_fence(FenceRule::Fence)
+    }
+
+    /// Coordinates a plain write or a merging step here, or forwards it to the node that must do so.
+    fn serve_or_forward(&mut self, job: Job, request: Request, turn: &mut Turn) {
         if let Origin::Forwarded(..) = job.origin
             && let Some(failure) = self.refusal(&job.admitted, &request.action, turn)
         {
@@ -349,6 +376,8 @@ impl Coordinator {
             return self.finish_readers(readers, &outcome, turn);
         }
         match &outcome {
+            // The client's node counts the failure.
+            _ if matches!(origin, Origin::Fenced(_)) => {}
             Outcome::Failed(Failure::Unavailable { .. }) => turn.stats.unavailable += 1,
             Outcome::Failed(
                 Failure::Timeout { .. } | Failure::Outranked { .. } | Failure::Undecided { .. },
@@ -370,6 +399,7 @@ impl Coordinator {
             Origin::Forwarded(node, op) => {
                 turn.send_plain(node, Message::ForwardReply { op, outcome });
             }
+            Origin::Fenced(ticket) => turn.queue_fence(FenceTask::Ended(*ticket, outcome)),
             Origin::Step(part) => self.updates.note(part, Event::Ended(outcome)),
             Origin::DeleteOfRead(job) => self.finish(job.origin, outcome, turn),
             Origin::Notifying(notifying) => self.finish_notifying(*notifying, outcome, turn),
@@ -435,6 +465,7 @@ impl Coordinator {
             Some(Operation::Idle(idle)) => self.end_idle(*idle, turn),
             Some(Operation::Staleness(check)) => self.end_staleness(&check),
             Some(Operation::Submission(op)) => self.submission_deadline(*op, turn),
+            Some(Operation::Attempt(op)) => self.attempts_deadline(*op, turn),
             Some(Operation::Load(op)) => self.load_deadline(*op),
             None => return false,
         }
@@ -463,6 +494,7 @@ impl Coordinator {
                 Some(Operation::Idle(idle)) => idle.waits_for(node),
                 Some(Operation::Staleness(check)) => check.waits_for(node),
                 Some(Operation::Submission(op)) => op.waits_for(node),
+                Some(Operation::Attempt(op)) => op.waits_for(node),
                 Some(Operation::Load(op)) => op.waits_for(node),
                 None => false,
             };
@@ -493,6 +525,7 @@ impl Coordinator {
             Some(Operation::Idle(_)) => self.idle_reply(node, id, &ReadResult::Refused(why), turn),
             Some(Operation::Staleness(_)) => self.staleness_refused(id, node),
             Some(Operation::Submission(_)) => self.submission_lost(id, turn),
+            Some(Operation::Attempt(_)) => self.on_attempt_answer(id, Answer::Unknown, turn),
             Some(Operation::Load(_)) => {
                 self.on_load_reply(node, id, WriteResult::Refused(why), turn);
             }

@@ -5,8 +5,8 @@ use foldhash::fast::FixedState;
 use moim_core::clock::Hlc;
 
 use super::{
-    counting, heat, holders, idle, listing, objects, owner_loads, staleness, submission, update,
-    write,
+    attempts, counting, heat, holders, idle, listing, objects, owner_loads, staleness, submission,
+    update, write,
 };
 use crate::message::OpId;
 use crate::stored::StoredObject;
@@ -27,6 +27,7 @@ pub(crate) enum Operation {
     Heat(Box<heat::HeatOp>),
     Staleness(Box<staleness::StalenessOp>),
     Submission(Box<submission::SubmissionOp>),
+    Attempt(Box<attempts::AttemptOp>),
     Load(Box<owner_loads::LoadOp>),
 }
 
@@ -69,6 +70,7 @@ impl Operation {
             | Self::Counting(_)
             | Self::Idle(_)
             | Self::Heat(_)
+            | Self::Attempt(_)
             | Self::Submission(_)
             | Self::Staleness(_) => None,
         }
@@ -140,7 +142,13 @@ impl Operations {
 
     /// All ids, in order.
     pub(crate) fn ids(&self) -> Vec<OpId> {
-        let mut ids: Vec<_> = self.by_id.keys().copied().collect();
+        self.ids_where(|_| true)
+    }
+
+    /// The ids of the operations that match `is_such`, in order.
+    pub(crate) fn ids_where(&self, is_such: impl Fn(&Operation) -> bool) -> Vec<OpId> {
+        let mut ids: Vec<_> =
+            self.by_id.iter().filter(|it| is_such(it.1)).map(|it| *it.0).collect();
         ids.sort_unstable();
         ids
     }

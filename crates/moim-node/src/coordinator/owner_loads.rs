@@ -38,6 +38,8 @@ pub(crate) struct LoadOp {
     slots: Slots,
     /// Whether the peers understand [`LoadRequest`].
     has_level_3: bool,
+    /// When the request is repeated, in case that it was lost.
+    repeat_mono_ms: Option<u64>,
 }
 
 impl LoadOp {
@@ -106,7 +108,10 @@ impl Coordinator {
         Self::follow_ring(&mut admitted, turn);
         let (slots, wanted) =
             (slots_of(&admitted, turn), Object::Collection(wanted.clone()).encode());
-        let mut op = LoadOp { part, admitted, wanted, slots, has_level_3 };
+        let repeat_mono_ms = admitted
+            .is_fenced
+            .then(|| turn.now.mono_ms + u64::from(turn.options.stand_in_after_ms));
+        let mut op = LoadOp { part, admitted, wanted, slots, has_level_3, repeat_mono_ms };
         let (id, groups) =
             (turn.next_op(), op.admitted.sets.voters_for(op.admitted.w, &op.admitted.centres));
         for (at, &owner) in op.admitted.owners.iter().enumerate() {
@@ -197,6 +202,9 @@ impl Coordinator {
                 let awaited: Vec<NodeId> = op.slots.awaited().chain(fallbacks).collect();
                 for node in awaited.into_iter().filter(|&node| !turn.can_ask(node)) {
                     op.slots.vote(node, Vote::Failed(turn.why_not(node)));
+                }
+                if op.repeat_mono_ms.take_if(|at_ms| *at_ms <= turn.now.mono_ms).is_some() {
+                    op.slots.awaited().for_each(|owner| op.ask(id, owner, turn));
                 }
                 self.updates.note(op.part, Event::Slow);
                 Self::check_load_at(id, CHECK_MS, op, turn);

@@ -213,10 +213,22 @@ impl Coordinator {
         why: ReplicaError,
         turn: &mut Turn,
     ) {
+        if why == ReplicaError::ReadAgain
+            && let Some(Operation::Read(read)) = self.operations.remove(id)
+        {
+            return self.restart_read(id, read, turn);
+        }
         if let Some(Operation::Read(read)) = self.operations.get_mut(id) {
             read.set(node, HolderReply::Failed(why));
             self.drive_read(id, turn);
         }
+    }
+
+    /// Starts a read again, and discards the replies that it had under this id.
+    pub(super) fn restart_read(&mut self, id: OpId, mut read: Box<ReadOp>, turn: &mut Turn) {
+        let next = read.next.take();
+        self.begin_read(read.into_job(), turn);
+        self.read_ended(id, next, turn);
     }
 
     /// Handles a read's hedge timer: asks another replica if the credit allows it.
@@ -238,6 +250,11 @@ impl Coordinator {
             () => (true, deadline),
         };
         Self::look_at(id, next_at, deadline, turn);
+        // A lost message must not hold up all requests of a slot.
+        if next_at == deadline && read.job.admitted.is_fenced {
+            let late: Owners = read.late().map(|(node, _)| node).collect();
+            late.into_iter().for_each(|node| self.ask(id, node, ReadPart::Object, turn));
+        }
         if allowed {
             self.hedge(id, turn);
         }
@@ -279,6 +296,9 @@ impl Coordinator {
                     }
                 }
                 ReadStep::Fetch(nodes) => return self.fetch(id, &nodes, turn),
+                ReadStep::Done if read.distrusts_fallbacks(turn) => {
+                    return Self::read_again_soon(id, turn);
+                }
                 ReadStep::Done if read.leave_out_early(turn) => {}
                 ReadStep::Done if read.fetch_elements(id, turn) => return,
                 ReadStep::Done => return self.read_done(id, turn),

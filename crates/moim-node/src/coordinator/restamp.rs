@@ -41,6 +41,15 @@ impl Coordinator {
             return self.write_refused(id, node, ReplicaError::ClockSkew(ahead_ms), turn);
         }
         turn.clock.observe(by);
+        // The objects of a finished entry keep their timestamps. An owner has ordered them before its later version.
+        if let Some(Operation::Write(op)) = self.operations.get(id)
+            && op.admitted.is_fenced
+            && op.intent == Intent::Write
+        {
+            let is_owner = op.admitted.owners.contains(&node);
+            let vote = if is_owner { Vote::Stored } else { Vote::Failed(ReplicaError::Forgotten) };
+            return self.write_vote(id, node, vote, turn);
+        }
         // Only a background repair can accept that. A read must return a version that later reads
         // will find.
         let is_content = |op: &WriteOp| match op.origin {

@@ -34,6 +34,9 @@ const RESEND_MS: u64 = 400;
 /// The pause after all owners have refused a request, in milliseconds.
 const PAUSE_MS: u64 = 25;
 
+/// How often a write that may have run gets another timeout to learn its outcome.
+const EXTENSIONS_MAX: u8 = 3;
+
 /// A request's stamp is this many milliseconds behind the clock, so that a leader with a slightly slower clock accepts it.
 const STAMP_LAG_MS: u64 = 250;
 
@@ -52,6 +55,8 @@ pub(crate) struct SubmissionOp {
     has_gap: bool,
     resends: u32,
     restamps: u32,
+    /// How often the deadline has been extended.
+    extensions: u8,
 }
 
 /// The use that is made of the leader's reply.
@@ -82,6 +87,24 @@ impl SubmissionOp {
     fn doubt(&mut self, turn: &Turn) {
         let writes = self.submission.request.as_ref().is_some_and(|it| !it.action.is_read());
         self.is_in_doubt |= writes && turn.keeps(Rule::Doubt);
+    }
+
+    /// Gives a write that may have run more time, if its group is only slow. A timeout would lose the job that a pop has
+    /// removed. A timeout that the client has set is exact. Returns whether the request goes on.
+    fn extend(&mut self, turn: &Turn) -> bool {
+        let (owners, reachable) = self.reach(turn);
+        let goes_on = self.is_in_doubt
+            && self.extensions < EXTENSIONS_MAX
+            && self.submission.request.as_ref().is_some_and(|it| it.timeout_ms.is_none())
+            && reachable >= majority(owners)
+            && turn.admission().is_ok();
+        if goes_on {
+            let deadline_ms = &mut self.job.admitted.deadline_mono_ms;
+            *deadline_ms =
+                (turn.now.mono_ms + u64::from(turn.options.request_timeout_ms)).max(*deadline_ms);
+            (self.extensions, self.asked) = (self.extensions + 1, Owners::new());
+        }
+        goes_on
     }
 
     /// The number of current owners, and of those that this node can reach.
@@ -157,6 +180,7 @@ impl Coordinator {
             has_gap: false,
             resends: 0,
             restamps: 0,
+            extensions: 0,
         };
         self.attempt(Box::new(op), turn);
     }
@@ -244,6 +268,7 @@ impl Coordinator {
         let Some(mut op) = self.take_submission(id) else { return };
         match answer {
             Answer::Done(time, reply) => return self.conclude(op, time, reply, turn),
+            Answer::Rejected(_) if op.extend(turn) => {}
             Answer::Rejected(failure) => return self.fail(*op, failure, turn),
             Answer::Unknown => op.doubt(turn),
             // An attempt that may have been proposed can only be found under its old stamp.
@@ -358,6 +383,9 @@ impl Coordinator {
                 let outcome = unavailable(Intent::Read, op.job.admitted.r, (1, 0), missing);
                 return self.finish(op.job.origin, outcome, turn);
             }
+        }
+        if op.extend(turn) {
+            return self.attempt(Box::new(op), turn);
         }
         let (owners, reachable) = op.reach(turn);
         self.fail(op, Failure::NoQuorum { owners, reachable }, turn);

@@ -14,6 +14,7 @@ use moim_core::object::{Content, Context, Draft, Object, Version};
 use moim_core::quorum::Verdict;
 use smallvec::SmallVec;
 
+use super::failed_writes::OwnCopy;
 use super::slots::{Quota, Slots, Vote, VoteSummary};
 use super::{Coordinator, Job, Operation, Origin};
 use crate::admitted::{AdmittedRequest, NewVersion, unavailable};
@@ -46,6 +47,7 @@ pub(crate) struct WriteOp {
     pub(super) uses_margin: bool,
     /// The read to repeat if the owners cannot get the elements of this write-back (`elements`).
     pub(super) reread: Option<Box<AdmittedRequest>>,
+    pub(super) own_copy: OwnCopy,
 }
 
 /// The outcome of a write, ready to be delivered to its origin.
@@ -73,6 +75,7 @@ impl WriteOp {
             asked_again,
             uses_margin,
             reread: None,
+            own_copy: OwnCopy::AtOnce,
         }
     }
 
@@ -156,7 +159,7 @@ impl Coordinator {
             Conflict::Lww => match Self::observe_context(context.as_ref(), turn) {
                 Ok(()) => {
                     let new = NewVersion::independent(Content::Value(()), expires_ms);
-                    let version = self.new_version(&job.admitted, new, turn);
+                    let version = self.new_version(&job.admitted.target, new, turn);
                     let (header, encoded) = value.into_object(version);
                     self.begin_write(job, StoredObject { header, encoded }, None, turn);
                 }
@@ -206,25 +209,24 @@ impl Coordinator {
 
     /// Stamps an `lww` version and sends it to all owners.
     pub(crate) fn begin_lww(&mut self, job: Job, new: NewVersion, turn: &mut Turn) {
-        let version = self.new_version(&job.admitted, new, turn);
+        let version = self.new_version(&job.admitted.target, new, turn);
         self.begin_write(job, StoredObject::new(Object::Lww(version)), None, turn);
     }
 
     /// Stamps an `lww` version.
-    fn new_version<V>(
+    pub(super) fn new_version<V>(
         &mut self,
-        admitted: &AdmittedRequest,
+        target: &Target,
         NewVersion { content, expires_ms, base, unchanged_since, item }: NewVersion<V>,
         turn: &mut Turn,
     ) -> Version<V> {
-        debug_assert_eq!(admitted.conflict, Conflict::Lww, "only a replica creates siblings");
         let written = turn.stamp();
         let is_later = base.is_none_or(|base| base.written < written);
         debug_assert!(is_later, "a revision must be stamped later than its base");
         let dot = self.next_lww_dot(turn);
         self.lww_counter += 1;
         // Keep the creation time of the live value, if it is cached.
-        let held = turn.store.peek_header(&admitted.target.data_key);
+        let held = turn.store.peek_header(&target.data_key);
         let created_ms = held.and_then(|held| held.created_ms(turn.now.wall_ms));
         let created_ms = created_ms.unwrap_or_else(|| written.millis());
         let base = base.map(Box::new);
@@ -257,7 +259,8 @@ impl Coordinator {
         };
         Self::follow_ring(&mut job.admitted, turn);
         let slots = slots_of(&job.admitted, turn);
-        let op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, slots));
+        let mut op = Box::write(Box::new_uninit(), WriteOp::new(job, stored, context, slots));
+        op.store_own_copy_last(turn);
         self.send_round(op, local_batch, turn);
     }
 
@@ -295,6 +298,7 @@ impl Coordinator {
         }
         let owners = op.admitted.owners.clone();
         let own = turn.own();
+        let is_own_last = op.own_copy.begin_round();
         let reveals = op.reveals(turn);
         let Target { namespace, partition, .. } = op.admitted.target;
         // `repeat_n` moves the last pair instead of cloning it.
@@ -337,7 +341,11 @@ impl Coordinator {
                         }
                         None => Message::Write { op: id, namespace, key, object, budget_ms },
                     };
-                    turn.send(owner, reveals, message);
+                    if is_own_last && owner == own {
+                        self.hold_own_copy(id, message);
+                    } else {
+                        turn.send(owner, reveals, message);
+                    }
                 }
                 _ => self.write_skipped(id, owner, turn),
             }
@@ -345,7 +353,8 @@ impl Coordinator {
         if let Some(batch) = local_batch.filter(|_| !owners.contains(&own)) {
             Self::vote(id, WriteResult::Stored, batch, turn);
         }
-        if asks_too_much {
+        if asks_too_much || (is_own_last && !owners.iter().any(|&it| it != own && turn.can_ask(it)))
+        {
             self.judge_write(id, turn);
         }
     }
@@ -422,6 +431,7 @@ impl Coordinator {
     /// Answers the write if the verdict is known, and ends the operation once all nodes have voted.
     fn judge_write(&mut self, id: OpId, turn: &mut Turn) {
         let Some(Operation::Write(op)) = self.operations.get_mut(id) else { return };
+        op.advance_own_copy(turn);
         let mut standing = op.slots.standing();
         let mut op = op;
         if standing.shortage > 0 && op.is_open() && !standing.contested {
@@ -429,6 +439,9 @@ impl Coordinator {
             let Some(Operation::Write(again)) = self.operations.get_mut(id) else { return };
             standing = again.slots.standing();
             op = again;
+        }
+        if op.drop_own_copy(turn) {
+            return self.judge_write(id, turn);
         }
         let VoteSummary { verdict, complete, outranked, contested, .. } = standing;
         let answer = match verdict {
@@ -487,6 +500,10 @@ impl Coordinator {
         }
         // The client was told that the write was rejected, so it must not be retried.
         if op.slots.hints_full().is_some() {
+            return;
+        }
+        // No node is known to have the write, so a retry would make it take effect late.
+        if let OwnCopy::Last(_) = op.own_copy {
             return;
         }
         // Retries travel key by key. If no replica has the whole group, a crash of this node would leave a part of it.

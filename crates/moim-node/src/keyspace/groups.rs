@@ -19,7 +19,7 @@ pub(crate) const LOGGED_SERIAL: u32 = u32::MAX;
 
 const DEADLINES: [u8; 16] = [0; 16];
 
-fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
+pub(super) fn place_bytes(place: Place) -> [u8; PLACE_BYTES] {
     let mut bytes = [0; PLACE_BYTES];
     bytes[..2].copy_from_slice(&place.partition.get().to_be_bytes());
     bytes[2..].copy_from_slice(&place.namespace.0.to_be_bytes());

@@ -6,6 +6,7 @@
 //! As a result, a scan cursor is just a partition and a hash and needs no state in the server,
 //! picking a random key takes one seek, and a Merkle leaf is one contiguous range.
 
+mod fences;
 mod groups;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use moim_core::object::{Collection, Object, RowName, expiry_of};
 use moim_core::ring::{Partition, PartitionCount, SLOTS};
 use moim_storage::{Family, PutMany, Reclaim, Write};
 
+pub(crate) use self::fences::{META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE, fence_key};
+pub use self::fences::{META_FENCES, is_always_synced};
 pub(crate) use self::groups::{
     LOGGED_SERIAL, META_GROUPS, group_deadline_name, group_deadlines, group_key, group_ranges,
     group_row, groups_range, is_logged, split_group_deadline,

@@ -13,6 +13,7 @@ impl Node {
     /// Lets the groups follow the cluster record and the name of this node's disk.
     pub(super) fn follow_groups(&mut self) {
         self.consensus.follow(self.ring_change.disk(), &mut self.turn);
+        self.fence.follow(self.ring_change.disk(), &mut self.turn);
     }
 
     /// Discards all votes, because the disk was lost or is an old copy.

@@ -72,12 +72,15 @@ impl Node {
         match timer {
             Timer::Deadline(id) => self.on_deadline(id),
             Timer::ReadRetry(id) => self.coordinator.on_read_retry(id, turn),
+            Timer::ReadAgain(id) => self.coordinator.on_read_again(id, turn),
             Timer::Restamp(id) => self.coordinator.on_restamp(id, turn),
             Timer::SlowLoad(id) => self.coordinator.on_slow_load(id, turn),
             Timer::OwnersLate(id) => self.coordinator.on_owners_late(id, turn),
             // Every turn ends by advancing the deadlines, the steps and the deliveries.
             Timer::Expiry | Timer::Updates | Timer::Channels => {}
             Timer::Submission(id) => self.coordinator.on_submission_timer(id, turn),
+            Timer::Attempt(id) => self.coordinator.on_attempt_timer(id, turn),
+            Timer::Fence => self.fence.on_tick(turn),
             Timer::Groups => self.consensus.on_tick(turn),
             Timer::Notices => self.consensus.on_notices_due(turn),
             Timer::Upkeep => self.consensus.on_upkeep(turn),
@@ -143,6 +146,7 @@ impl Node {
             Task::Publish(publication) => {
                 self.channels.on_request(ChannelRequest::Publish { id: None, publication }, turn);
             }
+            Task::Fence(task) => self.on_fence_task(*task),
             Task::Adopt(record) => self.adopt_record(*record),
             Task::TakeEarly => {
                 self.follow_groups();
@@ -155,11 +159,13 @@ impl Node {
         let turn = &mut self.turn;
         let (was_skipped, record) = turn.peers.heard(from, turn.now.mono_ms, &turn.options);
         if was_skipped {
+            self.may_have_other_links = true;
             self.replica.deliver(from, turn);
         }
-        if record == self.own_record() {
-            self.on_message(from, message);
-        } else if let Some(message) = self.fence(from, message) {
+        let message =
+            if record == self.own_record() { Some(message) } else { self.screen(from, message) };
+        if let Some(mut message) = message {
+            self.turn.restore_budget(&mut message);
             self.on_message(from, message);
         }
     }
@@ -184,6 +190,7 @@ impl Node {
             Message::WriteGroup(group) => self.replica.on_write_group(from, &group, turn),
             Message::WriteGroupReply(results) => self.on_write_group_reply(from, results),
             Message::Consensus(message) => self.on_consensus(from, *message),
+            Message::Fence(message) => self.on_fence(from, *message),
             Message::CatchUp(message) => self.on_catch_up(from, *message),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
                 turn.stats.replica_requests += 1;
@@ -193,8 +200,8 @@ impl Node {
             Message::ReadReply { op, result, from_disk, complete } => {
                 self.coordinator.on_read_reply(from, op, (result, from_disk, complete), turn);
             }
-            Message::Forward { op, request, pair_bytes_max, .. } => {
-                self.coordinator.on_forward((from, op), *request, pair_bytes_max, turn);
+            Message::Forward { op, request, budget_ms, pair_bytes_max } => {
+                self.coordinator.on_forward((from, op), *request, budget_ms, pair_bytes_max, turn);
             }
             Message::ForwardReply { op, outcome } => self.on_forward_reply(from, op, outcome),
             Message::Keys { .. }
@@ -355,6 +362,9 @@ impl Node {
 
     /// `want` also says whether the read is a use of the key.
     fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (ReadPart, bool)) {
+        if self.fence.holds_read(asker, at, want, &mut self.turn) {
+            return;
+        }
         // A hinted read looks in the hint store, so it cannot take the shortcut for owners.
         let is_own = asker.node == self.turn.own() && want.0 != ReadPart::Hinted;
         let turn = &mut self.turn;

@@ -56,6 +56,8 @@ impl Node {
         }
         self.compare_records(node);
         self.greet(&hello.info);
+        self.turn.forget_pulses_of(node);
+        self.turn.send_pulse_to(node);
         self.channels.on_peer_up(node, &mut self.turn);
         self.replica.deliver(node, &mut self.turn);
     }
@@ -109,6 +111,7 @@ impl Node {
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
         self.turn.peers.down(node, self.turn.now.mono_ms, &self.turn.options);
         self.turn.drain.heard_by(node);
+        self.may_have_other_links = true;
         self.peer_settings.forget(node);
         self.consensus.on_peer_down(node);
         self.stability.forget_completeness_of(node, &mut self.turn);
@@ -144,6 +147,7 @@ impl Node {
         self.channels.on_tick(&mut self.turn);
         self.turn.peers.judge_majority(&self.turn.info.member.dc);
         self.turn.refresh_full_disks();
+        self.may_have_other_links = true;
         self.judge_members();
         self.replica.read_hints(&mut self.turn);
         self.go_on_founding();

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `inputs` | dispatching messages, timers and disk reads |
 //! | `groups` | dispatching the messages of consistent groups |
+//! | `fences` | dispatching the messages and tasks of fenced steps |
 //! | `meeting` | admitting peers, founding a cluster, and persisting the record |
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
@@ -24,6 +25,7 @@
 
 pub mod availability;
 mod changes;
+mod fences;
 mod gossip;
 mod groups;
 mod inputs;
@@ -49,6 +51,7 @@ use crate::channels::Channels;
 use crate::consensus::Consensus;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
+use crate::fence::Fence;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::mending::Mending;
 use crate::message::Message;
@@ -68,6 +71,7 @@ pub struct Node {
     coordinator: Coordinator,
     replica: Replica,
     consensus: Consensus,
+    fence: Fence,
     anti_entropy: AntiEntropy,
     stability: Stability,
     ring_change: RingChange,
@@ -85,17 +89,21 @@ pub struct Node {
     early: Vec<(NodeId, Message)>,
     /// Members whose addresses changed while a newer record was being written to disk.
     moved_early: Vec<MemberInfo>,
+    /// Whether this turn may have lost or found a peer.
+    may_have_other_links: bool,
 }
 
 impl Node {
     /// Creates a node from its persisted state.
-    pub fn new(now: Now, boot: Boot) -> Result<Self, BootError> {
+    pub fn new(now: Now, mut boot: Boot) -> Result<Self, BootError> {
         let (seed, votes, none_left) = (boot.seed, boot.votes()?, boot.leftovers()?);
         let former = boot.former_record()?;
+        let fences = std::mem::take(&mut boot.stored_fences);
         let mut node = Self {
             coordinator: Coordinator::new(seed),
             replica: Replica::new(seed, none_left),
             consensus: Consensus::default(),
+            fence: Fence::default(),
             anti_entropy: AntiEntropy::default(),
             stability: Stability::default(),
             ring_change: RingChange::new(votes),
@@ -108,6 +116,7 @@ impl Node {
             kept_level: FeatureLevel::BASE,
             early: Vec::new(),
             moved_early: Vec::new(),
+            may_have_other_links: false,
             turn: Turn::new(now, boot)?,
         };
         node.kept_record = node.turn.placement.version();
@@ -115,6 +124,7 @@ impl Node {
         node.replica.resume_removal(former, &node.turn);
         node.keep_generation();
         node.know_members();
+        node.fence.restore(fences, &mut node.turn);
         node.replica.read_hints(&mut node.turn);
         node.set_clocks(seed);
         Ok(node)
@@ -157,8 +167,13 @@ impl Node {
         self.run_local();
         self.follow_groups();
         self.advance_mending();
+        if std::mem::take(&mut self.may_have_other_links) {
+            self.announce_links();
+        }
+        self.run_local();
         // A group's answer can start a step, and the other way round.
         while self.coordinator.advance_updates(scripts, &mut self.turn)
+            || self.fence.advance(&mut self.turn)
             || self.consensus.advance(scripts, &mut self.turn)
         {
             self.run_local();
@@ -214,6 +229,7 @@ impl Node {
         self.notice_lost_batches();
         self.end_rejoin_check();
         self.follow_groups();
+        self.run_tasks();
         self.coordinator.begin_turn(&mut self.turn);
         let (coordinator, replica) = (&self.coordinator, &self.replica);
         self.turn.prefetch(inputs, |op| coordinator.prefetch(op));
@@ -313,8 +329,12 @@ impl Node {
     /// not be sent. This is called about once a second and scans the running requests once.
     fn low_watermark(&self) -> Hlc {
         assert!(self.turn.tasks.is_empty(), "the low watermark would miss queued tasks");
-        let sources =
-            [self.coordinator.oldest(), self.replica.oldest(), self.anti_entropy.oldest()];
+        let sources = [
+            self.coordinator.oldest(),
+            self.replica.oldest(),
+            self.anti_entropy.oldest(),
+            self.fence.oldest(),
+        ];
         sources.into_iter().flatten().fold(self.turn.clock.last(), Hlc::min)
     }
 
@@ -327,6 +347,7 @@ impl Node {
         self.turn.drop_held();
         self.turn.halted = Some(reason.clone());
         self.coordinator.end_all(&mut self.turn);
+        self.fence.end_all(&mut self.turn);
         self.replica.end_all(&mut self.turn);
         self.anti_entropy.end_all(&mut self.turn);
         self.channels.end_all(&mut self.turn);

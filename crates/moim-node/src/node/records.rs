@@ -12,6 +12,7 @@ use moim_storage::{Family, Write};
 
 use super::Node;
 use crate::api::{Effect, ReplicaError};
+use crate::fenced::FenceMessage;
 use crate::keyspace;
 use crate::membership::{Change, Record};
 use crate::message::{Message, Vote};
@@ -162,15 +163,18 @@ impl Node {
     /// Filters a message from a peer with another record, and returns it if it can be handled now.
     /// A request under an older record is refused if its key has changed owners since. A request
     /// under a later record waits for that record.
-    pub(super) fn fence(&mut self, from: NodeId, message: Message) -> Option<Message> {
+    pub(super) fn screen(&mut self, from: NodeId, message: Message) -> Option<Message> {
         let (own, theirs) = (self.own_record(), self.turn.peers.record_of(from));
-        debug_assert_ne!(own, theirs, "a peer with the same record needs no fence");
+        debug_assert_ne!(own, theirs, "a peer with the same record needs no screening");
         if self.turn.record().is_some_and(|record| record.is_fenced(from)) {
             return None;
         }
         if theirs > own {
             // This node will receive the peer's record soon.
-            if !depends_on_owners(&message) {
+            // If its disk is stalled, it declines attempts instead, so that they move on to another owner.
+            let is_call =
+                matches!(&message, Message::Fence(it) if matches!(**it, FenceMessage::Call(_)));
+            if !depends_on_owners(&message) || (is_call && self.turn.disk_stall().is_some()) {
                 return Some(message);
             }
             if self.early.len() < EARLY_MAX {
@@ -255,6 +259,7 @@ impl Node {
         let oldest = [self.coordinator.oldest(), self.replica.oldest_load()];
         let queued = record.switching.iter().filter(|&&id| {
             self.coordinator.has_updates_of(id)
+                || self.fence.has_open_votes_in(id)
                 || self.consensus.has_unapplied_writes(id, &self.turn)
         });
         let queued = queued.copied().collect();
@@ -272,6 +277,7 @@ impl Node {
         let blocked: u64 = self.turn.full_peers().map(|peer| self.replica.owed_to(peer).0).sum();
         let owed = self.replica.owed() - blocked;
         self.check_switches();
+        self.turn.votes_moving = self.fence.votes_before_move(&self.turn);
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.turn);
         for peer in self.turn.peers.connected() {
             self.compare_records(peer);
@@ -293,6 +299,9 @@ fn has_same_owners(previous: &Record, later: &Record) -> bool {
 
 /// Whether the answer to a message depends on the owners of a partition.
 fn depends_on_owners(message: &Message) -> bool {
+    if let Message::Fence(message) = message {
+        return !matches!(**message, FenceMessage::Pulse(..) | FenceMessage::Busy(_));
+    }
     matches!(
         message,
         Message::Write { .. }

@@ -211,6 +211,7 @@ impl Node {
         let mut stats = NodeStats {
             cache_bytes: store.bytes(),
             cache_objects: store.objects(),
+            open_votes: self.fence.open_votes() as u64,
             shed_per_mille: u64::from(self.coordinator.shed_per_mille()),
             unsynced_bytes: store.unsynced_bytes(),
             operations: self.operations() as u64,

@@ -16,6 +16,7 @@ use moim_core::object::{Collection, Header};
 use super::catch_up::{Need, Waiter};
 use super::{HintRequest, Replica, Work};
 use crate::api::{BatchId, ReplicaError};
+use crate::fenced::{FenceTask, StepWrite, VoteRef};
 use crate::message::{GroupedWrite, Message, OpId, WriteGroup, WriteResult};
 use crate::stored::StoredObject;
 use crate::target::{Asker, Target};
@@ -29,6 +30,14 @@ pub(super) struct Groups {
 }
 
 impl Groups {
+    /// The node that supplies the elements for a group, if it is not the one that the stubs name.
+    pub(super) fn source_of(&self, number: u64) -> Option<NodeId> {
+        match self.waiting.get(&number)?.writes {
+            Writes::Sent { sender: Sender::Fence { source, .. }, .. } => Some(source),
+            Writes::Sent { .. } | Writes::Wanted(_) => None,
+        }
+    }
+
     /// When the oldest group arrived.
     pub(super) fn oldest(&self) -> Option<Hlc> {
         self.waiting.first_key_value().map(|(_, group)| group.arrived)
@@ -48,11 +57,20 @@ struct Group {
 }
 
 #[derive(Debug)]
-enum Writes {
+pub(super) enum Writes {
     /// Objects that a coordinator has sent.
-    Sent { from: NodeId, fallback_for: Option<NodeId>, objects: Vec<(OpId, Target, StoredObject)> },
+    Sent { sender: Sender, objects: Vec<(OpId, Target, StoredObject)> },
     /// Sibling versions that this node's coordinator has asked to create.
     Wanted(Vec<NewSibling>),
+}
+
+/// The sender of a group's objects.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Sender {
+    /// The coordinator of a merging step.
+    Coordinator { node: NodeId, fallback_for: Option<NodeId> },
+    /// This node's `fence`. An entry that is not chosen yet only waits until it could be stored.
+    Fence { vote: VoteRef, source: NodeId, is_chosen: bool },
 }
 
 impl Writes {
@@ -85,7 +103,8 @@ impl Replica {
                 return answer(from, ops.map(|op| (op, result.clone())), reveals, turn);
             }
         };
-        let writes = Writes::Sent { from, fallback_for: group.fallback_for, objects: writes };
+        let sender = Sender::Coordinator { node: from, fallback_for: group.fallback_for };
+        let writes = Writes::Sent { sender, objects: writes };
         self.begin_group(writes, asker.until_mono_ms, turn);
     }
 
@@ -96,7 +115,7 @@ impl Replica {
         self.begin_group(Writes::Wanted(wanted), until_mono_ms, turn);
     }
 
-    fn begin_group(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
+    pub(super) fn begin_group(&mut self, writes: Writes, until_mono_ms: u64, turn: &mut Turn) {
         writes.targets().for_each(|target| turn.store.pin(&target.data_key));
         self.groups.last += 1;
         let (number, arrived) = (self.groups.last, turn.clock.last());
@@ -153,6 +172,9 @@ impl Replica {
         let Some(group) = self.groups.waiting.get_mut(&number) else { return };
         if group.until_mono_ms <= turn.now.mono_ms {
             turn.stats.expired += 1;
+            if self.groups.source_of(number).is_some() {
+                return self.refuse_group(number, &ReplicaError::Overloaded, turn);
+            }
             // A coordinator that sent objects has its own deadline and needs no reply.
             if let Some(Writes::Wanted(wanted)) = self.remove_group(number, turn) {
                 for write in wanted {
@@ -161,6 +183,11 @@ impl Replica {
                 }
             }
             return;
+        }
+        if let Writes::Sent { sender: Sender::Fence { vote, .. }, .. } = group.writes
+            && !turn.placement.owns_place(vote.place)
+        {
+            return self.refuse_group(number, &ReplicaError::NotReady, turn);
         }
         let is_absent = |target: &&Target| {
             self.loads.has(&target.data_key) || !turn.store.knows(&target.data_key)
@@ -220,8 +247,16 @@ impl Replica {
             self.groups.waiting.insert(number, group);
             return self.await_elements(&target, (need, Waiter::Group(number, at)), limits, turn);
         }
-        let (from, fallback_for, objects) = match group.writes {
-            Writes::Sent { from, fallback_for, objects } => (from, fallback_for, objects),
+        let (sender, objects) = match group.writes {
+            Writes::Sent { sender: Sender::Fence { vote, is_chosen: false, .. }, objects } => {
+                let checked = objects.into_iter().map(|(_, target, stored)| {
+                    turn.store.unpin(&target.data_key);
+                    StepWrite { target, stored, frees_room: false }
+                });
+                let checked = FenceTask::Checked(vote, Ok(checked.collect()));
+                return turn.queue_fence(checked);
+            }
+            Writes::Sent { sender, objects } => (sender, objects),
             Writes::Wanted(wanted) => {
                 let keys: Vec<Bytes> =
                     wanted.iter().map(|write| write.admitted.target.data_key.clone()).collect();
@@ -234,6 +269,8 @@ impl Replica {
                 return;
             }
         };
+        let fallback_for =
+            if let Sender::Coordinator { fallback_for, .. } = sender { fallback_for } else { None };
         let (mut results, mut reveals) = (Vec::with_capacity(objects.len()), NOTHING);
         for (op, target, incoming) in objects {
             let key = target.data_key.clone();
@@ -244,7 +281,17 @@ impl Replica {
             results.push((op, result));
             reveals = reveals.max(batch);
         }
-        answer(from, results.into_iter(), reveals, turn);
+        match sender {
+            Sender::Coordinator { node, .. } => answer(node, results.into_iter(), reveals, turn),
+            Sender::Fence { vote, .. } => {
+                // An object that was superseded or forgotten has had its place in the order of the key's writes.
+                let refusal = results.into_iter().find_map(|(_, result)| match result {
+                    WriteResult::Refused(why) if why != ReplicaError::Forgotten => Some(why),
+                    _ => None,
+                });
+                turn.queue_fence(FenceTask::Stored(vote, refusal.map_or(Ok(reveals), Err)));
+            }
+        }
     }
 
     /// Returns the header of a pinned key and the batch that wrote it. The key must stay pinned until
@@ -258,7 +305,14 @@ impl Replica {
     /// Rejects a group because one of its keys could not be read.
     pub(super) fn refuse_group(&mut self, number: u64, why: &ReplicaError, turn: &mut Turn) {
         match self.remove_group(number, turn) {
-            Some(Writes::Sent { from, objects, .. }) => {
+            Some(Writes::Sent { sender: Sender::Fence { vote, is_chosen, .. }, .. }) => {
+                turn.queue_fence(if is_chosen {
+                    FenceTask::Stored(vote, Err(why.clone()))
+                } else {
+                    FenceTask::Checked(vote, Err(why.clone()))
+                });
+            }
+            Some(Writes::Sent { sender: Sender::Coordinator { node: from, .. }, objects }) => {
                 let refused = |(op, ..): &(OpId, _, _)| (*op, WriteResult::Refused(why.clone()));
                 answer(from, objects.iter().map(refused), NOTHING, turn);
             }

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `join` | joining an incoming object into the local copy |
 //! | `group` | storing the writes of one step together |
+//! | `entries` | checking and storing the entries of fenced steps |
+//! | `orphans` | the last keys that each peer has written |
 //! | `refusal` | rejecting versions that were deleted and forgotten |
 //! | `forget` | removing tombstones and pruning vector clocks |
 //! | `sibling` | creating a new version of a `siblings` object |
@@ -21,6 +23,7 @@
 //! | `handoff` | hints and write retries for owners that missed writes |
 
 mod catch_up;
+mod entries;
 mod forget;
 mod group;
 mod handoff;
@@ -29,6 +32,7 @@ mod leftovers;
 mod listing;
 mod loads;
 mod objects;
+mod orphans;
 mod recent;
 mod refusal;
 mod removal;
@@ -61,6 +65,7 @@ use leftovers::Leftovers;
 use loads::{Loads, WaitingWork};
 use moim_storage::Family;
 use objects::ObjectListing;
+use orphans::LastWrites;
 use recent::RecentVersions;
 use removal::Removal;
 
@@ -71,6 +76,7 @@ pub(crate) struct Replica {
     groups: Groups,
     catch_ups: CatchUps,
     recent: RecentVersions,
+    last_writes: LastWrites,
     hints: Ledger,
     write_retries: WriteRetries,
     leftovers: Leftovers,
@@ -184,6 +190,7 @@ impl Replica {
             groups: Groups::default(),
             catch_ups: CatchUps::default(),
             recent: RecentVersions::default(),
+            last_writes: LastWrites::default(),
             hints: Ledger::new(),
             write_retries: WriteRetries::default(),
             leftovers: Leftovers::stored(none_left),
@@ -245,6 +252,9 @@ impl Replica {
         let kept = (turn.disk_room != DiskRoom::Enough).then(|| object.clone());
         match Self::admit(asker, at, object, purpose, turn) {
             Ok((target, incoming)) => {
+                if turn.fences() {
+                    self.last_writes.note(asker.node, &target, turn);
+                }
                 self.work(Work::Join { asker, target, incoming, fallback_for: None }, turn);
             }
             Err(ReplicaError::DiskFull)

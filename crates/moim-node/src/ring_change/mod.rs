@@ -350,7 +350,7 @@ impl RingChange {
             }
             None => (owed, owed),
         };
-        let left = left.max(turn.groups_moving.min(total.max(1)));
+        let left = left.max((turn.groups_moving + turn.votes_moving).min(total.max(1)));
         let is_disk_full = turn.disk_room != DiskRoom::Enough;
         let is_refilling = turn.copies.refill.is_some();
         let mut progress = MoveProgress { left, total, bytes, is_disk_full, is_refilling };

@@ -429,8 +429,7 @@ impl Store {
     /// Adds a write to this turn's batch, and returns the batch.
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.batch_bytes += write.bytes() as u64;
-        self.meta_batches.0 |=
-            matches!(&write, Write::Put { family: Family::Meta, key, .. } if key != META_BATCH);
+        self.meta_batches.0 |= matches!(&write, Write::Put { family: Family::Meta, key, .. } if keyspace::is_always_synced(key));
         self.batch.push(write);
         self.next_batch
     }

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::{BatchId, Effect, ReplicaError};
+use crate::fenced::FenceMessage;
 use crate::message::{Message, ReadResult, WriteResult};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -122,6 +123,11 @@ impl Gate {
 }
 
 impl Turn {
+    /// Whether a message that reveals this batch has to wait.
+    pub(crate) fn holds_back(&self, reveals: BatchId) -> bool {
+        self.gate.holds(reveals)
+    }
+
     /// Sends a message to a peer or to this node itself, as soon as the batch `reveals` is durable.
     pub(crate) fn send(&mut self, to: NodeId, reveals: BatchId, message: Message) {
         if !self.gate.holds(reveals) {
@@ -154,13 +160,19 @@ impl Turn {
     /// Sends a message that reveals nothing: it has no timestamp from this node and no data from
     /// its replica.
     #[inline]
-    pub(crate) fn send_plain(&mut self, to: NodeId, message: Message) {
+    pub(crate) fn send_plain(&mut self, to: NodeId, mut message: Message) {
         if to == self.own() {
             self.local.push_back(message);
         } else {
             self.addressed.note(to);
+            self.date_deadline(to, &mut message);
             self.effects.push(Effect::Send(to, message));
         }
+    }
+
+    /// Sends a message about fenced steps that reveals nothing.
+    pub(crate) fn send_fence(&mut self, to: NodeId, message: FenceMessage) {
+        self.send_plain(to, Message::Fence(Box::new(message)));
     }
 
     fn go_by(&mut self, record: KeptRecord) {

@@ -14,6 +14,7 @@
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `prefetch` | loading a turn's data into the CPU cache early |
+//! | `pulses` | the peers' monotonic clocks, and the members that they cannot reach |
 //! | `task` | requests from one part to another |
 //! | `timer` | timers and deadlines |
 //! | `wake_ups` | telling nodes that a key has received an element for their blocked clients |
@@ -25,6 +26,7 @@ mod disk_room;
 mod gate;
 mod peer_clocks;
 mod prefetch;
+mod pulses;
 mod task;
 mod timer;
 pub(crate) mod wake_ups;
@@ -48,13 +50,14 @@ pub(crate) use task::{CreatedSibling, NewSibling, Task};
 pub(crate) use timer::Timer;
 
 use crate::api::{
-    Action, BatchId, DiskRoom, Effect, Failure, NotReady, Now, Outcome, ReadId, ReplicaError,
-    Request, RequestId,
+    Action, BatchId, DiskRoom, Effect, Failure, NotReady, Now, Outcome, Queue, ReadId,
+    ReplicaError, Request, RequestId,
 };
 use crate::boot::{Boot, BootError};
 use crate::copies::{Copies, Refill, RejoinCheck};
 use crate::drain::Drain;
 use crate::epochs::Epochs;
+use crate::fenced::FenceTask;
 use crate::gossip::{Gossip, first_generation};
 use crate::heat::Heat;
 use crate::membership::{FeatureLevel, Founding, MemberInfo, Record};
@@ -64,7 +67,7 @@ use crate::overload::held_while_stalled_max;
 use crate::peers::{Peers, Recipients};
 use crate::placement::Placement;
 use crate::rate_limiter::RateLimiter;
-use crate::rule::Rule;
+use crate::rule::{FenceRule, Rule};
 use crate::status::{NodeStats, PeerState};
 use crate::store::Store;
 use crate::target::{Asker, Target};
@@ -72,6 +75,7 @@ use bookmarks::Bookmarks;
 use clock_bound::ClockBound;
 use gate::Gate;
 use prefetch::Prefetcher;
+use pulses::Pulses;
 use timer::Timers;
 
 /// The state that all parts of a node share.
@@ -94,6 +98,7 @@ pub(crate) struct Turn {
     pub(crate) adopted: bool,
     pub(crate) founding: Option<Founding>,
     pub(crate) peers: Peers,
+    pulses: Pulses,
     pub(crate) gossip: Gossip,
     /// The batch that persists the generation.
     pub(crate) generation_batch: BatchId,
@@ -105,6 +110,8 @@ pub(crate) struct Turn {
     pub(crate) bookmarks: Bookmarks,
     /// The number of moving groups in which this node has yet to apply an entry of the current record.
     pub(crate) groups_moving: u64,
+    /// The number of votes on fenced steps that must be settled before the ring change ends.
+    pub(crate) votes_moving: u64,
     pub(crate) epochs: Epochs,
     pub(crate) disk_room: DiskRoom,
     full_disks: FullDisks,
@@ -186,8 +193,10 @@ impl Turn {
             started_mono_ms: now.mono_ms,
             queued_ms: 0,
             groups_moving: 0,
+            votes_moving: 0,
             stats: NodeStats::default(),
             peers: Peers::default(),
+            pulses: Pulses::default(),
             drain: Drain::default(),
             generation_batch: BatchId::default(),
             disk_room: DiskRoom::Enough,
@@ -220,6 +229,22 @@ impl Turn {
     #[inline]
     pub(crate) fn keeps(&self, rule: Rule) -> bool {
         self.options.mutation != Some(Mutation::Without(rule))
+    }
+
+    /// Like [`Self::keeps`], for a rule of fenced steps.
+    #[inline]
+    pub(crate) fn keeps_fence(&self, rule: FenceRule) -> bool {
+        self.options.mutation != Some(Mutation::Unfenced(rule))
+    }
+
+    /// Whether the cluster fences steps.
+    #[inline]
+    pub(crate) fn fences(&self) -> bool {
+        self.options.fences && self.feature_level() >= FeatureLevel::LEVEL_3
+    }
+
+    pub(crate) fn queue_fence(&mut self, task: FenceTask) {
+        self.tasks.push_back(Task::Fence(Box::new(task)));
     }
 
     /// This node's id.
@@ -453,6 +478,29 @@ impl Turn {
         let is_crowded = behind_ms >= u64::from(self.options.request_timeout_ms)
             && self.gate.len() >= held_while_stalled_max(&self.options);
         behind_ms > 0 && (is_crowded || behind_ms >= until_mono_ms.saturating_sub(self.now.mono_ms))
+    }
+
+    /// Rejects a write that would wait too long for the disk. A full disk does not count as
+    /// overload here. In that case another node coordinates the write, or `serve` rejects it with
+    /// its own error.
+    pub(crate) fn admit_write(&self, deadline_mono_ms: u64) -> Result<(), Failure> {
+        if self.disk_room == DiskRoom::Exhausted {
+            return Ok(());
+        }
+        if self.store.unsynced_bytes() >= self.options.unsynced_bytes_max {
+            let limit = self.options.unsynced_bytes_max;
+            return Err(Failure::Overloaded { queue: Queue::UnsyncedBytes, limit });
+        }
+        if self.sync_outlasts(deadline_mono_ms) {
+            let limit = deadline_mono_ms.saturating_sub(self.now.mono_ms);
+            return Err(Failure::Overloaded { queue: Queue::SyncDelay, limit });
+        }
+        Ok(())
+    }
+
+    /// The failure of a write, if the disk is so far behind that another owner should lead. That owner gets half a timeout.
+    pub(crate) fn disk_stall(&self) -> Option<Failure> {
+        self.admit_write(self.now.mono_ms + u64::from(self.options.request_timeout_ms / 2)).err()
     }
 
     /// How close the disk is to having writes refused, in percent. It is 0 if a write with this

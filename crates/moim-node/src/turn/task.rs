@@ -29,6 +29,8 @@ pub(crate) enum Task {
     Fetch(OpId, NodeId, Box<(Target, Collection, u64)>),
     /// Gives the coordinator those elements.
     Fetched(OpId, NodeId, Result<Collection, ReplicaError>),
+    /// Continues a fenced step.
+    Fence(Box<crate::fenced::FenceTask>),
     /// Asks for a message to be published. It comes from a script or is a keyspace notification.
     Publish(crate::pubsub::Publication),
     /// Tells all parts to adopt a newer cluster record, which is now durable.

@@ -15,6 +15,8 @@ pub(crate) enum Timer {
     Deadline(OpId),
     /// A read should consider asking another replica.
     ReadRetry(OpId),
+    /// A read that has not trusted its fallbacks should start again.
+    ReadAgain(OpId),
     /// A superseded write has waited long enough for the other owners.
     Restamp(OpId),
     /// A step has waited long for a large collection.
@@ -25,6 +27,10 @@ pub(crate) enum Timer {
     Channels,
     /// A request in a consistent namespace should check on its owner, or try again.
     Submission(OpId),
+    /// A request for a fenced step should check on its leader, try again, or give up.
+    Attempt(OpId),
+    /// Look at the fenced groups that wait for something.
+    Fence,
     /// Look at the consistent groups that wait for something.
     Groups,
     /// Announce the chosen entries of groups that have become idle.
@@ -68,6 +74,7 @@ impl Timer {
             Self::ReadRetry(id) => Some(Self::ReadRetry(ahead_of(id))),
             Self::Restamp(id) => Some(Self::Restamp(ahead_of(id))),
             Self::OwnersLate(id) => Some(Self::OwnersLate(ahead_of(id))),
+            Self::Attempt(id) => Some(Self::Attempt(ahead_of(id))),
             Self::Submission(id) => Some(Self::Submission(ahead_of(id))),
             _ => None,
         }

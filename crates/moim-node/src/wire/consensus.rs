@@ -243,7 +243,7 @@ pub(crate) fn option<T>(
     flag(reader)?.then(|| take(reader)).transpose()
 }
 
-pub(super) fn list<T>(
+pub(crate) fn list<T>(
     reader: &mut Reader,
     take: impl Fn(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {

@@ -57,6 +57,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
             put_head(out, kind::HEAT_REPLY, *op);
             heat::put(out, report);
         }
+        Message::Fence(message) => super::fence::put(out, message),
         Message::Consensus(message) => super::consensus::put(out, message),
         Message::CatchUp(message) => super::catch_up::put(out, message),
         Message::Channels(message) => super::channels::put(out, message),

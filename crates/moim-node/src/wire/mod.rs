@@ -21,6 +21,9 @@ pub(crate) mod consensus;
 mod consensus_samples;
 mod count;
 mod exchange;
+pub(crate) mod fence;
+#[cfg(test)]
+mod fence_samples;
 mod gossip;
 mod greeting;
 mod group;
@@ -136,6 +139,7 @@ mod kind {
     pub(super) const WRITE_GROUP_REPLY: u8 = 0xa1;
     pub(super) const CATCH_UP: u8 = 0xa2;
     pub(super) const CONSENSUS: u8 = 0xa4;
+    pub(super) const FENCE: u8 = 0xa5;
     pub(super) const RECOVERY: u8 = 0xb0;
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
@@ -294,6 +298,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::WRITE_GROUP => Ok(Message::WriteGroup(Box::new(group::take(&mut reader)?))),
         kind::WRITE_GROUP_REPLY => Ok(Message::WriteGroupReply(group::results(&mut reader)?)),
         kind::CONSENSUS => Ok(Message::Consensus(Box::new(consensus::take(&mut reader)?))),
+        kind::FENCE => Ok(Message::Fence(Box::new(fence::take(&mut reader)?))),
         kind::CATCH_UP => Ok(Message::CatchUp(Box::new(catch_up::take(&mut reader)?))),
         kind::CHANNELS => Ok(channels::take(&mut reader)?
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),

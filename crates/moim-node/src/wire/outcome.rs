@@ -326,6 +326,8 @@ pub(super) fn put_why(out: &mut Vec<u8>, why: &ReplicaError) {
         ReplicaError::HintsFull(limit_bytes) => (9, *limit_bytes),
         ReplicaError::TooLarge => (10, 0),
         ReplicaError::CatchUp => (11, 0),
+        ReplicaError::ReadAgain => (12, 0),
+        ReplicaError::Alone => (13, 0),
         ReplicaError::Forgotten => (16, 0),
     };
     out.put_u8(code);
@@ -347,6 +349,8 @@ pub(super) fn why(reader: &mut Reader) -> Result<ReplicaError, DecodeError> {
         9 => ReplicaError::HintsFull(detail),
         10 => ReplicaError::TooLarge,
         11 => ReplicaError::CatchUp,
+        12 => ReplicaError::ReadAgain,
+        13 => ReplicaError::Alone,
         16 => ReplicaError::Forgotten,
         // Code 7, and reasons from newer versions.
         _ => ReplicaError::Unsupported,

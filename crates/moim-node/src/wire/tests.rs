@@ -384,6 +384,7 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(of_connections());
     all.extend(of_backups(op, partition));
     all.extend(recovery(op));
+    all.extend(fence_samples::messages());
     all.extend(consensus_samples::messages(op, outcomes(&key), &request(Action::Get)));
     all.extend(actions(&key).into_iter().map(|action| Message::Forward {
         op,

@@ -1,7 +1,7 @@
 //! Helpers for a group of batches that are committed together: its size, whether it must be synced, and releasing it
 //! afterwards.
 
-use moim_node::keyspace::META_BATCH;
+use moim_node::keyspace::is_always_synced;
 use moim_storage::{Batch, Family, Write};
 
 use crate::buffer_pool;
@@ -19,12 +19,12 @@ pub(super) fn batch_bytes(batch: &Batch) -> usize {
     batch.iter().map(Write::bytes).sum()
 }
 
-/// Whether a write must survive the machine before it counts, however durable others are: identity, records, the
-/// generation and the clock's bound. The batch's number is no promise, it says how much has survived.
+/// Whether a write is synced whatever the configured durability: the identity, records, promises, the generation and the
+/// clock's bound.
 pub(super) fn is_vital(write: &Write) -> bool {
     match write {
         Write::Put { family, key, .. } | Write::Delete { family, key } => {
-            *family == Family::Meta && key != META_BATCH
+            *family == Family::Meta && is_always_synced(key)
         }
         Write::PutMany(puts) => puts.family() == Family::Meta,
         Write::DeleteRange { family, .. } => *family == Family::Meta,

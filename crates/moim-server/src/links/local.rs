@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_node::Input;
+use moim_node::fenced::{Accept, FenceMessage, GroupMessage, Promise, Recollection};
 use moim_node::message::{Message, ReadResult};
 use moim_node::pubsub::{ChannelMessage, Publication};
 use moim_node::wire;
@@ -85,6 +86,16 @@ fn bytes(message: &Message) -> usize {
             if let ChannelMessage::Published { publications, .. } = &**message =>
         {
             publications.iter().map(Publication::weight).sum()
+        }
+        Message::Fence(message) if let FenceMessage::Group(_, _, message) = &**message => {
+            match message {
+                GroupMessage::Accept(Accept { entry: Some(entry), .. })
+                | GroupMessage::Promise(Promise { entry: Some(entry), .. }) => {
+                    entry.bytes_at_most()
+                }
+                GroupMessage::Recalled(_, Recollection::Ran(outcome)) => outcome.len(),
+                _ => 0,
+            }
         }
         rare => {
             let mut frame = Vec::new();

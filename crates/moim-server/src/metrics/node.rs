@@ -100,6 +100,11 @@ node_metrics! {
     clock_pairs_pruned => counter("moim_clock_pairs_pruned_total", "Pairs pruned from vector clocks that exceeded their size limit.");
     clocks_above_max => counter("moim_clocks_above_max_total", "Times that a vector clock stayed above its size limit because its oldest pairs were not stable yet.");
 
+    // Fenced steps.
+    fence_takeovers => counter("moim_fence_takeovers_total", "Times that this node became the leader of a partition in an available namespace.");
+    unfenced_requests => counter("moim_unfenced_requests_total", "Commands that went on without a leader, because no owner had a majority. Their writes merge with those of other nodes.");
+    open_votes => gauge("moim_open_votes", "Partitions in which this node has voted for writes that it has not stored yet.");
+
     // Consistent namespaces.
     takeovers => counter("moim_group_takeovers_total", "Times that this node became the leader of a consistent group.");
     entries_applied => counter("moim_group_entries_applied_total", "Log entries of consistent groups that this node has applied.");

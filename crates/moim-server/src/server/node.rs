@@ -144,6 +144,7 @@ fn boot(
     copies::check(engine, &namespaces)?;
     // A former member without a record has lost its data. A new cluster would answer "not found" for all keys.
     let may_found = config.node.engine == EngineKind::Memory || !directory.was_member()?;
+    let everything = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     Ok(Boot {
         info: info(&config.node, addresses, directory),
         run: random()?,
@@ -157,6 +158,7 @@ fn boot(
         stored_batch: engine.get(Family::Meta, keyspace::META_BATCH)?,
         stored_votes: engine.get(Family::Meta, keyspace::META_VOTES)?,
         stored_bookmarks: engine.get(Family::Meta, keyspace::META_BOOKMARKS)?,
+        stored_fences: engine.scan(Family::Meta, keyspace::META_FENCES, everything)?.entries,
         stored_leftovers: engine.get(Family::Meta, keyspace::META_LEFTOVERS)?,
         stored_former_record: engine.get(Family::Meta, keyspace::META_FORMER_RECORD)?,
         founding_members: if may_found { config.node.founding_members() } else { 0 },

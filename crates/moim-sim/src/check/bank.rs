@@ -2,16 +2,25 @@
 //! *bank* ([`crate::step`]).
 //!
 //! The programs of one pipeline must always take effect in order. Isolation means that the accounts
-//! add up to zero, and that the serial number counts exactly the transfers that ran. It is promised
-//! only while all nodes agree on which node serves the slot. It also ends once a request has an
-//! unknown outcome, because that request's step may be on too few replicas.
+//! add up to zero, and that the serial number counts exactly the transfers that ran.
 
 use super::{Findings, Property};
-use crate::history::{Answer, Operation};
+use crate::history::{Answer, Call, Operation};
 use crate::step::Task;
 
-/// Judges one bank. `is_ordered` says whether all nodes agreed on who serves it, at levels whose reads meet their writes.
-pub fn check(operations: &[&Operation], is_ordered: bool, findings: &mut Findings) {
+/// For how long isolation is promised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// All steps are fenced.
+    Always,
+    /// Steps merge, but all nodes agree on who runs them. A step with an unknown outcome may be on too few replicas.
+    UntilUnknownOutcome,
+    /// Two nodes may run steps at once.
+    Unpromised,
+}
+
+/// Judges one bank.
+pub fn check(operations: &[&Operation], isolation: Isolation, findings: &mut Findings) {
     let is_unknown = |it: &&&Operation| matches!(it.answer, Answer::None | Answer::Unknown(_));
     let first_unknown = operations.iter().find(is_unknown);
     let transfers: Vec<i64> = operations.iter().map(|it| transfers_of(it)).collect();
@@ -19,7 +28,11 @@ pub fn check(operations: &[&Operation], is_ordered: bool, findings: &mut Finding
         operations.iter().zip(&transfers).filter(|(it, _)| is_counted(it)).map(|it| it.1).sum()
     };
     for &operation in operations {
-        let is_promised = is_ordered && first_unknown.is_none_or(|it| operation.before(it));
+        let is_promised = match isolation {
+            Isolation::Always => true,
+            Isolation::UntilUnknownOutcome => first_unknown.is_none_or(|it| operation.before(it)),
+            Isolation::Unpromised => false,
+        };
         let mut last = None;
         for (task, reply) in operation.replies() {
             if reply.is_none() != (task == Task::Overstep) {
@@ -42,7 +55,9 @@ pub fn check(operations: &[&Operation], is_ordered: bool, findings: &mut Finding
         }
         let Some(serial) = last else { continue };
         let least = count(&|other| other.before(operation)) + transfers_of(operation);
-        let most = count(&|other| !operation.before(other));
+        let doubtful = operations.iter().filter(is_unknown).filter(|it| !operation.before(it));
+        let most = count(&|other| !operation.before(other))
+            + doubtful.map(|it| transfers_asked(it)).sum::<i64>();
         if !(least..=most).contains(&serial) {
             let what = format!("the serial number is {serial} after {least} to {most} transfers");
             findings.add(is_promised, Property::ProgramsAreIsolated, what, &[operation]);
@@ -55,11 +70,15 @@ fn transfers_of(operation: &Operation) -> i64 {
     operation.replies().map(|(task, _)| i64::from(matches!(task, Task::Transfer { .. }))).sum()
 }
 
+fn transfers_asked(operation: &Operation) -> i64 {
+    let Call::Run(programs) = &operation.call else { return 0 };
+    programs.iter().map(|(task, _)| i64::from(matches!(task, Task::Transfer { .. }))).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::tests::{Story, unknown};
-    use crate::history::Call;
     use crate::step::Form;
 
     const TRANSFER: Task = Task::Transfer { between: (0, 1), amount: 5 };
@@ -74,7 +93,7 @@ mod tests {
             let answer = if programs[0].1 == "?" { unknown() } else { replies };
             story.tell((2 * at, 2 * at + 1), call, answer);
         }
-        story.judge(|operations, _, findings| check(operations, true, findings)).0
+        story.judge(|operations, _, findings| check(operations, Isolation::Always, findings)).0
     }
 
     #[test]
@@ -84,12 +103,14 @@ mod tests {
         for wrong in ["-5 0 0 1", "0 0 0 0", "-10 10 0 2"] {
             assert_eq!(audit(wrong), [Property::ProgramsAreIsolated], "{wrong}");
         }
-        assert_eq!(broken(&[&[(TRANSFER, "?")], &[(Task::Audit, "-5 0 0 1")]]), []);
+        let after_unknown = |reply| broken(&[&[(TRANSFER, "?")], &[(Task::Audit, reply)]]);
+        assert_eq!([after_unknown("-5 5 0 1"), after_unknown("0 0 0 0")], [[], []]);
+        assert_eq!(after_unknown("-5 0 0 1"), [Property::ProgramsAreIsolated]);
     }
 
     #[test]
     fn a_pipeline_runs_in_order_whatever_has_failed() {
-        let pipeline = [(TRANSFER, "-10 10 2"), (TRANSFER, "-5 5 1")];
+        let pipeline = [(TRANSFER, "-15 15 3"), (TRANSFER, "-10 10 2")];
         assert_eq!(broken(&[&[(TRANSFER, "?")], &pipeline]), [Property::PipelinesKeepOrder]);
     }
 }

@@ -271,6 +271,7 @@ mod tests {
     use moim_core::clock::{Actor, Dot, Epoch, Hlc, VersionVector};
 
     const STRICT: Conditions = Conditions {
+        is_fenced: false,
         upgrades: false,
         levels: Levels::strict(3, 2, 2),
         undisturbed: false,

@@ -4,9 +4,9 @@
 //! increments that were acknowledged before it, if its level meets theirs. After healing, that
 //! includes the increments of both sides of a split.
 //!
-//! As long as nothing fails, including during graceful restarts, no two increments return the same
+//! If steps are fenced or nothing fails, apart from graceful restarts, no two increments return the same
 //! sum. A cluster that starts at the lowest feature level keeps its counters as plain strings, so
-//! it promises the bounds only in that case too.
+//! it promises the bounds only while nothing fails.
 
 use super::{Conditions, Findings, Property};
 use crate::history::{Answer, Call, Operation};
@@ -43,7 +43,11 @@ pub fn check(operations: &[&Operation], conditions: Conditions, findings: &mut F
             .filter(|_| later.call != Call::Read)
             .filter(|other| other.call != Call::Read);
         if let Some(twin) = { twin }.find(same) {
-            wrong(undisturbed, format!("two increments returned {sum}"), &[twin, later]);
+            wrong(
+                undisturbed || conditions.fences(operations),
+                format!("two increments returned {sum}"),
+                &[twin, later],
+            );
         }
     }
 }
@@ -77,8 +81,14 @@ mod tests {
         tell(&mut story);
         let (owners_stay, upgrades, clock_pairs_max) = (false, false, 0);
         let check = |operations: &[&Operation], levels, findings: &mut Findings| {
-            let conditions =
-                Conditions { levels, undisturbed, owners_stay, upgrades, clock_pairs_max };
+            let conditions = Conditions {
+                levels,
+                undisturbed,
+                owners_stay,
+                is_fenced: false,
+                upgrades,
+                clock_pairs_max,
+            };
             check(operations, conditions, findings);
         };
         story.judge(check).0.len()

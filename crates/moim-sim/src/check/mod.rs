@@ -36,6 +36,7 @@ pub mod lineage;
 mod order;
 pub mod queues;
 pub mod register;
+pub mod serial;
 pub mod text;
 pub mod visits;
 
@@ -44,7 +45,8 @@ use std::fmt;
 
 use moim_node::options::Options;
 
-use crate::history::{Key, Operation, Use};
+use self::bank::Isolation;
+use crate::history::{CENTRES, Key, Needed, Operation, Use};
 
 use levels::FORGOTTEN_AFTER_US;
 pub use levels::Levels;
@@ -244,6 +246,7 @@ impl Findings {
 
 /// What a run was like, as far as promises depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent of each other")]
 pub struct Conditions {
     /// The namespaces' levels.
     pub levels: Levels,
@@ -251,6 +254,8 @@ pub struct Conditions {
     pub undisturbed: bool,
     /// All owners of a key can be reached, if slowly: nothing moves who serialises it.
     pub owners_stay: bool,
+    /// The steps of a strict namespace are fenced, whatever fails.
+    pub is_fenced: bool,
     /// The cluster starts at a feature level at which counters are plain strings.
     pub upgrades: bool,
     /// Pairs of a clock beyond which the oldest are pruned.
@@ -258,6 +263,14 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    /// Whether none of these requests, which are all of one slot, can have run in a merging step.
+    fn fences(self, operations: &[&Operation]) -> bool {
+        let is_majority = |it: Needed| 2 * it.all > self.levels.n && it.by_centre == [0; CENTRES];
+        self.is_fenced
+            && !self.levels.sloppy
+            && operations.iter().all(|it| is_majority(it.r) && is_majority(it.w))
+    }
+
     /// Whether the answers of these requests, all of one key, have an order: where reads and writes meet, and show nothing
     /// that is not held by a quorum yet. In a sloppy namespace that is so while nobody stands in for an owner, and so while no
     /// request takes long.
@@ -312,7 +325,12 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
                 lineage::check(&operations, conditions.levels, &mut findings);
             }
             Use::Bank => {
-                bank::check(&operations, conditions.orders_answers(&operations), &mut findings);
+                let isolation = match () {
+                    () if conditions.fences(&operations) => Isolation::Always,
+                    () if conditions.orders_answers(&operations) => Isolation::UntilUnknownOutcome,
+                    () => Isolation::Unpromised,
+                };
+                bank::check(&operations, isolation, &mut findings);
             }
             Use::Collection(layout) => {
                 elements::check(&operations, layout, conditions.levels, &mut findings);

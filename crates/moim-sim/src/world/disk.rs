@@ -118,6 +118,13 @@ impl Disk {
         of_family.map(|((_, key), value)| (key.clone(), value.clone()))
     }
 
+    /// The promises and votes of fenced steps.
+    pub(crate) fn fences(&self) -> Vec<(Bytes, Bytes)> {
+        self.all(Family::Meta)
+            .filter(|(key, _)| keyspace::META_FENCES.contains(&&key[..]))
+            .collect()
+    }
+
     /// A page of a family.
     pub(crate) fn list(
         &self,

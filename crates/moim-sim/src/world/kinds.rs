@@ -1,6 +1,7 @@
 //! The kinds of messages that a link can lose selectively. Losing only votes, or only the news that an entry is chosen,
 //! quickly leads to states that ordinary faults reach only rarely.
 
+use moim_node::fenced::{CallBody, FenceMessage, GroupMessage as Fenced};
 use moim_node::group::{ConsensusMessage, GroupMessage};
 use moim_node::message::Message;
 
@@ -17,11 +18,11 @@ pub(crate) enum Kind {
     Accepted,
     /// The news that an entry is chosen, or that an owner is ahead.
     Chosen,
-    /// Entries for an owner that is behind.
+    /// Entries for an owner that is behind, or the messages that settle its vote on a fenced step.
     Entries,
-    /// A page of a copy.
+    /// A page of a copy, or the news that an owner has stored a fenced step.
     Page,
-    /// Any message about consistent groups.
+    /// Any message about consistent groups or fenced steps.
     Consensus,
     /// A cluster record, or the news that a node has adopted one.
     Record,
@@ -64,6 +65,25 @@ impl Kind {
                     GroupMessage::Chosen(..) => Self::Chosen,
                     GroupMessage::Entries(..) => Self::Entries,
                     GroupMessage::Page(..) => Self::Page,
+                    _ => return false,
+                },
+            },
+            Message::Fence(message) => match &**message {
+                FenceMessage::Pulse(..) | FenceMessage::Busy(_) => return false,
+                _ if self == Self::Consensus => return true,
+                FenceMessage::Call(call) => match call.body {
+                    CallBody::Attempt(_) | CallBody::Poll(..) => Self::Submit,
+                    CallBody::Answer(..) | CallBody::Undeliverable => Self::Answer,
+                },
+                FenceMessage::Finished(_) => Self::Entries,
+                FenceMessage::Group(_, _, message) => match message {
+                    Fenced::Prepare => Self::Prepare,
+                    Fenced::Promise(_) => Self::Promise,
+                    Fenced::Accept(_) => Self::Accept,
+                    Fenced::Accepted => Self::Accepted,
+                    Fenced::Commit => Self::Chosen,
+                    Fenced::Stored => Self::Page,
+                    Fenced::Settle => Self::Entries,
                     _ => return false,
                 },
             },

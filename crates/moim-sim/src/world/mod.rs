@@ -20,6 +20,7 @@
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
 //! | `consistent` | using a consistent namespace during faults |
+//! | `fenced` | using one slot of an available namespace as if it were one Redis |
 //! | `expiry` | letting keys and fields expire while keyspace notifications are on |
 //! | `backup` | reading backups during faults |
 //! | `availability` | checking whether a failed request should have succeeded |
@@ -46,6 +47,7 @@ pub(crate) mod disk;
 mod expiry;
 mod fallbacks;
 mod faults;
+mod fenced;
 mod holders;
 mod kinds;
 mod logged;
@@ -78,6 +80,7 @@ use crate::workload::Client;
 use clock::Clock;
 pub(crate) use consistent::Act as GroupsAct;
 use faults::Sequel;
+pub(crate) use fenced::Act as FencedAct;
 use network::{Connection, Link, Manners, Network};
 use old_disks::OldDisks;
 use queue::Queue;

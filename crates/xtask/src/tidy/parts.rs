@@ -10,11 +10,12 @@ use super::tree::Tree;
 const NODE: &str = "crates/moim-node/src/";
 
 /// Parts that do the node's work: only the node itself sees them.
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 9] = [
     "anti_entropy",
     "channels",
     "consensus",
     "coordinator",
+    "fence",
     "mending",
     "replica",
     "ring_change",

@@ -21,7 +21,9 @@ use crate::coordinator::{Coordinator, Job, Origin};
 use crate::membership::{FeatureLevel, REVISIONS_SINCE};
 use crate::namespace::Conflict;
 use crate::options::Mutation;
+use crate::program::runner::adds_data;
 use crate::stored::StoredObject;
+use crate::target::Target;
 use crate::turn::{Task, Turn};
 
 /// How often a step runs before it gives up. Each repetition means that another node's write came
@@ -103,7 +105,8 @@ impl Step {
     fn ahead_of_clock(&self, edits: &[Edit], turn: &Turn) -> Option<Outcome> {
         let admitted = &self.admitted;
         let revised = edits.iter().filter(|edit| {
-            admitted.conflict == Conflict::Lww && (!edit.independent || is_collection(edit))
+            admitted.conflict == Conflict::Lww
+                && (admitted.is_fenced || !edit.independent || is_collection(edit))
         });
         let mut stamps = revised.filter_map(|edit| Some(self.held(&edit.key)?.written()));
         let ahead = stamps.find(|&written| !turn.is_plausible(written))?;
@@ -138,17 +141,24 @@ impl Coordinator {
         let edits: Vec<Edit> = edits.map(|edit| step.as_counter(edit, turn)).collect();
         step.is_writing = true;
         step.failed = Self::rejection(step, &edits, turn);
-        if step.failed.is_some() {
-            return;
+        if step.failed.is_none() {
+            let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
+            self.updates.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
         }
-        let filled = edits.iter().filter(|edit| edit.value != NewValue::Deleted);
-        self.updates.wake_ups.wake(step.queue.0, filled.map(|edit| &edit.key), turn);
+        if step.fencing.is_some() {
+            self.propose(step, edits, turn);
+        } else if step.failed.is_none() {
+            self.write_edits(step, edits, turn);
+        }
+    }
+
+    /// Sends the edits of a merging step to the replicas.
+    fn write_edits(&mut self, step: &mut Step, edits: Vec<Edit>, turn: &mut Turn) {
         let is_grouped = edits.len() > 1
             && turn.feature_level() >= FeatureLevel::STEPS
             && turn.options.mutation != Some(Mutation::StepsKeyByKey);
         let group = is_grouped.then(|| self.outbox.next_group());
-        // Even a write that only removes elements of a collection needs room.
-        let frees_room = turn.is_any_full() && only_shrinks_collections(&edits);
+        let frees_room = frees_room(&edits, turn);
         step.awaited = edits.len();
         let (is_alone, mut siblings) = (edits.len() == 1, Vec::new());
         for (at, edit) in edits.into_iter().enumerate() {
@@ -156,54 +166,50 @@ impl Coordinator {
             let mut job = step.job(&edit.key, runs_again);
             (job.admitted.group, job.admitted.counts_misses) = (group, at == 0);
             job.admitted.frees_room = frees_room;
-            let held = step.held(&edit.key);
-            // Do not advance the clock to an implausible timestamp. The replicas will reject a
-            // deletion below it.
-            if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
-                turn.clock.observe(held.written());
+            if step.admitted.conflict == Conflict::Lww {
+                let dot = self.next_lww_dot(turn);
+                step.written = runs_again.then(|| SingleWrite::new(edit.key.clone(), dot));
+                let stored = self.lww_object(step, &job.admitted.target, edit, turn);
+                self.begin_write(job, stored, None, turn);
+                continue;
             }
-            let mut new = match edit.value {
-                NewValue::Deleted => NewVersion::deletion(),
-                NewValue::String(value) => NewVersion {
-                    item: value.item,
-                    ..NewVersion::value(value.bytes, value.expires_ms)
-                },
-                NewValue::Collection(contents)
-                    if contents.is_empty()
-                        && turn.options.mutation == Some(Mutation::EmptiedIsDeleted) =>
-                {
-                    NewVersion::deletion()
-                }
-                NewValue::Collection(contents) => {
-                    let part =
-                        step.part(&edit.key).expect("a collection is read before it is written");
-                    let stored = collection::revised(part, &contents, edit.independent, turn);
-                    self.begin_write(job, stored, None, turn);
-                    continue;
-                }
-            };
-            match conflict {
-                Conflict::Siblings if is_grouped => {
-                    siblings.push(self.want_sibling(job, new, seen_in(held), turn));
-                }
-                Conflict::Siblings => {
-                    self.begin_sibling_write(job, new, held.map(Header::context), turn);
-                }
-                Conflict::Lww => {
-                    let complete = step.complete(&edit.key);
-                    turn.clock.observe(complete);
-                    let base = base_of(job.admitted.target.partition, held, complete, turn);
-                    new.base = base.filter(|_| !edit.independent);
-                    new.unchanged_since = unchanged_since(held, turn).filter(|_| !edit.changed);
-                    let dot = self.next_lww_dot(turn);
-                    step.written = runs_again.then(|| SingleWrite::new(edit.key, dot));
-                    self.begin_lww(job, new, turn);
-                }
+            let (held, new) = (step.held(&edit.key), version_of(edit.value));
+            observe(held, turn);
+            if is_grouped {
+                siblings.push(self.want_sibling(job, new, seen_in(held), turn));
+            } else {
+                self.begin_sibling_write(job, new, held.map(Header::context), turn);
             }
         }
         if !siblings.is_empty() {
             turn.tasks.push_back(Task::MakeSiblings(siblings));
         }
+    }
+
+    /// Stamps the object that stores an edit in an `lww` namespace.
+    pub(super) fn lww_object(
+        &mut self,
+        step: &Step,
+        target: &Target,
+        edit: Edit,
+        turn: &mut Turn,
+    ) -> StoredObject {
+        let held = step.held(&edit.key);
+        observe(held, turn);
+        if let NewValue::Collection(contents) = &edit.value
+            && !(contents.is_empty() && turn.options.mutation == Some(Mutation::EmptiedIsDeleted))
+        {
+            let part = step.part(&edit.key).expect("a collection is read before it is written");
+            return collection::revised(part, contents, edit.independent, turn);
+        }
+        let complete = step.complete(&edit.key);
+        turn.clock.observe(complete);
+        let new = NewVersion {
+            base: base_of(target.partition, held, complete, turn).filter(|_| !edit.independent),
+            unchanged_since: unchanged_since(held, turn).filter(|_| !edit.changed),
+            ..version_of(edit.value)
+        };
+        StoredObject::new(Object::Lww(self.new_version(target, new, turn)))
     }
 
     /// The failure for edits that cannot be written now.
@@ -226,6 +232,23 @@ impl Coordinator {
         new.base = own.base.map(|base| *base);
         (step.is_writing, step.awaited) = (true, 1);
         self.begin_lww(step.job(&key, true), new, turn);
+    }
+}
+
+/// The version that stores a string. Any other value is a deletion here.
+fn version_of(value: NewValue) -> NewVersion {
+    match value {
+        NewValue::String(value) => {
+            NewVersion { item: value.item, ..NewVersion::value(value.bytes, value.expires_ms) }
+        }
+        NewValue::Deleted | NewValue::Collection(_) => NewVersion::deletion(),
+    }
+}
+
+/// Advances the clock past an object, unless its timestamp is implausible. The replicas will reject a deletion below it.
+fn observe(held: Option<&Header>, turn: &mut Turn) {
+    if let Some(held) = held.filter(|held| turn.is_plausible(held.written())) {
+        turn.clock.observe(held.written());
     }
 }
 
@@ -266,17 +289,9 @@ fn unchanged_since(held: Option<&Header>, turn: &Turn) -> Option<Hlc> {
         .then(|| held.map_or(Hlc::ZERO, Header::last_change))
 }
 
-fn only_shrinks_collections(edits: &[Edit]) -> bool {
-    edits.iter().any(is_collection) && !edits.iter().any(adds_data)
-}
-
-/// Whether an edit does more than delete a key or remove elements.
-fn adds_data(edit: &Edit) -> bool {
-    match &edit.value {
-        NewValue::Deleted => false,
-        NewValue::String(_) => true,
-        NewValue::Collection(contents) => contents.adds_elements(),
-    }
+/// Whether the edits may use the margins of full disks. Even a write that only removes elements of a collection needs room.
+pub(super) fn frees_room(edits: &[Edit], turn: &Turn) -> bool {
+    turn.is_any_full() && edits.iter().any(is_collection) && !edits.iter().any(adds_data)
 }
 
 fn is_collection(edit: &Edit) -> bool {

@@ -45,6 +45,11 @@ impl Expiries {
         self.of_fields.retain(|&(_, other)| other != at);
     }
 
+    /// Drops the events of the removals, which were rejected.
+    pub(super) fn discard_messages(&mut self) {
+        self.messages.clear();
+    }
+
     /// Publishes the events of the removals, which have been acknowledged.
     pub(super) fn publish(&mut self, turn: &mut Turn) {
         turn.tasks.extend(self.messages.drain(..).map(Task::Publish));
@@ -58,8 +63,9 @@ fn pop_due(deadlines: &mut BTreeSet<(u64, usize)>, wall_ms: u64) -> Option<(u64,
 
 impl Origin {
     /// Whether the request examines a key whose deadline row is due.
-    pub(super) fn is_deadline(&self) -> bool {
+    pub(in crate::coordinator) fn is_deadline(&self) -> bool {
         matches!(self, Self::Notifying(it) if matches!(**it, Notifying::Deadline(_)))
+            || matches!(self, Self::Fenced(ticket) if ticket.checks_expiry)
     }
 }
 
@@ -119,13 +125,27 @@ impl Coordinator {
             (target.namespace, target.shared_key(), probe_of(target.key()));
         let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
         // The key was accepted when it was written, whatever the size limit is now.
-        match (self.admit(&request, PAIR_BYTES_MAX, turn), request.action) {
-            (Ok(admitted), Action::Run(program)) => {
-                let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
-                let admitted = AdmittedRequest { is_use: false, ..admitted };
-                self.queue_update(Job { origin, admitted }, super::Task::Program(program), turn);
-            }
-            _ => turn.end_check(row, true),
+        let Ok(admitted) = self.admit(&request, PAIR_BYTES_MAX, turn) else {
+            return turn.end_check(row, true);
+        };
+        let origin = Origin::Notifying(Box::new(Notifying::Deadline(row)));
+        let job = Job { origin, admitted: AdmittedRequest { is_use: false, ..admitted } };
+        if Self::needs_fence(&job, &request.action, turn) {
+            self.begin_attempts(job, request, turn);
+        } else {
+            self.examine_here(job, request.action, turn);
+        }
+    }
+
+    /// Examines a key whose deadline row is due in a merging step on this node.
+    pub(in crate::coordinator) fn examine_here(
+        &mut self,
+        job: Job,
+        probe: Action,
+        turn: &mut Turn,
+    ) {
+        if let Action::Run(program) = probe {
+            self.queue_update(job, super::Task::Program(program), turn);
         }
     }
 }

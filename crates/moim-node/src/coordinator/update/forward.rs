@@ -114,12 +114,21 @@ impl Coordinator {
     pub(crate) fn on_forward(
         &mut self,
         (from, id): (NodeId, OpId),
-        request: Request,
+        mut request: Request,
+        budget_ms: u32,
         pair_bytes_max: u64,
         turn: &mut Turn,
     ) {
         if !self.forwarded.insert(from, id) {
             return;
+        }
+        if turn.fences() {
+            // The budget has the time in transit deducted. The sender has given up if none is left.
+            if budget_ms == 0 {
+                turn.stats.expired += 1;
+                return;
+            }
+            request.timeout_ms = request.timeout_ms.map(|timeout_ms| timeout_ms.min(budget_ms));
         }
         self.coordinate(Origin::Forwarded(from, id), request, pair_bytes_max, turn);
     }

@@ -3,7 +3,8 @@
 //!
 //! The owner works through a queue in *steps*. A step takes the waiting requests, reads their keys
 //! once at R, runs the requests in order, and writes the changes at W. A replica stores all keys of
-//! a step in one batch, or none of them.
+//! a step in one batch, or none of them. A *fenced* step first gets the votes of a majority
+//! (`fence`). A *merging* step writes at once, and merges with the steps of other nodes.
 //!
 //! A write that depends on the value that was read is a *revision* of that value. Any later blind
 //! write supersedes a revision, so an acknowledged `SET` is never undone by a command that did not
@@ -24,6 +25,7 @@
 //! | `watch` | checking whether a watched key has changed |
 //! | `expiry` | announcing expired keys, and removing the expired fields of hashes |
 //! | `commit` | writing the changes of a step |
+//! | `proposal` | proposing them to the slot's group instead, if the step is fenced |
 //! | `collection` | making the next state of a hash, set, sorted set or list |
 //! | `group` | sending all writes of a step to each replica in one message |
 
@@ -36,6 +38,7 @@ mod handover;
 mod loading;
 mod memory;
 mod moved;
+mod proposal;
 mod selection;
 mod step;
 mod watch;
@@ -54,6 +57,8 @@ use moim_core::{NamespaceId, NodeId};
 use super::{Coordinator, Job, Origin};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Failure, NotReady, Outcome, Queue};
+use crate::message::OpId;
+use crate::owners::Owners;
 use crate::stored::StoredObject;
 use crate::target::Target;
 use crate::turn::{Timer, Turn};
@@ -113,6 +118,8 @@ pub(super) enum Event {
     Loaded,
     /// A large collection takes long to load.
     Slow,
+    /// The step's entry is finished, and these owners have stored it.
+    Finished(Owners),
     /// A write has ended, or a read has failed.
     Ended(Outcome),
     /// Another node's revision came first. Says whether a reader may have seen this step's write before that.
@@ -165,6 +172,8 @@ pub(crate) struct Updates {
     queues: BTreeMap<QueueId, SlotQueue>,
     events: VecDeque<(StepPart, Event)>,
     last_step: u32,
+    /// The steps that wait for their groups.
+    proposed: BTreeMap<OpId, StepPart>,
     /// Queues whose steps wait for a new budget.
     paused: Vec<QueueId>,
     /// When a queue has a request that must stop waiting for a load.

@@ -13,6 +13,7 @@ use super::commit::SingleWrite;
 use super::expiry::Expiries;
 use super::loading::{Aside, StepLoads, WaiterLoads};
 use super::memory::{Loading, Memory, Share};
+use super::proposal::Fencing;
 use super::{Budget, Event, QueueId, SlotQueue, StepPart, watch};
 use crate::admitted::AdmittedRequest;
 use crate::api::{Action, Failure, Outcome, Request};
@@ -100,7 +101,18 @@ impl Waiter {
     }
 
     /// The request's outcome, once it has run.
-    pub(super) fn take_outcome(&mut self) -> Outcome {
+    pub(super) fn outcome(&self) -> Outcome {
+        match self.task {
+            Task::Pipeline(_) => Outcome::Pipeline(self.results.clone()),
+            _ => self.results.last().cloned().expect("a request that has run has a result"),
+        }
+    }
+
+    /// Takes the outcome for the request's origin.
+    fn take_outcome(&mut self) -> Outcome {
+        if let Origin::Fenced(ticket) = &mut self.origin {
+            ticket.has_run = true;
+        }
         match self.task {
             Task::Pipeline(_) => Outcome::Pipeline(std::mem::take(&mut self.results)),
             _ => self.results.pop().expect("a request that has run has a result"),
@@ -166,6 +178,7 @@ pub(super) struct Step {
     pub(super) ran: Vec<Waiter>,
     /// Requests that go back to the front of the queue.
     postponed: VecDeque<Waiter>,
+    pub(super) fencing: Option<Box<Fencing>>,
     pub(super) keys: Keys,
     pub(super) expiries: Expiries,
     pub(super) loads: StepLoads,
@@ -205,11 +218,12 @@ impl Step {
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.memory.is_exclusive = !first.wanted.is_empty();
         let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
-        let levels = (step.admitted.r, step.admitted.w);
+        step.fencing = first.ballot().map(Fencing::new);
+        let terms = |it: &Waiter| (it.admitted.r, it.admitted.w, it.ballot());
+        let first_terms = terms(first);
         while step.pending.len() < requests_max
             && step.parts.len() < STEP_KEYS
-            && let Some(waiter) =
-                waiting.pop_front_if(|it| !it.is_late && (it.admitted.r, it.admitted.w) == levels)
+            && let Some(waiter) = waiting.pop_front_if(|it| !it.is_late && terms(it) == first_terms)
         {
             let Some(waiter) = Aside::add(aside, waiter) else { continue };
             let deadline = &mut step.admitted.deadline_mono_ms;
@@ -246,6 +260,7 @@ impl Step {
             pending: VecDeque::new(),
             ran: Vec::new(),
             postponed: VecDeque::new(),
+            fencing: None,
             keys,
             expiries: Expiries::default(),
             loads: StepLoads::default(),
@@ -285,7 +300,10 @@ impl Step {
         if let Task::Update(_) = waiter.task {
             self.want(&waiter.admitted.target.shared_key());
         }
-        let needs_reads = self.admitted.conflict != Conflict::Lww || self.keys.events_need_reads();
+        // A fenced write is never restamped, so it must see the version that it replaces.
+        let needs_reads = self.fencing.is_some()
+            || self.admitted.conflict != Conflict::Lww
+            || self.keys.events_need_reads();
         self.expiries.removes_fields |= waiter.origin.is_deadline();
         for program in waiter.task.programs() {
             self.expiries.removes_fields |= program.access() != Access::Read;
@@ -365,6 +383,11 @@ impl Step {
                 self.load(at, stored, budget, turn);
             }
             Event::Loaded | Event::Ended(Outcome::Written { .. }) => {}
+            Event::Finished(holders) => {
+                if let Some(fencing) = &mut self.fencing {
+                    fencing.holders = holders;
+                }
+            }
             Event::Ended(failed) => drop(self.failed.get_or_insert(failed)),
             Event::Outranked { may_be_read } => {
                 self.written.iter_mut().for_each(|written| written.may_be_read |= may_be_read);
@@ -425,6 +448,12 @@ impl Step {
         let runner = Runner { now_ms: turn.now.wall_ms, rounds: self.rounds, edits: Edits::Joined };
         let run = runner.run(work, &mut self.keys, scripts);
         *spent_ns += self.keys.spent_ns();
+        // The server pings the peers while a script runs.
+        if let Some(fencing) = &mut self.fencing
+            && !waiter.next_program().is_some_and(Program::has_script)
+        {
+            fencing.work_ns += self.keys.spent_ns();
+        }
         match run {
             // The program was first in its step, so the next step would not give it more memory.
             Run::Omitted if !self.has_results && self.keys.wanted().is_empty() => {
@@ -517,6 +546,9 @@ impl Coordinator {
                 return Progress::Ended;
             }
             if step.is_writing {
+                if self.complete_level(step, turn) {
+                    continue;
+                }
                 step.expiries.publish(turn);
                 for mut waiter in step.ran.drain(..) {
                     let outcome = waiter.take_outcome();
@@ -549,6 +581,9 @@ impl Coordinator {
                     Some(Stop::Pause) => return Progress::Paused,
                     Some(Stop::Full) | None if self.pass_on_edits(step, turn) => {
                         return Progress::Ended;
+                    }
+                    Some(Stop::Full) | None if step.announces_long_commit(turn) => {
+                        return Progress::Paused;
                     }
                     Some(Stop::Full) | None => self.commit(step, turn),
                 }
@@ -598,13 +633,19 @@ impl Coordinator {
             }
             let stop = step.run_waiter(&mut waiter, (scripts, &mut self.updates.budget), turn);
             if let (Task::Program(program), [outcome]) = (&waiter.task, &waiter.results[..]) {
-                let node =
-                    if let Origin::Forwarded(node, _) = waiter.origin { node } else { turn.own() };
+                let node = match &waiter.origin {
+                    Origin::Forwarded(node, _) => *node,
+                    Origin::Fenced(ticket) => ticket.id.origin.0,
+                    _ => turn.own(),
+                };
                 self.updates.wake_ups.note((node, step.queue.0), program, outcome, turn);
             }
             if waiter.results.is_empty() || matches!(stop, Some(Stop::Read)) {
                 step.pending.push_front(waiter);
             } else if step.keys.has_edits() {
+                step.ran.push(waiter);
+            } else if let Some(fencing) = &mut step.fencing {
+                fencing.before_edits += 1;
                 step.ran.push(waiter);
             } else {
                 // The request has seen only stored data, so it need not wait for the writes of

@@ -261,7 +261,11 @@ impl Replica {
         let job = catch_up.jobs.front()?;
         let (is_read, own) = (matches!(job.waiter, Waiter::Read(..)), turn.own());
         let wanted = if let Need::Incoming(stub) = &job.need { Some(stub.clone()) } else { None };
-        let source = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
+        let named = wanted.as_ref().and_then(Collection::location).map_or(own, |it| it.node);
+        let source = match job.waiter {
+            Waiter::Group(number, _) => self.groups.source_of(number).unwrap_or(named),
+            _ => named,
+        };
         let is_expired = job.until_mono_ms <= turn.now.mono_ms;
         let own_stub = held.and_then(Header::stub);
         let loaded = own_stub.and_then(|it| turn.store.large.find(it.digest()));

@@ -32,11 +32,12 @@ Options:
   --operations N    The number of client requests in a run [default: 2000].
   --profile NAME    The mix of faults and the cluster's shape [default: chosen by the seed].
   --workload NAME   What clients do: usual, rivals (all change the same key at once), steps
-                    (programs on several keys), collections (hashes, sets, sorted sets and lists) or
-                    consistent (a consistent namespace) [default: one of the first three, chosen by
-                    the seed; a sweep uses each of the last two for every eighth seed].
+                    (programs on several keys), collections (hashes, sets, sorted sets and lists),
+                    consistent (a consistent namespace) or fenced (one slot as one Redis) [default: one of
+                    the first three, chosen by the seed; a sweep uses each of the others for every eighth seed].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
+  --unfenced        Let all steps merge, as below feature level 3 [default: every fifth seed of a sweep].
   --mutation NAME   A deliberate bug to enable in the nodes.
   --keep-going      Continue a sweep after a failure.
   --jobs COUNT      The number of seeds to run in parallel [default: one per core].
@@ -79,6 +80,7 @@ pub(crate) struct Arguments {
     pub(crate) workload: Option<Workload>,
     pub(crate) ring_changes: Option<bool>,
     pub(crate) recovery: Option<bool>,
+    pub(crate) fences: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) keep_going: bool,
     pub(crate) jobs: usize,
@@ -100,6 +102,7 @@ impl Arguments {
             workload: None,
             ring_changes: None,
             recovery: None,
+            fences: true,
             mutation: None,
             keep_going: false,
             jobs: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -138,6 +141,7 @@ impl Arguments {
             "--profile" => self.profile = Some(value()?.parse()?),
             "--workload" => self.workload = Some(value()?.parse()?),
             "--recovery" => self.recovery = Some(true),
+            "--unfenced" => self.fences = false,
             "--ring" => self.ring_changes = Some(ring(&value()?)?),
             "--mutation" => self.mutation = Some(mutation(&value()?)?),
             "--jobs" => self.jobs = number::<usize>(word, &value()?)?.max(1),
@@ -153,22 +157,38 @@ impl Arguments {
     pub(crate) fn settings(&self, seed: u64) -> Settings {
         let Self { operations, profile, workload, ring_changes, recovery, mutation, trace, .. } =
             *self;
-        Settings { seed, operations, profile, workload, ring_changes, recovery, mutation, trace }
+        let fences = self.fences;
+        Settings {
+            seed,
+            operations,
+            profile,
+            workload,
+            ring_changes,
+            recovery,
+            fences,
+            mutation,
+            trace,
+        }
     }
 
-    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections, and
-    /// another eighth on a consistent namespace. Unless a profile was asked for, every fourth of those has slow loads and
+    /// The run of one seed in a sweep. Unless a workload was asked for, every eighth seed works on collections,
+    /// another eighth on a consistent namespace, and a third on fenced steps. Unless a profile was asked for, every fourth
+    /// of the first two has slow loads and
     /// long turns, and so do a few others.
     pub(crate) fn settings_in_sweep(&self, seed: u64) -> Settings {
         let workload = match seed % 8 {
             0 => Some(Workload::Collections),
             4 => Some(Workload::Consistent),
+            6 => Some(Workload::Fenced),
             _ => None,
         };
         let profile = matches!(seed % 32, 1 | 8 | 12).then_some(Profile::SlowLoads);
         Settings {
             workload: self.workload.or(workload),
             profile: self.profile.or(profile),
+            fences: self.fences
+                && (self.workload.or(workload) == Some(Workload::Fenced)
+                    || !seed.is_multiple_of(5)),
             ..self.settings(seed)
         }
     }

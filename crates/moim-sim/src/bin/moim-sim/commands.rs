@@ -108,8 +108,17 @@ fn is_caught(arguments: &Arguments, mutation: Mutation) -> bool {
     let (mut on_disk, mut caught) = (None, false);
     let settings = |seed| {
         let settings = Settings { mutation: Some(mutation), ..arguments.settings_in_sweep(seed) };
-        let needed = matches!(mutation, Mutation::Without(_)).then_some(Workload::Consistent);
-        Settings { workload: needed.or(settings.workload), ..settings }
+        match mutation {
+            Mutation::Without(_) => Settings { workload: Some(Workload::Consistent), ..settings },
+            Mutation::Unfenced(_) => {
+                Settings { workload: Some(Workload::Fenced), fences: true, ..settings }
+            }
+            // Many of these rules matter only while steps merge.
+            _ if settings.workload == Some(Workload::Fenced) => {
+                Settings { workload: None, fences: false, ..settings }
+            }
+            _ => Settings { fences: false, ..settings },
+        }
     };
     let range = arguments.from..arguments.from.saturating_add(seeds);
     each(arguments.jobs, settings, range, |report| {

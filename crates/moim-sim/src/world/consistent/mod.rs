@@ -70,6 +70,8 @@ pub(crate) struct Act<'world> {
     /// The weights of the kinds of requests.
     mix: Vec<(u32, Kind)>,
     lease_ms: u64,
+    /// The timeout of the next requests, if it is not the default.
+    timeout_ms: Option<u32>,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
     lister: Lister,
@@ -91,6 +93,7 @@ impl<'world> Act<'world> {
             tags,
             mix: Kind::draw_mix(&mut random),
             lease_ms: *random.pick(&[30, 300, 1_500]),
+            timeout_ms: None,
             clients: std::iter::repeat_with(Client::default).take(clients).collect(),
             watchers: (0..2).map(|at| Watcher::new(at % tags)).collect(),
             lister: Lister::default(),
@@ -151,7 +154,7 @@ impl<'world> Act<'world> {
             action,
             r: None,
             w: None,
-            timeout_ms: None,
+            timeout_ms: self.timeout_ms,
         };
         let look = self.world.next_look();
         let input = match token {

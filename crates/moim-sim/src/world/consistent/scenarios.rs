@@ -225,6 +225,8 @@ fn an_owner_does_not_apply_its_own_entry_when_another_is_chosen() {
         let [a, b, c, ..] = stage.nodes;
         stage.sever(&[a], &[c]);
         let lost = [Kind::Prepare, Kind::Accept].map(|kind| stage.lose(kind, between(&[a], &[b])));
+        // A write with the default timeout would go on trying.
+        stage.act.timeout_ms = Some(1_000);
         stage.lose(Kind::Submit, vec![(a, b)]);
         assert!(!stage.increment(a));
         assert!(stage.increment(c));

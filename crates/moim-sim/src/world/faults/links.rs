@@ -6,7 +6,7 @@ use crate::world::network::{Cut, Link};
 use crate::world::{Event, World};
 
 impl World {
-    pub(super) fn heal(&mut self, link: Link) {
+    pub(in crate::world) fn heal(&mut self, link: Link) {
         for delivery in self.network.heal(self.now_us, link) {
             self.plan_arrival(link, delivery);
         }

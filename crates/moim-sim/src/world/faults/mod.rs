@@ -80,6 +80,22 @@ impl World {
         self.plan_fault();
     }
 
+    /// Lets a node or one of its links fail. Returns whether it is the node.
+    pub(super) fn fail_node_or_link(&mut self, node: usize, lasts_us: u64) -> bool {
+        let kind = self.chance.faults.index(7);
+        self.trace.line(self.now_us, format_args!("fault: kind {kind} n{node} for {lasts_us} us"));
+        match kind {
+            0 => self.duel(node, lasts_us),
+            1 => self.one_way(node, lasts_us),
+            2 => self.crash(node, lasts_us),
+            3 => self.pause(node, lasts_us),
+            4 => self.cut_off(node, lasts_us),
+            5 => self.restart(node, lasts_us),
+            _ => self.lose_disk(node, lasts_us, false),
+        }
+        kind > 0
+    }
+
     fn plan_fault(&mut self) {
         if self.plan.nemesis.faults.is_empty() {
             return;

@@ -163,11 +163,13 @@ impl Stage {
 /// Two consumers pop from two lists, of which the cache holds one. Returns the number of jobs that they have received, and
 /// the number that have left the lists.
 fn consume_two_backlogs(
-    namespace: NamespaceId,
+    (namespace, fences): (NamespaceId, bool),
     page_ms: u64,
     mutation: Option<Mutation>,
 ) -> (u64, u64) {
-    let mut stage = Stage::new(namespace, |it| (it.cache_bytes, it.mutation) = (50_000, mutation));
+    let mut stage = Stage::new(namespace, |it| {
+        (it.cache_bytes, it.fences, it.mutation) = (50_000, fences, mutation)
+    });
     let ([_, b, c], lists) = (stage.nodes, ["{t}one", "other"]);
     for list in lists {
         stage.fill(b, list);
@@ -190,7 +192,7 @@ fn consume_two_backlogs(
 
 #[test]
 fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
-    for namespace in [AVAILABLE, consistent::namespace()] {
+    for namespace in [(AVAILABLE, true), (AVAILABLE, false), (consistent::namespace(), true)] {
         for page_ms in [20, 50, 55, 60, 70, 90, 140, 300] {
             let (received, popped) = consume_two_backlogs(namespace, page_ms, None);
             assert_eq!(received, popped, "{namespace:?}, pages of {page_ms} ms");
@@ -200,7 +202,7 @@ fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
     // One load fits into the timeout, and two in a row do not.
     let loses_jobs = |page_ms| {
         let (received, popped) =
-            consume_two_backlogs(AVAILABLE, page_ms, Some(Mutation::OwnersLoadLate));
+            consume_two_backlogs((AVAILABLE, false), page_ms, Some(Mutation::OwnersLoadLate));
         received < popped
     };
     assert!([55, 50, 60].into_iter().any(loses_jobs), "the scenario loses no job without the rule");

@@ -172,6 +172,9 @@ fn a_slow_sweep_resumes_after_a_restart() {
     slow_pages(&mut world, &[0], PAGE_US);
     let position = |world: &World| world.servers[0].disk.get(Family::Meta, META_BOOKMARKS);
     assert!(poll(&mut world, 60, |world| position(world).is_some()));
+    // That pass may have begun while the pages were quick, so the next one is used.
+    assert!(poll(&mut world, 120, |world| position(world).is_none()));
+    assert!(poll(&mut world, 60, |world| position(world).is_some()));
     // A pass takes 80 s. It removes its bookmark when it ends.
     let restarts = (0..20).position(|_| {
         restart(&mut world, 0);

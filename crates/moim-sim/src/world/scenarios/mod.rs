@@ -34,10 +34,16 @@ fn founded_as(seed: u64, profile: Profile) -> World {
 
 /// The same with a rule of the nodes switched off.
 fn founded_with(seed: u64, profile: Profile, mutation: Option<Mutation>) -> World {
-    let (profile, workload) = (Some(profile), Some(Workload::Usual));
-    let ring_changes = Some(false);
-    let settings =
-        Settings { profile, workload, ring_changes, mutation, ..Settings::of_seed(seed) };
+    founded_from(Settings { profile: Some(profile), mutation, ..Settings::of_seed(seed) })
+}
+
+/// A calm cluster in which all steps merge, so that a node serves them from the moment that it is cut off.
+fn founded_unfenced(mutation: Option<Mutation>) -> World {
+    founded_from(Settings { profile: Some(Profile::Calm), mutation, ..Settings::unfenced(1) })
+}
+
+fn founded_from(mut settings: Settings) -> World {
+    (settings.workload, settings.ring_changes) = (Some(Workload::Usual), Some(false));
     let mut world = World::new(&settings);
     for server in &mut world.servers {
         server.clock = Clock::new(0, 0);

@@ -1,0 +1,317 @@
+//! Takes a request to the leader of its fenced group, and retries it until it has an outcome.
+//!
+//! The request goes to the first owner that this node reaches, directly or through one peer. All nodes therefore choose
+//! the same leader while one link is down. If no owner has a majority, the request may run in a *merging* step instead
+//! (`update/forward`). That needs a weak level, or a sloppy namespace and another machine on this side of the split.
+
+use moim_core::NodeId;
+use moim_core::quorum::Level;
+
+use super::{Coordinator, Job, Operation};
+use crate::admitted::{AdmittedRequest, unavailable};
+use crate::api::{Failure, Intent, Outcome, ReplicaError, Request};
+use crate::fenced::{Answer, Attempt, Call, CallBody, Doubt, FenceMessage};
+use crate::group::RequestKey;
+use crate::message::OpId;
+use crate::owners::{Owners, majority};
+use crate::rule::FenceRule;
+use crate::turn::{Timer, Turn};
+
+/// The interval at which a leader is asked whether it still has an attempt, in milliseconds.
+const POLL_MS: u64 = 200;
+
+/// A request pauses for this many milliseconds when it has had [`QUICK_RETRIES`], or when all owners have declined it.
+const PAUSE_MS: u64 = 20;
+const QUICK_RETRIES: u32 = 4;
+
+/// The number of peers that are considered as relays to an owner.
+const RELAYS_MAX: usize = 3;
+
+/// A request on its way to a leader. Each attempt has its own operation id, so late answers are ignored.
+#[derive(Debug)]
+pub(crate) struct AttemptOp {
+    job: Job,
+    request: Request,
+    id: RequestKey,
+    /// The current attempt, or `None` during a pause.
+    sent: Option<Sent>,
+    /// The first attempt that may have run.
+    doubted: Option<Sent>,
+    /// The owners that have declined since the last pause.
+    declined: Owners,
+    /// The relays that could not deliver an attempt, each with the owner.
+    dead_ends: Vec<(NodeId, NodeId)>,
+    /// The most telling of their failures.
+    failure: Option<Failure>,
+    /// Whether one of them has declined although it may have a majority.
+    has_able_owner: bool,
+    insists: bool,
+    retries: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    owner: NodeId,
+    /// The node that gets the message, which is the owner or a relay.
+    via: NodeId,
+    mono_ms: u64,
+    record: u64,
+}
+
+impl Sent {
+    fn is_open(&self, turn: &Turn) -> bool {
+        turn.is_linked(self.via) && turn.are_linked(self.via, self.owner)
+    }
+
+    fn call(&self, op: OpId, body: CallBody, turn: &mut Turn) {
+        let call = Call { from: turn.own(), to: self.owner, op, body };
+        turn.send_fence(self.via, FenceMessage::Call(call));
+    }
+}
+
+impl AttemptOp {
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        self.sent.is_some_and(|sent| sent.via == node)
+    }
+
+    /// Records that the current attempt has ended without an answer.
+    fn doubt(&mut self) {
+        let sent = self.sent.take().filter(|_| !self.request.action.is_read());
+        self.doubted = self.doubted.or(sent);
+    }
+
+    /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets as long
+    /// again for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
+    fn until_mono_ms(&self, turn: &Turn) -> u64 {
+        let has_grace = self.request.timeout_ms.is_none() && !self.request.action.is_read();
+        let grace_ms = if has_grace { turn.options.request_timeout_ms } else { 0 };
+        self.job.admitted.deadline_mono_ms + u64::from(grace_ms)
+    }
+
+    fn next_route(&self, turn: &Turn) -> Option<Sent> {
+        let owners = &self.job.admitted.owners;
+        let is_candidate =
+            |it: &NodeId| !self.declined.contains(it) && !turn.placement.is_gone(*it);
+        owners.iter().copied().filter(is_candidate).find_map(|owner| {
+            let via = if turn.is_linked(owner) { owner } else { self.relay_to(owner, turn)? };
+            Some(Sent { owner, via, mono_ms: turn.now.mono_ms, record: turn.placement.version() })
+        })
+    }
+
+    /// A peer that reaches an owner which this node does not reach.
+    fn relay_to(&self, owner: NodeId, turn: &Turn) -> Option<NodeId> {
+        let owners = &self.job.admitted.owners;
+        let others = turn.peers.iter().map(|(peer, _)| peer).filter(|peer| !owners.contains(peer));
+        let peers = owners.iter().copied().chain(others).filter(|&peer| is_witness(peer, turn));
+        let reaches = |&peer: &NodeId| {
+            turn.are_linked(peer, owner) && !self.dead_ends.contains(&(peer, owner))
+        };
+        peers.take(RELAYS_MAX).find(reaches).filter(|_| turn.keeps_fence(FenceRule::Relay))
+    }
+
+    /// Whether the request may run without a leader.
+    fn may_merge(&self, turn: &Turn) -> bool {
+        let (admitted, is_read) = (&self.job.admitted, self.request.action.is_read());
+        let copies = admitted.sets.in_force;
+        let level = if is_read { admitted.r } else { admitted.w };
+        let has_fallback = || Coordinator::next_fallback(admitted, |_| false, turn).is_some();
+        let has_company = || turn.peers.iter().any(|(peer, _)| is_witness(peer, turn));
+        level.resolve(copies) < majority(copies)
+            // A takeover needs disk space, and reads must go on without any.
+            || (is_read && turn.is_any_full())
+            || (has_fallback() && has_company())
+    }
+
+    /// The outcome of a request that no owner has accepted.
+    fn lack_of_leader(&mut self, turn: &Turn) -> Outcome {
+        if let Some(mut failure) = self.failure.take() {
+            if let Failure::Unavailable { intent, missing, .. } = &mut failure
+                && !self.request.action.is_read()
+                && missing.iter().any(|(_, why)| *why == ReplicaError::DiskFull)
+            {
+                *intent = Intent::Write;
+            }
+            return Outcome::Failed(failure);
+        }
+        let AdmittedRequest { owners, sets, .. } = &self.job.admitted;
+        let why_not = |it| if turn.can_ask(it) { ReplicaError::NotReady } else { turn.why_not(it) };
+        let missing = owners.iter().map(|&owner| (owner, why_not(owner)));
+        unavailable(Intent::Read, Level::Quorum, (majority(sets.in_force), 0), missing)
+    }
+}
+
+/// Whether a peer is reachable, and would not be cut off together with this node.
+fn is_witness(peer: NodeId, turn: &Turn) -> bool {
+    let machine = turn.peers.info_of(peer).map(|info| info.member.machine);
+    machine.is_some_and(|it| it != turn.info.member.machine) && turn.is_linked(peer)
+}
+
+impl Coordinator {
+    /// Starts a request whose step is fenced.
+    pub(super) fn begin_attempts(&mut self, job: Job, request: Request, turn: &mut Turn) {
+        self.last_submission += 1;
+        let op = AttemptOp {
+            job,
+            request,
+            id: RequestKey { origin: (turn.own(), turn.run), number: self.last_submission },
+            sent: None,
+            doubted: None,
+            declined: Owners::new(),
+            dead_ends: Vec::new(),
+            failure: None,
+            has_able_owner: false,
+            insists: false,
+            retries: 0,
+        };
+        self.send_attempt(Box::new(op), turn);
+    }
+
+    fn send_attempt(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+        let budget_ms = turn.budget_ms(op.job.admitted.deadline_mono_ms);
+        if turn.placement.policy(op.request.namespace).is_none() {
+            return self.fail_attempts(*op, Outcome::Failed(Failure::NoSuchNamespace), turn);
+        }
+        if budget_ms == 0 && op.doubted.is_none() {
+            return self.attempts_deadline(*op, turn);
+        }
+        Self::follow_ring(&mut op.job.admitted, turn);
+        let Some(sent) = op.next_route(turn) else { return self.no_leader(op, turn) };
+        let (heard, sent_mono_ms) = turn.clock_of(sent.owner);
+        let doubt = op.doubted.map(|first| Doubt {
+            age_ms: u32::try_from(sent.mono_ms - first.mono_ms).unwrap_or(u32::MAX),
+            record: first.record,
+        });
+        let attempt = Attempt {
+            id: op.id,
+            request: op.request.clone(),
+            pair_bytes_max: op.job.admitted.pair_bytes_max,
+            record: sent.record,
+            heard,
+            sent_mono_ms,
+            budget_ms,
+            doubt,
+            checks_expiry: op.job.origin.is_deadline(),
+            insists: op.insists,
+        };
+        op.sent = Some(sent);
+        let id = self.wait_for_attempt(op, POLL_MS, turn);
+        sent.call(id, CallBody::Attempt(Box::new(attempt)), turn);
+    }
+
+    fn wait_for_attempt(&mut self, op: Box<AttemptOp>, wait_ms: u64, turn: &mut Turn) -> OpId {
+        let id = turn.next_op();
+        turn.timers.set(op.until_mono_ms(turn).min(turn.now.mono_ms + wait_ms), Timer::Attempt(id));
+        self.operations.insert(id, Operation::Attempt(op));
+        id
+    }
+
+    /// Continues a request that all reachable owners have declined.
+    fn no_leader(&mut self, mut op: Box<AttemptOp>, turn: &mut Turn) {
+        // A request that may have run in a fenced step must not run in a merging one too.
+        let is_in_doubt = op.doubted.is_some() && turn.keeps_fence(FenceRule::NoRerun);
+        let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
+        // Owners that are connected but silent may be storing the request's step.
+        let AdmittedRequest { owners, sets, .. } = &op.job.admitted;
+        let may_learn = || {
+            sets.voters()
+                .is_reached(Level::Quorum, owners, |it| it == turn.own() || turn.peers.is_up(it))
+        };
+        if (is_in_doubt && (has_time || may_learn()))
+            || (has_time && op.has_able_owner && !op.insists)
+        {
+            (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
+            self.wait_for_attempt(op, PAUSE_MS, turn);
+        } else if has_time && !op.has_able_owner && op.may_merge(turn) {
+            turn.stats.unfenced_requests += 1;
+            self.serve_or_forward(op.job, op.request, turn);
+        } else {
+            let outcome = op.lack_of_leader(turn);
+            self.fail_attempts(*op, outcome, turn);
+        }
+    }
+
+    fn take_attempt(&mut self, id: OpId) -> Option<Box<AttemptOp>> {
+        matches!(self.operations.get(id)?, Operation::Attempt(_)).then_some(())?;
+        if let Operation::Attempt(op) = self.operations.remove(id)? { Some(op) } else { None }
+    }
+
+    /// Handles a leader's answer to the current attempt of a request.
+    pub(crate) fn on_attempt_answer(&mut self, id: OpId, answer: Answer, turn: &mut Turn) {
+        let Some(mut op) = self.take_attempt(id) else { return };
+        op.has_able_owner |= matches!(answer, Answer::Declined(_));
+        match answer {
+            Answer::Done(outcome) => return self.finish(op.job.origin, outcome, turn),
+            Answer::Failed(failure) => {
+                return self.fail_attempts(*op, Outcome::Failed(failure), turn);
+            }
+            // Only this node still has the deadline row, so no other leader could announce the expiry.
+            Answer::Declined(_) | Answer::NoMajority(_)
+                if op.job.origin.is_deadline()
+                    && op.sent.is_some_and(|it| it.owner == turn.own()) =>
+            {
+                return self.examine_here(op.job, op.request.action, turn);
+            }
+            Answer::Declined(failure) | Answer::NoMajority(failure) => {
+                op.declined.extend(op.sent.take().map(|sent| sent.owner));
+                if op.failure.is_none() || !matches!(failure, Failure::NotReady(_)) {
+                    op.failure = Some(failure);
+                }
+                return self.send_attempt(op, turn);
+            }
+            Answer::Unknown => op.doubt(),
+            Answer::Again => op.sent = None,
+        }
+        op.retries += 1;
+        if op.retries <= QUICK_RETRIES {
+            return self.send_attempt(op, turn);
+        }
+        // An earlier owner may have returned, and would keep taking the group back.
+        op.declined.clear();
+        self.wait_for_attempt(op, PAUSE_MS, turn);
+    }
+
+    /// Sends a request on another route, because its relay does not reach the owner.
+    pub(crate) fn on_undeliverable(&mut self, id: OpId, turn: &mut Turn) {
+        if let Some(mut op) = self.take_attempt(id) {
+            op.dead_ends.extend(op.sent.take().map(|sent| (sent.via, sent.owner)));
+            self.send_attempt(op, turn);
+        }
+    }
+
+    /// Ends a pause, checks on a leader that has not answered, or gives up.
+    pub(crate) fn on_attempt_timer(&mut self, id: OpId, turn: &mut Turn) {
+        let Some(Operation::Attempt(op)) = self.operations.get(id) else { return };
+        let (now_ms, until_ms) = (turn.now.mono_ms, op.until_mono_ms(turn));
+        match op.sent {
+            _ if now_ms >= until_ms => drop(self.on_deadline(id, turn)),
+            Some(sent) if sent.is_open(turn) => {
+                sent.call(id, CallBody::Poll(op.job.admitted.target.place(), op.id), turn);
+                turn.timers.set(until_ms.min(now_ms + POLL_MS), Timer::Attempt(id));
+            }
+            Some(_) => self.on_attempt_answer(id, Answer::Unknown, turn),
+            None => self.take_attempt(id).into_iter().for_each(|op| self.send_attempt(op, turn)),
+        }
+    }
+
+    /// Retries the requests whose leader can no longer be reached on their route.
+    pub(crate) fn reroute_attempts(&mut self, turn: &mut Turn) {
+        let is_lost = |op: &Operation| matches!(op, Operation::Attempt(op) if op.sent.is_some_and(|sent| !sent.is_open(turn)));
+        for id in self.operations.ids_where(is_lost) {
+            self.on_attempt_answer(id, Answer::Unknown, turn);
+        }
+    }
+
+    pub(super) fn attempts_deadline(&mut self, mut op: AttemptOp, turn: &mut Turn) {
+        op.doubted = op.sent.or(op.doubted);
+        let outcome = op.lack_of_leader(turn);
+        self.fail_attempts(op, outcome, turn);
+    }
+
+    /// Ends a request with the failure of its last attempt, or with a timeout if an earlier attempt may have run.
+    fn fail_attempts(&mut self, op: AttemptOp, failed: Outcome, turn: &mut Turn) {
+        let waited_ms = op.job.admitted.waited_ms(turn.now.mono_ms);
+        let timeout =
+            |sent: Sent| Outcome::Failed(Failure::Timeout { node: sent.owner, waited_ms });
+        self.finish(op.job.origin, op.doubted.map_or(failed, timeout), turn);
+    }
+}

@@ -1,0 +1,108 @@
+//! Lets a read wait while this owner has voted for a write of its key, and has not stored it.
+//!
+//! Another owner may have stored the entry already. Without the wait, a client could read one key of a step there, and
+//! then miss the step's other key here. An acknowledged write never depends on the wait. So a read is answered at once if
+//! the vote cannot be settled, as on the smaller side of a split.
+
+use bytes::Bytes;
+use moim_core::NamespaceId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+
+use super::group::Group;
+use super::{Context, Fence};
+use crate::api::ReplicaError;
+use crate::fenced::FenceTask;
+use crate::message::{Message, ReadPart, ReadResult};
+use crate::rule::FenceRule;
+use crate::target::Asker;
+use crate::turn::Turn;
+
+/// Reads no longer wait for a vote that is this many request timeouts old.
+const TIMEOUTS_MAX: u64 = 2;
+
+/// A read that waits for a vote.
+#[derive(Debug)]
+pub(super) struct HeldRead {
+    asker: Asker,
+    key: Bytes,
+    want: (ReadPart, bool),
+}
+
+impl Fence {
+    /// Keeps a read if it must wait. Returns whether it has done so.
+    #[inline]
+    pub(crate) fn holds_read(
+        &mut self,
+        asker: Asker,
+        (namespace, key): (NamespaceId, &[u8]),
+        want: (ReadPart, bool),
+        turn: &mut Turn,
+    ) -> bool {
+        if self.shared.open.is_empty() || !matches!(want.0, ReadPart::Object | ReadPart::Digest) {
+            return false;
+        }
+        let partition = turn.placement.partition_of(namespace, key);
+        let place = partition.map(|partition| Place { partition, namespace });
+        let Some(place) = place.filter(|it| self.shared.open.contains(it)) else { return false };
+        let held = self.with_group(place, turn, |group, cx| {
+            let is_written = group.vote.as_ref().is_some_and(|vote| vote.entry.writes_key(key));
+            if !is_written || !group.will_settle(cx) {
+                return false;
+            }
+            if cx.shared.held_reads < cx.turn.options.reads_waiting_max {
+                cx.shared.held_reads += 1;
+                group.held_reads.push(HeldRead { asker, key: Bytes::copy_from_slice(key), want });
+            } else {
+                refuse(asker, ReplicaError::Overloaded, cx.turn);
+            }
+            true
+        });
+        held.unwrap_or(false)
+    }
+}
+
+impl Group {
+    /// Whether the vote will probably be settled soon.
+    fn will_settle(&self, cx: &Context<'_>) -> bool {
+        let turn = &*cx.turn;
+        let Some(vote) = &self.vote else { return false };
+        let timeout_ms = u64::from(turn.options.request_timeout_ms);
+        // Reads must go on while disks are too full for votes.
+        let has_room = self.voters.is_majority(|it| turn.can_ask(it) && !turn.is_full(it));
+        let wait_ms = if has_room { TIMEOUTS_MAX * timeout_ms } else { timeout_ms / 4 };
+        turn.now.mono_ms < vote.since_mono_ms + wait_ms
+            && self.voters.is_majority(|owner| turn.can_ask(owner))
+            && self.inability(cx).is_none()
+            && turn.keeps_fence(FenceRule::Hold)
+    }
+
+    pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
+        if !self.held_reads.is_empty() && !self.will_settle(cx) {
+            self.answer_reads(cx);
+        }
+    }
+
+    /// Passes the waiting reads to the replica.
+    pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
+        cx.shared.held_reads -= self.held_reads.len();
+        for HeldRead { asker, key, want } in std::mem::take(&mut self.held_reads) {
+            cx.turn.queue_fence(FenceTask::Read(asker, self.place.namespace, key, want));
+        }
+    }
+
+    /// Makes the waiting reads start again, because the vote is dropped although the other owners may have stored it.
+    /// They may have answered the same reads before they did.
+    pub(super) fn restart_reads(&mut self, cx: &mut Context<'_>) {
+        cx.shared.held_reads -= self.held_reads.len();
+        for read in std::mem::take(&mut self.held_reads) {
+            refuse(read.asker, ReplicaError::ReadAgain, cx.turn);
+        }
+    }
+}
+
+fn refuse(asker: Asker, why: ReplicaError, turn: &mut Turn) {
+    let (op, result) = (asker.op, ReadResult::Refused(why));
+    let reply = Message::ReadReply { op, result, from_disk: false, complete: Hlc::ZERO };
+    turn.send_plain(asker.node, reply);
+}

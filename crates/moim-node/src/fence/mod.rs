@@ -1,0 +1,184 @@
+//! Fenced steps. The writes of a step enter the keys only after a majority of their owners has voted for them.
+//!
+//! The owners of a partition in an available namespace form a *group*. Any owner that gets a request takes the group over
+//! with a Paxos ballot, and then has one *entry* in flight. An entry has the writes and replies of some steps:
+//!
+//! 1. The owners *vote* for it. A vote is durable, but no read or repair can see its objects.
+//! 2. Once a majority has voted, the entry is *chosen*. The owners join its objects into their keys, in one batch.
+//! 3. Once a majority has stored them, the entry is *finished*. The clients get their replies, and the next entry begins.
+//!
+//! Every entry but the last is therefore in the keys of a majority, where a quorum read finds it. A group needs no log, and
+//! a new leader only has to finish the last entry. An acknowledged write is an ordinary object on W owners (INV-5), so
+//! repair, refills, listings and backups need not know about votes. [`crate::rule::FenceRule`] lists the rules.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `group`, `hard_state` | an owner's state for one group, and its durable part |
+//! | `acceptor` | promising, voting, and storing chosen entries |
+//! | `held_reads` | reads that wait for a vote on their key |
+//! | `settling` | having a vote finished whose leader is gone |
+//! | `attempts` | admitting requests at the leader, and answering them |
+//! | `takeover` | becoming the leader, and choosing the entry to finish |
+//! | `leader` | the rounds of a leader |
+//! | `stragglers` | owners that have not stored a finished entry |
+//! | `recall` | finding out whether an earlier attempt of a request has run |
+//! | `ownership` | following the cluster record and this node's disk |
+
+mod acceptor;
+mod attempts;
+mod group;
+mod hard_state;
+mod held_reads;
+mod leader;
+mod ownership;
+mod recall;
+mod settling;
+mod stragglers;
+mod takeover;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use moim_core::NodeId;
+use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+
+pub(crate) use self::attempts::Caller;
+use self::group::Group;
+use self::ownership::Ownership;
+use crate::fenced::{GroupMessage, RoundId};
+use crate::turn::{Timer, Turn};
+
+/// The interval at which groups that wait for something are looked at, in milliseconds.
+const TICK_MS: u64 = 50;
+
+/// This node's part in the groups of all available namespaces.
+#[derive(Debug, Default)]
+pub(crate) struct Fence {
+    /// The groups that this node owns and that have been used.
+    groups: BTreeMap<Place, Box<Group>>,
+    shared: Shared,
+    /// The groups that wait for something. An idle group is never looked at.
+    watched: Vec<Place>,
+    is_tick_set: bool,
+}
+
+/// The state that all groups share.
+#[derive(Debug, Default)]
+struct Shared {
+    ownership: Ownership,
+    /// The groups whose leaders may start a round at the end of the turn.
+    ready: Vec<Place>,
+    /// The groups with a vote that reads must wait for.
+    open: BTreeSet<Place>,
+    held_reads: usize,
+    /// When each remembered entry was stored, and its group, oldest first.
+    remembered: VecDeque<(u64, Place)>,
+    remembered_bytes: u64,
+    /// The finished rounds that the owners hear of at the end of the tick.
+    notices: BTreeMap<NodeId, Vec<(Place, RoundId)>>,
+}
+
+/// Everything outside a group that the group works with.
+struct Context<'a> {
+    shared: &'a mut Shared,
+    turn: &'a mut Turn,
+}
+
+impl Fence {
+    /// Runs `work` on a group, unless this node does not own it.
+    fn with_group<R>(
+        &mut self,
+        place: Place,
+        turn: &mut Turn,
+        work: impl FnOnce(&mut Group, &mut Context<'_>) -> R,
+    ) -> Option<R> {
+        let group = match self.groups.get_mut(&place) {
+            _ if turn.halted.is_some() => return None,
+            Some(group) => group,
+            None if ownership::owns(place, turn) => {
+                self.groups.entry(place).or_insert_with(|| Box::new(Group::new(place, turn)))
+            }
+            None => return None,
+        };
+        let result = work(group, &mut Context { shared: &mut self.shared, turn });
+        if !group.is_watched && !group.is_idle() {
+            group.is_watched = true;
+            self.watched.push(place);
+            if !std::mem::replace(&mut self.is_tick_set, true) {
+                turn.timers.set(turn.now.mono_ms + TICK_MS, Timer::Fence);
+            }
+        }
+        Some(result)
+    }
+
+    /// Handles a message from an owner of a group.
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        place: Place,
+        round: RoundId,
+        message: GroupMessage,
+        turn: &mut Turn,
+    ) {
+        self.with_group(place, turn, |group, cx| match message {
+            GroupMessage::Prepare => group.on_prepare(round, cx),
+            GroupMessage::Promise(promise) => group.on_promise(from, round, promise, cx),
+            GroupMessage::Confirm => group.on_confirm(round, cx),
+            GroupMessage::Accept(accept) => group.on_accept(round, accept, cx),
+            GroupMessage::Accepted => group.on_accepted(from, round, cx),
+            GroupMessage::Commit => group.on_commit(round, cx),
+            GroupMessage::Stored => group.on_stored_by(from, round, cx),
+            GroupMessage::Refused(why) => group.on_refused(from, round, why, cx),
+            GroupMessage::Outranked(promised) => group.on_outranked(round.ballot, promised, cx),
+            GroupMessage::Settle => group.on_settle(from, round, cx),
+            GroupMessage::CannotSettle => group.on_cannot_settle(round),
+            GroupMessage::Recall(id) => group.on_recall(round, id, cx.turn),
+            GroupMessage::Recalled(id, known) => group.on_recalled(from, round, id, known, cx),
+        });
+    }
+
+    /// Starts the rounds for the steps that have run. Called at the end of a turn, so that they share entries. Returns
+    /// whether it has done anything.
+    pub(crate) fn advance(&mut self, turn: &mut Turn) -> bool {
+        let has_work = !self.shared.ready.is_empty();
+        while let Some(place) = self.shared.ready.pop() {
+            self.with_group(place, turn, Group::start_round);
+        }
+        self.forget_old_replies(turn);
+        has_work
+    }
+
+    pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
+        self.is_tick_set = false;
+        self.watch_groups(turn);
+    }
+
+    /// Continues the groups that wait for an answer or for a time. Also called when a peer is lost.
+    pub(crate) fn watch_groups(&mut self, turn: &mut Turn) {
+        for place in std::mem::take(&mut self.watched) {
+            self.with_group(place, turn, |group, cx| {
+                group.is_watched = false;
+                group.watch_lead(cx);
+                group.watch_stragglers(cx.turn);
+                group.announce_finished(cx);
+                group.watch_vote(cx);
+                group.watch_reads(cx);
+            });
+        }
+        self.shared.send_notices(turn);
+    }
+
+    fn busy_groups(&self) -> impl Iterator<Item = &Group> {
+        self.watched.iter().filter_map(|place| Some(&**self.groups.get(place)?))
+    }
+
+    /// When the oldest step began whose objects this node may still send or store.
+    pub(crate) fn oldest(&self) -> Option<Hlc> {
+        self.busy_groups().filter_map(Group::oldest).min()
+    }
+
+    /// The number of votes whose entries this node has not stored.
+    pub(crate) fn open_votes(&self) -> usize {
+        self.shared.open.len()
+    }
+}

@@ -1,0 +1,315 @@
+//! Clients that use fenced steps during faults. `check/serial` judges their replies.
+//!
+//! A run with the profile `calm` has one faulty node or link at a time, in a sloppy namespace. No step may merge there,
+//! and the clients of the other nodes may get no error. All other runs have the faults of their profile, in a strict one.
+
+#[cfg(test)]
+mod scenarios;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use moim_commands::program::{Code, ProgramResult};
+use moim_commands::{OwnedArguments, split_array};
+use moim_core::NamespaceId;
+use moim_node::Outcome;
+use moim_node::api::Action;
+use moim_node::namespace::Namespace;
+use moim_node::program::Program;
+
+use super::clients::is_definite;
+use super::{SLOPPY, World};
+use crate::check::Property;
+use crate::check::serial::{self, Call, End, Request};
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::run::SETTLING_US_MAX;
+use crate::step::text_of;
+
+const MS: u64 = 1_000;
+
+/// The clients move on to another slot after this many requests.
+const REQUESTS_PER_SLOT: usize = 150;
+
+/// A client gives up a node that has not answered after this many microseconds.
+const PATIENCE_US: u64 = 4_000 * MS;
+
+/// The time between the end of one fault and the next, in microseconds. All nodes have noticed the end by then.
+const CALM_US: u64 = 1_200 * MS;
+
+const CALLS: [(u32, Call); 4] =
+    [(5, Call::Write), (1, Call::Audit), (2, Call::GetCounter), (2, Call::GetString)];
+
+type Verdict = Result<(), (Property, String)>;
+
+/// The clients, and all that they have seen.
+pub(crate) struct Act<'world> {
+    world: &'world mut World,
+    random: Random,
+    is_one_fault: bool,
+    namespace: NamespaceId,
+    /// The requests of each slot.
+    slots: Vec<Vec<Request>>,
+    /// The slot and position of each request that has not ended.
+    open: BTreeMap<u64, (usize, usize)>,
+    /// When each node was last faulty, or will be well again.
+    faulty_until_us: BTreeMap<usize, u64>,
+    next_fault_us: u64,
+    /// The first error of a client whose node was well.
+    needless_error: Option<String>,
+}
+
+impl<'world> Act<'world> {
+    pub(crate) fn new(world: &'world mut World, random: Random) -> Self {
+        let is_one_fault = world.plan.profile == Profile::Calm;
+        let namespace = if is_one_fault { Namespace::new(SLOPPY).id() } else { NamespaceId(0) };
+        let (slots, open, faulty_until_us) = Default::default();
+        let next_fault_us = world.now_us + CALM_US;
+        Self {
+            world,
+            random,
+            is_one_fault,
+            namespace,
+            slots,
+            open,
+            faulty_until_us,
+            next_fault_us,
+            needless_error: None,
+        }
+    }
+
+    /// The number of requests, and of those that got a reply.
+    pub(crate) fn requests(&self) -> (usize, usize) {
+        let all = self.slots.iter().flatten();
+        (all.clone().count(), all.filter(|it| matches!(it.end, End::Saw(_))).count())
+    }
+
+    pub(crate) fn play(&mut self) -> Verdict {
+        self.wait(CALM_US / 2);
+        self.world.begin_faults();
+        for made in 0..self.world.budget {
+            if made % REQUESTS_PER_SLOT == 0 {
+                self.slots.push(Vec::new());
+            }
+            let founders = (0..self.world.plan.nodes).filter(|&it| self.world.servers[it].is_up());
+            let founders: Vec<usize> = founders.collect();
+            if !founders.is_empty() {
+                let (node, call) = (*self.random.pick(&founders), self.random.weighted(&CALLS));
+                self.begin(node, call);
+            }
+            // Requests come in bursts, and a fault begins while some of them are under way.
+            let longest_us = *self.random.pick(&[2 * MS, 2 * MS, 8 * MS, 200 * MS]);
+            let pause_us = self.random.between(0, longest_us);
+            self.wait(pause_us);
+            if self.is_one_fault && self.world.plan.spares == 0 && pause_us < 8 * MS {
+                self.fail_one();
+            }
+        }
+        self.audit()
+    }
+
+    /// Lets one node or link fail, if the cluster has recovered from the last fault.
+    fn fail_one(&mut self) {
+        let now_us = self.world.now_us;
+        if !self.world.is_ready() {
+            self.next_fault_us = self.next_fault_us.max(now_us + CALM_US);
+        }
+        if now_us < self.next_fault_us {
+            return;
+        }
+        let owners = self.owners();
+        let node = if self.random.chance(600) {
+            owners[0]
+        } else {
+            self.random.index(self.world.plan.nodes)
+        };
+        let lasts_us = self.random.between(50 * MS, 3_000 * MS);
+        self.next_fault_us = now_us + lasts_us + CALM_US;
+        if self.world.fail_node_or_link(node, lasts_us) {
+            self.faulty_until_us.insert(node, self.next_fault_us);
+        }
+    }
+
+    fn key(slot: usize, name: &str) -> String {
+        format!("{{slot{slot}}}{name}")
+    }
+
+    /// The owners of the current slot, in order of preference.
+    fn owners(&self) -> Vec<usize> {
+        let record = self.world.latest_record().expect("the cluster is founded");
+        let key = Self::key(self.slots.len() - 1, "");
+        let copies = self.world.plan.copies();
+        let owners =
+            record.ring.holders_of(record.partition_of(self.namespace, key.as_bytes()), &copies);
+        owners.filter_map(|owner| self.world.index_of(owner)).collect()
+    }
+
+    fn request(&self, key: Bytes, action: Action) -> moim_node::Request {
+        moim_node::Request {
+            namespace: self.namespace,
+            key,
+            action,
+            r: None,
+            w: None,
+            timeout_ms: None,
+        }
+    }
+
+    fn send(&mut self, node: usize, key: String, action: Action) -> u64 {
+        self.world.begin_request(node, self.request(key.into(), action))
+    }
+
+    fn send_commands(&mut self, node: usize, slot: usize, commands: &[&str]) -> u64 {
+        self.world.begin_request(node, self.transaction(slot, commands))
+    }
+
+    /// A transaction whose commands name their keys without the slot's tag.
+    fn transaction(&self, slot: usize, commands: &[&str]) -> moim_node::Request {
+        let parse = |command: &&str| {
+            let line = command.replacen(' ', &format!(" {}", Self::key(slot, "")), 1);
+            OwnedArguments::gather(line.split(' ').map(str::as_bytes))
+        };
+        let program = Program::of(Code::transaction(commands.iter().map(parse).collect()), []);
+        self.request(program.keys[0].clone(), Action::Run(Box::new(program)))
+    }
+
+    /// Starts a request on the current slot.
+    fn begin(&mut self, node: usize, call: Call) -> u64 {
+        self.begin_at(node, self.slots.len() - 1, call)
+    }
+
+    fn begin_at(&mut self, node: usize, slot: usize, call: Call) -> u64 {
+        let at = self.slots[slot].len();
+        let look = match call {
+            Call::Write => self.send_commands(
+                node,
+                slot,
+                &[&format!("rpush list {at}"), "incr counter", "append string ."],
+            ),
+            Call::Audit => {
+                self.send_commands(node, slot, &["llen list", "get counter", "strlen string"])
+            }
+            Call::GetCounter => self.send(node, Self::key(slot, "counter"), Action::Get),
+            Call::GetString => self.send(node, Self::key(slot, "string"), Action::Get),
+        };
+        let (id, start_us) = (at as u64, self.world.now_us);
+        self.slots[slot].push(Request {
+            id,
+            node,
+            call,
+            start_us,
+            end_us: u64::MAX,
+            end: End::Unknown,
+        });
+        self.open.insert(look, (slot, at));
+        look
+    }
+
+    /// Lets time pass, and records each reply at the moment of its arrival.
+    fn wait(&mut self, us: u64) {
+        let end_us = self.world.now_us + us;
+        loop {
+            let ended =
+                |world: &World| world.looked.keys().copied().find(|it| self.open.contains_key(it));
+            self.world.run_until(end_us - self.world.now_us, |world| ended(world).is_some());
+            let Some(look) = ended(self.world) else { return };
+            self.record(look);
+        }
+    }
+
+    fn record(&mut self, look: u64) {
+        let ended = self.open.remove(&look).zip(self.world.looked.remove(&look));
+        let Some(((slot, at), outcome)) = ended else { return };
+        let request = &mut self.slots[slot][at];
+        request.end_us = self.world.now_us;
+        request.end = match &outcome {
+            Outcome::Found(found) => {
+                let value =
+                    found.versions.first().and_then(|it| it.value()).cloned().unwrap_or_default();
+                End::Saw(vec![if request.call == Call::GetString {
+                    value.len()
+                } else {
+                    number(&value)
+                }])
+            }
+            Outcome::Failed(failure) if is_definite(failure) => End::Refused,
+            Outcome::Failed(_) => {
+                let timeout_us = MS * u64::from(self.world.options().request_timeout_ms + 20);
+                request.end_us = request.end_us.max(request.start_us + timeout_us);
+                End::Unknown
+            }
+            _ => End::Saw(
+                replies(&outcome)
+                    .iter()
+                    .map(|it| number(&text_of(it).unwrap_or_default()))
+                    .collect(),
+            ),
+        };
+        let is_well =
+            self.faulty_until_us.get(&request.node).is_none_or(|&it| it < request.start_us);
+        if self.is_one_fault && is_well && !matches!(request.end, End::Saw(_)) {
+            self.needless_error.get_or_insert_with(|| format!("{request:?}: {outcome:?}"));
+        }
+    }
+
+    /// Waits for the outcome of a request that is not recorded.
+    fn outcome(&mut self, look: u64) -> Option<Outcome> {
+        for _ in 0..PATIENCE_US / MS {
+            if !self.world.looked.contains_key(&look) {
+                self.wait(MS);
+            }
+        }
+        self.world.looked.remove(&look)
+    }
+
+    /// Heals all faults, and judges every slot.
+    fn audit(&mut self) -> Verdict {
+        self.world.heal_all();
+        self.wait(PATIENCE_US);
+        if self.world.hour_off.is_some() {
+            self.world.pass_an_hour();
+        }
+        if !self.world.run_until(3 * SETTLING_US_MAX, World::is_ready) {
+            return Err((
+                Property::NodesRun,
+                format!("not all nodes are ready: {}", self.world.unready()),
+            ));
+        }
+        self.wait(3 * PATIENCE_US);
+        if self.world.nodes().any(|node| node.stats().open_votes > 0) {
+            return Err((Property::CopiesConverge, "a vote is still open".to_owned()));
+        }
+        for slot in 0..self.slots.len() {
+            let node = self.world.members()[0];
+            self.begin_at(node, slot, Call::Audit);
+            let look = self.send_commands(node, slot, &["lrange list 0 -1"]);
+            let outcome = self.outcome(look);
+            let items = outcome.as_ref().and_then(|it| split_array(replies(it).first()?));
+            let items = items.ok_or_else(|| {
+                (Property::RequestsSucceed, format!("the last read: {outcome:?}"))
+            })?;
+            let order: Vec<u64> =
+                items.iter().filter_map(text_of).map(|it| number(&it) as u64).collect();
+            serial::check(&self.slots[slot], &order, self.is_one_fault)
+                .map_err(|what| (Property::AnswersHaveAnOrder, format!("slot {slot}: {what}")))?;
+        }
+        if self.is_one_fault && self.world.nodes().any(|node| node.stats().unfenced_requests > 0) {
+            return Err((
+                Property::ProgramsAreIsolated,
+                "one fault has caused a merging step".to_owned(),
+            ));
+        }
+        self.needless_error.take().map_or(Ok(()), |what| Err((Property::RequestsSucceed, what)))
+    }
+}
+
+/// The encoded replies of a transaction's commands. There are none if it has failed.
+fn replies(outcome: &Outcome) -> Vec<Bytes> {
+    let Outcome::Ran(ProgramResult::Done { reply, .. }) = outcome else { return Vec::new() };
+    split_array(reply.as_bytes()).unwrap_or_default()
+}
+
+/// Parses a number. A missing key counts as 0.
+fn number(text: &[u8]) -> usize {
+    str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}

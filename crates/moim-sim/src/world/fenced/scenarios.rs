@@ -1,0 +1,439 @@
+//! Fixed sequences of faults for the rules that random runs rarely put to the test. Each must pass, and must give a client a
+//! wrong reply when its rule is switched off.
+//!
+//! A, B and C own the slot, in this order. D and E do not. A leads the slot's group when a scenario begins.
+
+use moim_core::object::Draft;
+use moim_node::Outcome;
+use moim_node::api::{Action, Expiry};
+use moim_node::options::Mutation;
+use moim_node::rule::FenceRule;
+
+use super::{Act, MS, PATIENCE_US, replies};
+use crate::check::Property;
+use crate::check::serial::Call;
+use crate::plan::{Plan, Settings, Workload};
+use crate::profile::Profile;
+use crate::random::Random;
+use crate::step::text_of;
+use crate::world::World;
+use crate::world::kinds::Kind;
+use crate::world::network::{Cut, Link};
+
+/// Long enough for all nodes to notice a cut.
+const NOTICE_US: u64 = 700 * MS;
+
+/// Long enough for a request to get as far as it can.
+const MOMENT_US: u64 = 30 * MS;
+
+/// Returns whether the replies that the scenario judges itself are right.
+type Scenario = fn(&mut Act<'_>, [usize; 5]) -> bool;
+
+fn play(scenario: Scenario, seed: u64, without: Option<FenceRule>) -> Result<(), String> {
+    let settings = Settings {
+        profile: Some(Profile::Calm),
+        workload: Some(Workload::Fenced),
+        ring_changes: Some(false),
+        mutation: without.map(Mutation::Unfenced),
+        ..Settings::of_seed(seed)
+    };
+    let plan = Plan {
+        nodes: 5,
+        clocks: vec![(0, 0); 5],
+        idle_copies: None,
+        by_centre: [0, 0],
+        latency_us: (200, 500),
+        sync_us: (150, 500),
+        large_collection_bytes: None,
+        ..Plan::draw(&settings, &mut Random::new(seed))
+    };
+    let mut world = World::with_plan(&settings, plan);
+    assert!(world.run_until(20_000 * MS, World::is_ready));
+    let mut act = Act::new(&mut world, Random::new(seed));
+    act.slots.push(Vec::new());
+    let mut nodes = act.owners();
+    nodes.extend((0..5).filter(|it| !act.owners().contains(it)));
+    act.wait(2_000 * MS);
+    act.ask(nodes[0], Call::Write);
+    act.wait(NOTICE_US);
+    let is_right = scenario(&mut act, nodes.try_into().unwrap());
+    match act.audit() {
+        Err((
+            Property::AnswersHaveAnOrder | Property::CopiesConverge | Property::NodesRun,
+            what,
+        )) => Err(what),
+        // A scenario has several faults, so errors and merging steps are allowed.
+        _ => is_right.then_some(()).ok_or_else(|| "a reply is wrong".to_owned()),
+    }
+}
+
+#[track_caller]
+fn check(scenario: Scenario, rules: &[FenceRule]) {
+    for seed in 1..=2 {
+        assert_eq!(play(scenario, seed, None), Ok(()), "seed {seed}");
+        for &rule in rules {
+            assert!(
+                play(scenario, seed, Some(rule)).is_err(),
+                "{rule:?} went unnoticed with seed {seed}"
+            );
+        }
+    }
+}
+
+/// The links in both directions between two sets of nodes.
+fn between(one: &[usize], other: &[usize]) -> Vec<Link> {
+    one.iter().flat_map(|&a| other.iter().flat_map(move |&b| [(a, b), (b, a)])).collect()
+}
+
+impl Act<'_> {
+    fn ask(&mut self, node: usize, call: Call) {
+        let look = self.begin(node, call);
+        self.await_end(look);
+    }
+
+    fn await_end(&mut self, look: u64) {
+        let until_us = self.world.now_us + PATIENCE_US;
+        while self.open.contains_key(&look) && self.world.now_us < until_us {
+            self.wait(MS);
+        }
+        self.wait(MS);
+    }
+
+    /// The text of the reply to a command, if it has one.
+    fn reply(&mut self, look: u64) -> Option<String> {
+        let reply = replies(&self.outcome(look)?).pop()?;
+        Some(String::from_utf8_lossy(&text_of(&reply)?).into_owned())
+    }
+
+    fn command(&mut self, node: usize, line: &str) -> Option<String> {
+        let look = self.send_commands(node, 0, &[line]);
+        self.reply(look)
+    }
+
+    /// Starts a plain `SET` of the key `n` to 0.
+    fn begin_reset(&mut self, node: usize) -> u64 {
+        let put = Action::Put { value: Draft::new(b"0"), expiry: Expiry::Never, context: None };
+        self.send(node, Self::key(0, "n"), put)
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.world.crash_now(node, true);
+        self.world.start(node);
+    }
+
+    fn cut(&mut self, links: &[Link], manner: Cut) {
+        for &link in links {
+            self.world.network.cut(link, manner);
+        }
+    }
+
+    fn heal(&mut self, links: &[Link]) {
+        for &link in links {
+            self.world.heal(link);
+        }
+    }
+
+    fn lose(&mut self, kind: Kind, links: Vec<Link>) -> u64 {
+        self.world.network.filter(links, kind)
+    }
+
+    /// Whether the key `n` has this value once everything has healed and been repaired.
+    fn ends_with(&mut self, value: &str) -> bool {
+        self.world.heal_all();
+        self.wait(30_000 * MS);
+        self.command(0, "get n").is_some_and(|it| it == value)
+    }
+}
+
+#[test]
+fn a_read_does_not_see_a_part_of_a_step() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        let filter = act.lose(Kind::Chosen, between(&[a], &[b, c]));
+        act.begin(a, Call::Write);
+        act.wait(MOMENT_US);
+        act.begin(a, Call::GetCounter);
+        act.wait(MOMENT_US);
+        act.world.crash_now(a, true);
+        act.world.network.unfilter(filter);
+        let filter = act.lose(Kind::Prepare, between(&[b], &[c]));
+        act.begin(b, Call::GetString);
+        act.wait(8 * MOMENT_US);
+        act.world.network.unfilter(filter);
+        true
+    };
+    check(scenario, &[FenceRule::Hold]);
+}
+
+#[test]
+fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.lose(Kind::Chosen, between(&[a], &[b, c]));
+        let look = act.begin(d, Call::Write);
+        act.wait(MOMENT_US);
+        act.world.crash_now(a, true);
+        act.await_end(look);
+        act.needless_error.is_none()
+    };
+    check(scenario, &[FenceRule::Recover, FenceRule::Recall]);
+}
+
+/// Leaves a vote on A alone. Its client gets a timeout, and another client then sees that the step has not run.
+fn leave_vote_on_leader(act: &mut Act<'_>, [a, b, c, d, e]: [usize; 5]) -> bool {
+    act.lose(Kind::Accept, between(&[a], &[b, c]));
+    act.begin(d, Call::Write);
+    act.wait(MOMENT_US);
+    act.cut(&between(&[a, d], &[b, c, e]), Cut::Lose);
+    act.restart(a);
+    act.wait(PATIENCE_US);
+    act.ask(b, Call::GetCounter);
+    true
+}
+
+#[test]
+fn the_vote_of_a_restarted_leader_is_settled_without_a_request() {
+    check(leave_vote_on_leader, &[FenceRule::Settle]);
+}
+
+#[test]
+fn a_step_that_failed_on_an_isolated_leader_never_takes_effect() {
+    let scenario: Scenario = |act, nodes @ [a, b, c, ..]| {
+        leave_vote_on_leader(act, nodes);
+        act.world.heal_all();
+        // Only A can take the group over, so its own vote is among the promises.
+        act.lose(Kind::Prepare, vec![(b, a), (b, c), (c, a), (c, b)]);
+        act.wait(NOTICE_US);
+        act.ask(a, Call::Audit);
+        true
+    };
+    check(scenario, &[FenceRule::Unchosen]);
+}
+
+#[test]
+fn a_failed_step_does_not_take_effect_after_a_step_that_only_read() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        let (filter, links) =
+            (act.lose(Kind::Accept, between(&[a], &[b, c])), between(&[a, d], &[b, c, e]));
+        act.begin(d, Call::Write);
+        act.wait(MOMENT_US);
+        act.cut(&links, Cut::Lose);
+        act.restart(a);
+        act.wait(PATIENCE_US);
+        act.ask(b, Call::Audit);
+        act.world.crash_now(b, true);
+        act.world.network.unfilter(filter);
+        act.heal(&links);
+        act.wait(PATIENCE_US);
+        true
+    };
+    check(scenario, &[FenceRule::Seal]);
+}
+
+#[test]
+fn a_deposed_leader_does_not_read_a_part_of_a_step() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        // Only B stores a step, and a read brings one of its keys to C. A has not heard of B's ballot.
+        let links = between(&[a], &[b, c, d, e]);
+        act.cut(&links, Cut::Lose);
+        act.wait(NOTICE_US);
+        act.lose(Kind::Chosen, between(&[b], &[c]));
+        act.lose(Kind::Entries, act.world.all_links());
+        act.begin(b, Call::Write);
+        act.wait(2_200 * MS);
+        act.ask(b, Call::GetCounter);
+        act.world.crash_now(b, true);
+        act.lose(Kind::Prepare, vec![(c, a)]);
+        act.heal(&links);
+        act.wait(NOTICE_US);
+        act.ask(a, Call::Audit);
+        true
+    };
+    check(scenario, &[FenceRule::Confirm, FenceRule::Promise]);
+}
+
+#[test]
+fn an_attempt_that_a_retry_has_overtaken_does_not_run() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[a], &[b, c, d, e]), Cut::Hold);
+        act.ask(d, Call::Write);
+        act.heal(&between(&[a], &[b, c, e]));
+        act.wait(MOMENT_US);
+        act.ask(a, Call::Write);
+        act.needless_error.is_none()
+    };
+    check(scenario, &[FenceRule::FreshAttempts]);
+}
+
+#[test]
+fn a_late_retry_does_not_take_a_job_after_a_later_one_found_none() {
+    let scenario: Scenario = |act, [a, _, _, d, _]| {
+        // The first attempt's answer is lost, so the second is a retry. It waits in the link, and the third goes round it.
+        let filter = act.lose(Kind::Answer, vec![(a, d)]);
+        let look = act.send_commands(d, 0, &["lpop jobs"]);
+        act.wait(MOMENT_US);
+        act.world.network.unfilter(filter);
+        act.cut(&[(a, d)], Cut::Hold);
+        act.wait(200 * MS);
+        act.cut(&[(d, a)], Cut::Hold);
+        act.heal(&[(a, d)]);
+        let popped = act.reply(look);
+        act.command(a, "rpush jobs job");
+        act.heal(&[(d, a)]);
+        act.wait(MOMENT_US);
+        popped.is_none() && act.command(a, "llen jobs").is_some_and(|it| it == "1")
+    };
+    check(scenario, &[FenceRule::KeepRetries]);
+}
+
+#[test]
+fn owners_that_have_restarted_do_not_deny_that_a_request_has_run() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        let put_off =
+            moim_node::Request { timeout_ms: Some(20_000), ..act.transaction(0, &["incr n"]) };
+        act.lose(Kind::Answer, vec![(a, d)]);
+        act.world.begin_request(d, put_off);
+        act.wait(NOTICE_US);
+        act.world.servers[d].paused = true;
+        for owner in [a, b, c] {
+            act.restart(owner);
+        }
+        act.wait(PATIENCE_US);
+        act.ends_with("1")
+    };
+    check(scenario, &[FenceRule::Reach]);
+}
+
+#[test]
+fn a_request_does_not_run_on_both_sides_of_a_split() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[a, b], &[c]), Cut::Lose);
+        act.lose(Kind::Answer, vec![(a, d)]);
+        act.send_commands(d, 0, &["incr n"]);
+        act.wait(4 * MOMENT_US);
+        act.cut(&between(&[a, b], &[d, e]), Cut::Lose);
+        act.wait(PATIENCE_US);
+        // Both sides go on serving.
+        act.command(a, "incrby n 10").is_some()
+            && act.command(d, "incrby n 100").is_some()
+            && act.ends_with("111")
+    };
+    check(scenario, &[FenceRule::NoRerun]);
+}
+
+#[test]
+fn a_plain_write_that_failed_on_an_isolated_node_erases_no_increments() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[a], &[b, c, d, e]), Cut::Hold);
+        let look = act.begin_reset(a);
+        let has_failed = matches!(act.outcome(look), Some(Outcome::Failed(_)));
+        act.wait(NOTICE_US);
+        act.command(b, "incrby n 20");
+        has_failed && act.ends_with("20")
+    };
+    check(scenario, &[FenceRule::OwnLast, FenceRule::Deadline]);
+}
+
+#[test]
+fn a_plain_write_that_has_reached_one_owner_erases_no_later_increments() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.cut(&between(&[d], &[a, b]), Cut::Lose);
+        act.begin_reset(d);
+        act.wait(MOMENT_US);
+        act.world.crash_now(d, true);
+        act.wait(NOTICE_US);
+        act.world.servers[c].paused = true;
+        act.command(a, "incrby n 20");
+        act.ends_with("20")
+    };
+    check(scenario, &[FenceRule::Orphans]);
+}
+
+#[test]
+fn one_failed_link_causes_no_change_of_leader() {
+    let scenario: Scenario = |act, [a, b, ..]| {
+        act.cut(&between(&[a], &[b]), Cut::Lose);
+        for node in [b, a].repeat(10) {
+            act.ask(node, Call::Write);
+        }
+        act.needless_error.is_none()
+            && act.world.nodes().map(|it| it.stats().fence_takeovers).sum::<u64>() == 1
+    };
+    check(scenario, &[FenceRule::Relay, FenceRule::Fence]);
+}
+
+#[test]
+fn a_ring_change_waits_for_an_open_vote() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        act.lose(Kind::Chosen, act.world.all_links());
+        act.lose(Kind::Prepare, act.world.all_links());
+        act.begin(a, Call::Write);
+        act.wait(MOMENT_US);
+        let leaving = act.world.servers[c].id();
+        act.world
+            .hand(b, moim_node::Input::ChangeRing(moim_node::membership::Change::Leave(leaving)));
+        act.wait(30_000 * MS);
+        act.world.latest_record().is_some_and(|record| record.next.is_some())
+    };
+    check(scenario, &[FenceRule::MoveWaits]);
+}
+
+#[test]
+fn a_node_that_returns_does_not_read_its_old_copy_with_a_fallback() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&between(&[c], &[a, b, d, e]), Cut::Lose);
+        act.wait(NOTICE_US);
+        act.ask(a, Call::Write);
+        act.heal(&between(&[c], &[d, e]));
+        act.wait(NOTICE_US);
+        act.ask(c, Call::GetCounter);
+        true
+    };
+    check(scenario, &[FenceRule::Consent]);
+}
+
+#[test]
+fn a_step_that_failed_before_an_outage_erases_no_merged_increments() {
+    let scenario: Scenario = |act, [a, b, c, ..]| {
+        let filter = act.lose(Kind::Accept, between(&[a], &[b, c]));
+        act.send_commands(a, 0, &["mset n 0"]);
+        act.wait(MOMENT_US);
+        act.world.crash_now(b, true);
+        act.world.crash_now(c, true);
+        act.world.network.unfilter(filter);
+        act.wait(PATIENCE_US);
+        act.command(a, "incrby n 20");
+        act.world.start(b);
+        act.wait(PATIENCE_US);
+        act.ends_with("20")
+    };
+    check(scenario, &[FenceRule::Withdraw]);
+}
+
+#[test]
+fn a_large_reply_survives_its_leader() {
+    let scenario: Scenario = |act, [a, _, _, d, _]| {
+        let push = format!("rpush jobs {}", "j".repeat(600_000));
+        act.command(a, &push);
+        act.command(a, &push);
+        act.lose(Kind::Answer, vec![(a, d)]);
+        let look = act.send_commands(d, 0, &["lpop jobs", "lpop jobs"]);
+        act.wait(3 * MOMENT_US);
+        act.world.crash_now(a, true);
+        act.reply(look).is_some_and(|job| job.len() == 600_000)
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn a_first_owner_with_a_stalled_disk_leaves_the_group_to_the_next() {
+    let scenario: Scenario = |act, [a, _, _, d, e]| {
+        act.world.servers[a].disk_slow_us = 10_000 * MS;
+        for node in [d, e].repeat(200) {
+            act.begin(node, Call::Write);
+            act.wait(10 * MS);
+        }
+        act.wait(NOTICE_US);
+        assert_eq!(act.needless_error, None);
+        act.world.nodes().map(|it| it.stats().fence_takeovers).sum::<u64>() <= 5
+    };
+    check(scenario, &[]);
+}
