@@ -242,7 +242,7 @@ fn a_recovery_merges_tables_that_have_lost_different_blocks() -> Result<()> {
         await_flush(&cluster, server)?;
     }
     cluster.kill(&ALL)?;
-    let mut numbers = Vec::from_iter(0..KEYS);
+    let mut numbers = (0..KEYS).collect::<Vec<_>>();
     numbers.sort_by_cached_key(|&number| find(&cluster, 1, "tables", &value("locks", number)).ok());
     for (server, at) in ALL.into_iter().zip([9, 20, 31]) {
         for lost in [item("0", at), item("locks", at), value("locks", numbers[at])] {

@@ -172,7 +172,7 @@ fn wider_damage_with_the_checksum_of_one_bit_is_reported_as_a_guess() {
         let (home, new) = (killed(), tempfile::tempdir().unwrap());
         let (path, at) = locate(home.path(), number);
         edit(&path, |it| {
-            it[at + 100..].iter_mut().zip(ERROR).for_each(|(byte, error)| *byte ^= error)
+            it[at + 100..].iter_mut().zip(ERROR).for_each(|(byte, error)| *byte ^= error);
         });
         let sizes = (&TableOptions::default(), options());
         let (engine, report) =

@@ -228,7 +228,7 @@ impl Run {
             Kind::Restore
                 if finished.status.code() == Some(1) && !self.runs(kind) && self.random.bool() =>
             {
-                self.reset_restore()?
+                self.reset_restore()?;
             }
             _ if !finished.status.success() => {}
             Kind::Create => {

@@ -22,7 +22,7 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 #[derive(Serialize, Deserialize)]
 struct Saved {
     listing: String,
-    saved_ms: u64,
+    time_ms: u64,
     good_files: usize,
 }
 
@@ -56,13 +56,13 @@ impl<'a> Bookmark<'a> {
     /// The number of files that a recent run has found good, unless any file has changed since.
     pub(super) fn good_files(&self) -> Option<usize> {
         let saved: Saved = sealed::decode(&fs::read(&self.path).ok()?)?;
-        let pause_ms = self.place.now_ms().checked_sub(saved.saved_ms)?;
+        let pause_ms = self.place.now_ms().checked_sub(saved.time_ms)?;
         (saved.listing == self.listing && pause_ms <= PAUSE_MS_MAX).then_some(saved.good_files)
     }
 
     pub(super) fn save(&self, good_files: usize) {
         let saved =
-            Saved { listing: self.listing.clone(), saved_ms: self.place.now_ms(), good_files };
+            Saved { listing: self.listing.clone(), time_ms: self.place.now_ms(), good_files };
         fs::write(&self.path, sealed::encode(&saved)).ok();
     }
 

@@ -127,7 +127,7 @@ fn with_total(mut body: Body, total: &Share) -> Body {
         |old: f64, new: f64| total.float.0 != 0.0 && (old - new).abs() <= ROUNDING * new.abs();
     match &mut body {
         Body::Scored { score, .. } if !is_close(score.0, total.float.0) => {
-            *score = Float(total.float.0)
+            *score = Float(total.float.0);
         }
         Body::Field { value, .. } | Body::Counter { value, .. } => {
             let text = sum::add_to_text(b"0", total).unwrap_or(Bytes::from_static(b"0"));

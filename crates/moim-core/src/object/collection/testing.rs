@@ -211,8 +211,10 @@ impl Cluster {
                     .then(|| Contents::new(Kind::Counter));
             }
             Write::SetBits(bits) => {
-                let mut value =
-                    string.as_ref().and_then(Version::value).map_or(vec![0], |it| it.to_vec());
+                let mut value = string
+                    .as_ref()
+                    .and_then(Version::value)
+                    .map_or_else(|| vec![0], |it| it.to_vec());
                 *value.first_mut()? |= bits;
                 let new = (value.into(), string.map_or(0, |it| it.expires_ms));
                 return Contents::counter(held, start.merging(Merge::Bitmap)?, new, self.now_ms);

@@ -23,7 +23,7 @@ fn check(history: &[Operation], anomalies: &mut Anomalies) {
     for operation in succeeded(history, "increment").chain(succeeded(history, "read")) {
         match number(&operation.reply).and_then(|it| usize::try_from(it).ok()) {
             Some(state) => {
-                placed.push(Placed { state, is_read: operation.kind == "read", operation })
+                placed.push(Placed { state, is_read: operation.kind == "read", operation });
             }
             None => anomalies.add(kind::WRONG_READ, "the reply is no count", &[operation]),
         }

@@ -23,7 +23,7 @@ pub(super) fn check(
         for job in jobs_of(&pop.reply) {
             match (pushes.get(&*job).copied(), delivered.get(&job)) {
                 (_, Some(&(push, first))) => {
-                    anomalies.add(kind::DUPLICATE, job, &[push, first, pop])
+                    anomalies.add(kind::DUPLICATE, job, &[push, first, pop]);
                 }
                 (Some(push), None) if push.may_have_run() && push.start < pop.end => {
                     delivered.insert(job, (push, pop));

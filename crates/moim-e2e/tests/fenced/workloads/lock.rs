@@ -97,7 +97,7 @@ fn tenure<'a>(
     let done: Vec<_> = releases().filter(|it| it.reply == Reply::from(token)).collect();
     match done[..] {
         [release] if release.precedes(last) => {
-            anomalies.add(kind::UNEXPLAINED, "a released token is back", &[release, last])
+            anomalies.add(kind::UNEXPLAINED, "a released token is back", &[release, last]);
         }
         [_, _, ..] => anomalies.add(kind::DUPLICATE, "a token was released twice", &done),
         _ => {}

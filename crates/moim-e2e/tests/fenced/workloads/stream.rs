@@ -76,10 +76,10 @@ fn check(history: &[Operation], anomalies: &mut Anomalies) {
     for (id, job) in entries(&stored.reply) {
         match (acknowledgements.get(&*id).filter(|it| it.may_have_run()), pending.contains(&id)) {
             (Some(it), true) if it.is_ok() => {
-                anomalies.add(kind::LOST, "the entry is still pending", &[it])
+                anomalies.add(kind::LOST, "the entry is still pending", &[it]);
             }
             (None, false) => {
-                anomalies.add(kind::LOST, format!("{id} is neither acknowledged nor pending"), &[])
+                anomalies.add(kind::LOST, format!("{id} is neither acknowledged nor pending"), &[]);
             }
             _ => {}
         }
