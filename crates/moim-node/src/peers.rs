@@ -233,7 +233,7 @@ impl Peers {
         for (&node, peer) in &mut self.by_id {
             let quiet_ms = mono_ms.saturating_sub(peer.heard_mono_ms);
             if peer.connected && quiet_ms >= interval_ms {
-                peer.pinged_mono_ms.get_or_insert(mono_ms.max(peer.excused_mono_ms));
+                peer.pinged_mono_ms.get_or_insert_with(|| mono_ms.max(peer.excused_mono_ms));
                 silent.push(node);
             }
             peer.judge(mono_ms, options);

@@ -367,6 +367,7 @@ fn the_seeds_that_found_bugs_in_fenced_steps_pass() {
         (&[11, 71, 84, 92][..], 600, "a lost message or a relay without a link let a request fail"),
         (&[110, 158], 700, "a node that had been cut off read its old copy with a fallback"),
         (&[166], 2_000, "a read ended with a fallback while it was fetching a newer copy"),
+        (&[230], 2_000, "a leader repeated a lost commit too late for the waiting requests"),
         (&[206], 700, "a request waited at a relay for an owner that received nothing"),
     ] {
         for &seed in seeds {

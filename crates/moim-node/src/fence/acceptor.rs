@@ -42,9 +42,9 @@ impl Vote {
         source: NodeId,
         checked: Option<Vec<StepWrite>>,
         turn: &Turn,
-    ) -> Box<Self> {
+    ) -> Self {
         let (stage, settling) = (Stage::Open(checked), Settling::default());
-        Box::new(Self { entry, source, stage, since_mono_ms: turn.now.mono_ms, settling })
+        Self { entry, source, stage, since_mono_ms: turn.now.mono_ms, settling }
     }
 
     pub(super) fn is_stored(&self) -> bool {
@@ -100,7 +100,7 @@ impl Fence {
             match result {
                 // A later leader has replaced the vote, so this owner does not remember the entry's replies.
                 Ok(_) if group.voted.ballot != round.ballot => {
-                    group.refuse(round, ReplicaError::NotReady, cx.turn)
+                    group.refuse(round, ReplicaError::NotReady, cx.turn);
                 }
                 Ok(batch) => group.reply(round, batch, GroupMessage::Stored, cx.turn),
                 Err(why) => group.refuse(round, why, cx.turn),
@@ -212,7 +212,7 @@ impl Group {
         }
     }
 
-    fn cast_vote(&mut self, round: RoundId, vote: Option<Box<Vote>>, cx: &mut Context<'_>) {
+    fn cast_vote(&mut self, round: RoundId, vote: Option<Vote>, cx: &mut Context<'_>) {
         self.replace_vote(round, vote, cx);
         self.store_vote(cx.turn);
         self.reply(round, self.batch, GroupMessage::Accepted, cx.turn);
@@ -222,7 +222,7 @@ impl Group {
     pub(super) fn replace_vote(
         &mut self,
         round: RoundId,
-        vote: Option<Box<Vote>>,
+        vote: Option<Vote>,
         cx: &mut Context<'_>,
     ) {
         self.restart_reads(cx);
@@ -231,7 +231,8 @@ impl Group {
         } else {
             cx.shared.open.remove(&self.place);
         }
-        (self.promised, self.voted, self.vote) = (self.promised.max(round.ballot), round, vote);
+        (self.promised, self.voted, self.vote) =
+            (self.promised.max(round.ballot), round, vote.map(Box::new));
     }
 
     pub(super) fn on_commit(&mut self, round: RoundId, cx: &mut Context<'_>) {

@@ -170,11 +170,11 @@ impl Group {
         }
         match attempt.doubt {
             Some(doubt) if cx.turn.keeps_fence(FenceRule::Recall) => {
-                self.recall(attempt, doubt, cx)
+                self.recall(attempt, doubt, cx);
             }
             // A retry has overtaken this attempt.
             None if lead.retries.has(attempt.id) => {
-                self.answer(attempt.id, Answer::Unknown, cx.turn)
+                self.answer(attempt.id, Answer::Unknown, cx.turn);
             }
             _ => self.run(attempt, cx.turn),
         }

@@ -23,7 +23,8 @@ use crate::owners::Owners;
 use crate::rule::FenceRule;
 use crate::turn::{NOTHING, Turn};
 
-/// A question that has no answer after this many milliseconds is repeated. The time doubles with each repetition.
+/// A question that has no answer after this many milliseconds is repeated. The time grows slowly, because
+/// the requests must still succeed after a short cut.
 const RESEND_MS: u64 = 100;
 
 /// A large entry is repeated one millisecond later for each this many bytes.
@@ -262,7 +263,7 @@ impl Group {
         let round = &mut lead.round;
         let waited_ms = turn.now.mono_ms - round.since_mono_ms;
         round.resend_mono_ms =
-            turn.now.mono_ms + RESEND_MS + waited_ms + (bytes / RESEND_BYTES_PER_MS) as u64;
+            turn.now.mono_ms + RESEND_MS + waited_ms / 8 + (bytes / RESEND_BYTES_PER_MS) as u64;
         round.refused.clear();
         round.reveals = reveals;
         for owner in self.voters.all().filter(|owner| !round.agreed.contains(owner)) {

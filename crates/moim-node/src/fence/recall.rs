@@ -168,12 +168,10 @@ impl Group {
         if round.ballot < self.promised {
             return self.reply(round, NOTHING, GroupMessage::Outranked(self.promised), turn);
         }
+        let span_ms = turn.now.mono_ms - self.memory.since_mono_ms;
         let (known, after) = match self.memory.find(id) {
             Some(outcome) => (Recollection::Ran(outcome), turn.store.last_batch()),
-            None => {
-                let span_ms = turn.now.mono_ms - self.memory.since_mono_ms;
-                (Recollection::NotWithin(span_ms), NOTHING)
-            }
+            None => (Recollection::NotWithin(span_ms), NOTHING),
         };
         self.reply(round, after, GroupMessage::Recalled(id, known), turn);
     }

@@ -220,7 +220,7 @@ impl GroupJob {
         match (&mut self.phase, latest.header.large()) {
             (Phase::Count(tally), _) => support.into_iter().for_each(|support| tally.add(support)),
             (Phase::Write(needed), _) if support < Some(*needed) => {
-                self.write(key, old.as_ref(), None, turn)
+                self.write(key, old.as_ref(), None, turn);
             }
             (_, None) => self.write(key, old.as_ref(), Some(latest.clone()), turn),
             (_, Some(stub)) => {

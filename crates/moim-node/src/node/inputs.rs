@@ -193,7 +193,6 @@ impl Node {
             Message::Fence(message) => self.on_fence(from, *message),
             Message::CatchUp(message) => self.on_catch_up(from, *message),
             Message::Read { op, namespace, key, want, is_use, budget_ms } => {
-                turn.stats.replica_requests += 1;
                 let asker = turn.asker(from, op, budget_ms);
                 self.on_read(asker, (namespace, &key), (want, is_use));
             }
@@ -362,6 +361,7 @@ impl Node {
 
     /// `want` also says whether the read is a use of the key.
     fn on_read(&mut self, asker: Asker, at: (NamespaceId, &[u8]), want: (ReadPart, bool)) {
+        self.turn.stats.replica_requests += 1;
         if self.fence.holds_read(asker, at, want, &mut self.turn) {
             return;
         }

@@ -69,7 +69,7 @@ impl Node {
             }
             Some(Action::ApplyAccepted(place)) => consensus.apply_to_damaged_keys(place, turn),
             Some(Action::Replace(place, source)) => {
-                consensus.replace_damaged_keys(place, source, turn)
+                consensus.replace_damaged_keys(place, source, turn);
             }
             Some(Action::Adopt(place, state)) => consensus.adopt_mended_keys(place, state, turn),
             None => {}

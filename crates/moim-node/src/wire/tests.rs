@@ -393,8 +393,7 @@ pub(super) fn messages() -> Vec<Message> {
         pair_bytes_max: 1 << 20,
     }));
     all.extend(reads(op, namespace, &key, object));
-    all.extend(records());
-    all.extend(exchanges());
+    all.extend(records().into_iter().chain(exchanges()));
     all.extend(outcomes(&key).into_iter().map(|outcome| Message::ForwardReply { op, outcome }));
     all
 }

@@ -43,14 +43,8 @@ pub(super) struct Fencing {
 }
 
 impl Fencing {
-    pub(super) fn new(ballot: Ballot) -> Box<Self> {
-        Box::new(Self {
-            ballot,
-            before_edits: 0,
-            work_ns: 0,
-            writes: Vec::new(),
-            holders: Owners::new(),
-        })
+    pub(super) fn new(ballot: Ballot) -> Self {
+        Self { ballot, before_edits: 0, work_ns: 0, writes: Vec::new(), holders: Owners::new() }
     }
 }
 

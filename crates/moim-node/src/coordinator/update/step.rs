@@ -218,7 +218,7 @@ impl Step {
         let mut step = Self::new(id, number, first.admitted.clone(), share, turn);
         step.memory.is_exclusive = !first.wanted.is_empty();
         let requests_max = if step.memory.is_exclusive { 1 } else { STEP_KEYS };
-        step.fencing = first.ballot().map(Fencing::new);
+        step.fencing = first.ballot().map(Fencing::new).map(Box::new);
         let terms = |it: &Waiter| (it.admitted.r, it.admitted.w, it.ballot());
         let first_terms = terms(first);
         while step.pending.len() < requests_max

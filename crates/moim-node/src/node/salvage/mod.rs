@@ -188,7 +188,7 @@ pub fn note_lost_tail(engine: &dyn Engine) -> Result<(), StorageError> {
         return Ok(());
     }
     let terms = |stored: Option<RefillTerms>| {
-        stored.unwrap_or(RefillTerms { accepts_loss: true, ..RefillTerms::default() })
+        stored.unwrap_or_else(|| RefillTerms { accepts_loss: true, ..RefillTerms::default() })
     };
     engine.apply(&[refill_writes(engine, all_partitions().collect(), terms)?], Durability::Synced)
 }

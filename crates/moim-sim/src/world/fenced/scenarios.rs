@@ -178,11 +178,11 @@ fn a_step_that_only_its_leader_has_stored_is_finished_by_the_next() {
 }
 
 /// Leaves a vote on A alone. Its client gets a timeout, and another client then sees that the step has not run.
-fn leave_vote_on_leader(act: &mut Act<'_>, [a, b, c, d, e]: [usize; 5]) -> bool {
+fn leave_vote_on_leader(act: &mut Act<'_>, [a, b, c, d, other]: [usize; 5]) -> bool {
     act.lose(Kind::Accept, between(&[a], &[b, c]));
     act.begin(d, Call::Write);
     act.wait(MOMENT_US);
-    act.cut(&between(&[a, d], &[b, c, e]), Cut::Lose);
+    act.cut(&between(&[a, d], &[b, c, other]), Cut::Lose);
     act.restart(a);
     act.wait(PATIENCE_US);
     act.ask(b, Call::GetCounter);

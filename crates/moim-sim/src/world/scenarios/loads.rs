@@ -168,7 +168,7 @@ fn consume_two_backlogs(
     mutation: Option<Mutation>,
 ) -> (u64, u64) {
     let mut stage = Stage::new(namespace, |it| {
-        (it.cache_bytes, it.fences, it.mutation) = (50_000, fences, mutation)
+        (it.cache_bytes, it.fences, it.mutation) = (50_000, fences, mutation);
     });
     let ([_, b, c], lists) = (stage.nodes, ["{t}one", "other"]);
     for list in lists {
