@@ -367,7 +367,11 @@ fn the_seeds_that_found_bugs_in_fenced_steps_pass() {
         (&[11, 71, 84, 92][..], 600, "a lost message or a relay without a link let a request fail"),
         (&[110, 158], 700, "a node that had been cut off read its old copy with a fallback"),
         (&[166], 2_000, "a read ended with a fallback while it was fetching a newer copy"),
-        (&[230], 2_000, "a leader repeated a lost commit too late for the waiting requests"),
+        (
+            &[230, 406, 430],
+            2_000,
+            "a leader repeated a lost message too late for the waiting requests",
+        ),
         (&[206], 700, "a request waited at a relay for an owner that received nothing"),
     ] {
         for &seed in seeds {
@@ -375,5 +379,15 @@ fn the_seeds_that_found_bugs_in_fenced_steps_pass() {
             let report = run(Settings { workload, operations, ..Settings::of_seed(seed) });
             assert_eq!(report.violations, [], "{bug}: {}", report.reproduce());
         }
+    }
+}
+
+/// A leader kept reading from an owner that did not hear it, or asked only twice for a load.
+#[test]
+fn a_link_that_fails_in_one_direction_fails_no_step() {
+    for seed in [1_045, 1_049] {
+        let (profile, workload) = (Some(Profile::Calm), Some(Workload::Fenced));
+        let report = run(Settings { profile, workload, ..Settings::of_seed(seed) });
+        assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }

@@ -203,7 +203,9 @@ impl Coordinator {
                 for node in awaited.into_iter().filter(|&node| !turn.can_ask(node)) {
                     op.slots.vote(node, Vote::Failed(turn.why_not(node)));
                 }
-                if op.repeat_mono_ms.take_if(|at_ms| *at_ms <= turn.now.mono_ms).is_some() {
+                if op.repeat_mono_ms.is_some_and(|at_ms| at_ms <= turn.now.mono_ms) {
+                    let waited_ms = u64::from(op.admitted.waited_ms(turn.now.mono_ms));
+                    op.repeat_mono_ms = Some(turn.now.mono_ms + waited_ms / 4);
                     op.slots.awaited().for_each(|owner| op.ask(id, owner, turn));
                 }
                 self.updates.note(op.part, Event::Slow);

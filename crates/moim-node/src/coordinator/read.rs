@@ -118,8 +118,8 @@ impl Coordinator {
     /// 3. Peers that already get a message in this turn. Messages to one peer are sent together, so
     ///    this saves a separate send, which is the main cost of a small message.
     /// 4. Other peers in this data centre, then peers in other data centres.
-    /// 5. Nodes that were slow recently, then silent ones. Unreachable nodes come last and are
-    ///    never asked.
+    /// 5. Nodes that were slow recently, then those that are silent or do not hear this node.
+    ///    Unreachable nodes come last and are never asked.
     fn read_order(
         &self,
         owners: impl Iterator<Item = NodeId>,
@@ -128,6 +128,7 @@ impl Coordinator {
     ) -> SmallVec<[(u8, NodeId); 4]> {
         let (own, here) = (turn.own(), &turn.info.member);
         let distance_of = |peer: &Peer| match peer.state() {
+            PeerState::Up if !turn.peer_reaches(peer.info.member.node, own) => 6,
             PeerState::Up if peer.info.member.machine == here.machine => 1,
             PeerState::Up if peer.info.member.dc != here.dc => 4,
             PeerState::Up if turn.addressed.has(peer.info.member.node) => 2,
@@ -246,6 +247,8 @@ impl Coordinator {
         let silent = read.late().any(|(node, asked_ms)| turn.peers.is_silent_since(node, asked_ms));
         let (allowed, next_at) = match () {
             () if now_ms < retry_at => (self.hedging.take_hedge(), retry_at),
+            // All requests of a slot wait for the read of its step, so that read needs no credit.
+            () if now_ms < last_at && read.job.admitted.is_fenced => (true, last_at),
             () if now_ms < last_at => (silent || self.hedging.take_retry(), last_at),
             () => (true, deadline),
         };

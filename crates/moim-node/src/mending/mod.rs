@@ -47,7 +47,7 @@ pub(crate) struct Mending {
     /// The groups that wait for their job, each with the owners to read.
     groups: Vec<(Place, Owners)>,
     next_search_mono_ms: u64,
-    pub(crate) supplier: Supplier,
+    supplier: Supplier,
 }
 
 #[derive(Debug)]
@@ -90,6 +90,11 @@ pub(crate) enum Action {
 }
 
 impl Mending {
+    /// The part that answers the reads of other nodes' jobs.
+    pub(crate) fn supplier(&mut self) -> &mut Supplier {
+        &mut self.supplier
+    }
+
     /// Looks for work, unless earlier work is left.
     pub(crate) fn search(&mut self, groups: impl FnOnce() -> Vec<(Place, Owners)>, turn: &Turn) {
         if self.is_idle() && turn.now.mono_ms >= self.next_search_mono_ms {

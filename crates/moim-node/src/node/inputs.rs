@@ -454,9 +454,9 @@ impl Node {
         if self.consensus.awaits_read(id) {
             return self.consensus.on_listed(id, page.ok(), turn);
         }
-        if self.mending.supplier.awaits(id) {
+        if self.mending.supplier().awaits(id) {
             let own_copy = |place| self.consensus.copy_of(place);
-            return self.mending.supplier.on_listed(id, page.ok(), own_copy, turn);
+            return self.mending.supplier().on_listed(id, page.ok(), own_copy, turn);
         }
         if turn.deadlines.awaits_page(id) {
             return turn.on_deadline_page(id, page.as_ref().ok());

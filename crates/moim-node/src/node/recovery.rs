@@ -47,7 +47,7 @@ impl Node {
             RecoveryMessage::Release { op } => self.recovery.on_release(from, op),
             RecoveryMessage::Read(op, read) => {
                 if self.consensus.knows_copies() || !matches!(read.records, RawRecords::Group(_)) {
-                    self.mending.supplier.on_read(from, op, read, turn);
+                    self.mending.supplier().on_read(from, op, read, turn);
                 }
             }
             RecoveryMessage::Page(op, page) => self.mending.on_page(from, op, page),
