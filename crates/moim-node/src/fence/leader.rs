@@ -25,7 +25,7 @@ use crate::turn::{NOTHING, Turn};
 
 /// A question that has no answer after this many milliseconds is repeated. The time grows slowly, because
 /// the requests must still succeed after a short cut.
-const RESEND_MS: u64 = 100;
+pub(super) const RESEND_MS: u64 = 100;
 
 /// A large entry is repeated one millisecond later for each this many bytes.
 const RESEND_BYTES_PER_MS: usize = 10_000;

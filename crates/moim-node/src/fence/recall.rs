@@ -11,6 +11,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 use super::group::{Group, Voters, envelope};
+use super::leader::RESEND_MS;
 use super::{Context, Fence};
 use crate::api::Failure;
 use crate::fenced::{Answer, Attempt, Doubt, Entry, GroupMessage, Recollection, RoundId};
@@ -110,6 +111,7 @@ struct Question {
     round: RoundId,
     attempt: Attempt,
     doubt: Doubt,
+    asked_mono_ms: u64,
     until_mono_ms: u64,
     answered: Owners,
     /// The owners that have stored the request, and its encoded outcome.
@@ -154,13 +156,18 @@ impl Group {
         retries.seen.insert(id);
         let (answered, stored, unaware) = Default::default();
         let until_mono_ms = now_ms + ANSWER_MS;
-        let question = Question { round, attempt, doubt, until_mono_ms, answered, stored, unaware };
+        let mut question = Question {
+            round,
+            attempt,
+            doubt,
+            asked_mono_ms: now_ms,
+            until_mono_ms,
+            answered,
+            stored,
+            unaware,
+        };
+        question.ask(self.place, &self.voters, cx.turn);
         retries.asked.insert(id, question);
-        for owner in self.voters.all() {
-            if cx.turn.can_ask(owner) {
-                cx.turn.send_plain(owner, envelope(self.place, round, GroupMessage::Recall(id)));
-            }
-        }
     }
 
     pub(super) fn on_recall(&mut self, round: RoundId, id: RequestKey, turn: &mut Turn) {
@@ -226,9 +233,14 @@ impl Group {
         self.answer(id, answer, turn);
     }
 
-    /// Gives up the questions whose messages were lost.
+    /// Repeats the questions that have no answer, and gives up the old ones.
     pub(super) fn watch_recalls(&mut self, turn: &mut Turn) {
         let Some(lead) = &mut self.lead else { return };
+        for question in lead.retries.asked.values_mut() {
+            if question.asked_mono_ms + RESEND_MS <= turn.now.mono_ms {
+                question.ask(self.place, &self.voters, turn);
+            }
+        }
         let late = lead.retries.asked.extract_if(.., |_, it| it.until_mono_ms <= turn.now.mono_ms);
         for id in late.map(|(id, _)| id).collect::<Vec<_>>() {
             self.answer(id, Answer::Again, turn);
@@ -237,6 +249,19 @@ impl Group {
 }
 
 impl Question {
+    /// Asks the owners that have not answered.
+    fn ask(&mut self, place: Place, voters: &Voters, turn: &mut Turn) {
+        self.asked_mono_ms = turn.now.mono_ms;
+        for owner in voters.all().filter(|owner| !self.answered.contains(owner)) {
+            if turn.can_ask(owner) {
+                turn.send_plain(
+                    owner,
+                    envelope(place, self.round, GroupMessage::Recall(self.attempt.id)),
+                );
+            }
+        }
+    }
+
     /// An upper bound of the time since the first attempt that may have run.
     fn age_ms(&self, turn: &Turn) -> u64 {
         turn.now.mono_ms.saturating_sub(self.attempt.sent_mono_ms) + u64::from(self.doubt.age_ms)
