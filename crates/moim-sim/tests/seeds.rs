@@ -391,3 +391,10 @@ fn a_link_that_fails_in_one_direction_fails_no_step() {
         assert_eq!(report.violations, [], "{}", report.reproduce());
     }
 }
+
+/// A member missed the start and the cancellation of a join. It began the join again, while the joiner was stopping.
+#[test]
+fn a_member_that_skips_records_does_not_repeat_a_cancelled_join() {
+    let report = run(Settings { workload: Some(Workload::Collections), ..Settings::of_seed(152) });
+    assert_eq!(report.violations, [], "{}", report.reproduce());
+}

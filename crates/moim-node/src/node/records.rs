@@ -107,7 +107,7 @@ impl Node {
         self.recovery.record_changed();
         let turn = &mut self.turn;
         self.stability.ring_changed(before, &gained, turn);
-        self.ring_change.record_changed(turn);
+        self.ring_change.record_changed(before, turn);
         self.anti_entropy.ring_changed(turn);
         self.replica.ring_changed(before, dropped, turn);
         self.coordinator.ring_changed(before, turn);

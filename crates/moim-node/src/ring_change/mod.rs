@@ -418,8 +418,12 @@ impl RingChange {
         self.asked.retain(|it| is_wanted(it) && can_be(it) && still_asks(it, queued_mono_ms, turn));
     }
 
-    /// Resets the state after the node has adopted a later record.
-    pub(crate) fn record_changed(&mut self, turn: &Turn) {
+    /// Resets the state after the node has adopted a later record than the version `before`.
+    pub(crate) fn record_changed(&mut self, before: u64, turn: &Turn) {
+        // The skipped records may have begun and cancelled a join. A node that still wants to join asks again.
+        if turn.placement.version() > before + 1 {
+            self.asked.retain(|change| !matches!(change, Change::Join(_)));
+        }
         if let Some(record) = turn.record() {
             // This happens at once, so that a change is not applied again after another member has
             // reverted it.
