@@ -11,7 +11,7 @@ and puts into a cart in a namespace that keeps siblings (MOIM.PUT with the conte
 its own, so that it knows what every reply must be if each of its commands is done once.
 
 MODE strict: as list, in the namespace `strict`, where nobody stands in for an owner. Cut off from owners these clients
-wait and see refusals, which are no failures; what they read is judged like everything.
+see refusals, which are no failures, and go on with another key; what they read is judged like everything.
 
 A line for each event: kind, milliseconds since 1970, worker, key, words. Kinds: `ack` (a write was acknowledged), `read`
 (a value was read that had been acknowledged), `lost` (it was not there), `did` (a command that reads and writes said what
@@ -113,13 +113,17 @@ class Worker:
                     self.leave()
                     self.node = (self.node + 1) % len(NODES)
                 time.sleep(PACE_S)
+                if NAMESPACE:
+                    break
         return None
 
     def run(self):
         written = []
+        tried = 0
         while not done.is_set():
             self.go_home()
-            key = f"{NAME}:{self.number}:{len(written)}"
+            key = f"{NAME}:{self.number}:{tried}"
+            tried += 1
             if self.attempt(key, lambda client: client.set(key, value(key))):
                 tell("ack", self.number, key)
                 written.append(key)

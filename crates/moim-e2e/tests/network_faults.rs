@@ -42,7 +42,8 @@ fn a_majority_continues_and_a_minority_rejects_strict_writes() -> Result<()> {
             let response = put(minority)?;
             let problem = response.json()?;
             ensure!(response.status == 503, "the minority returns {}", response.status);
-            ensure!(problem["needed"] == 2 && problem["got"] == 1, "{problem}");
+            // An isolated owner does not keep the write, so it cannot appear after the cut.
+            ensure!(problem["needed"] == 2 && problem["got"] == 0, "{problem}");
         }
         clients.continue_through("the cut ends", || heal(&cluster))?;
     }

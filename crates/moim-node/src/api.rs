@@ -365,7 +365,7 @@ impl fmt::Display for ReplicaError {
             Self::TooLarge => f.write_str("cannot store the merged siblings: too large"),
             Self::CatchUp => f.write_str("has not loaded or fetched a large collection yet"),
             Self::ReadAgain => f.write_str("may have missed a write during the read"),
-            Self::Alone => f.write_str("keeps no write that no other node has"),
+            Self::Alone => f.write_str("did not store it because no other replica did"),
             Self::Unsupported => f.write_str("does not understand the request (older version)"),
             Self::HintsFull(limit_bytes) => {
                 write!(f, "its hint store is full ({limit_bytes} bytes)")
