@@ -24,6 +24,9 @@ const POLL_MS: u64 = 200;
 const PAUSE_MS: u64 = 20;
 const QUICK_RETRIES: u32 = 4;
 
+/// A write waits this many timeouts beyond its deadline while a reachable leader is working on it.
+const GRACE_TIMEOUTS_MAX: u64 = 3;
+
 /// The number of peers that are considered as relays to an owner.
 const RELAYS_MAX: usize = 3;
 
@@ -80,12 +83,15 @@ impl AttemptOp {
         self.doubted = self.doubted.or(sent);
     }
 
-    /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets as long
-    /// again for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
+    /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets more time
+    /// for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
     fn until_mono_ms(&self, turn: &Turn) -> u64 {
-        let has_grace = self.request.timeout_ms.is_none() && !self.request.action.is_read();
-        let grace_ms = if has_grace { turn.options.request_timeout_ms } else { 0 };
-        self.job.admitted.deadline_mono_ms + u64::from(grace_ms)
+        let timeouts = match self.sent {
+            _ if !self.request.has_grace() => 0,
+            Some(sent) if sent.is_open(turn) => GRACE_TIMEOUTS_MAX,
+            _ => 1,
+        };
+        self.job.admitted.deadline_mono_ms + timeouts * u64::from(turn.options.request_timeout_ms)
     }
 
     fn next_route(&self, turn: &Turn) -> Option<Sent> {
@@ -210,15 +216,9 @@ impl Coordinator {
         // A request that may have run in a fenced step must not run in a merging one too.
         let is_in_doubt = op.doubted.is_some() && turn.keeps_fence(FenceRule::NoRerun);
         let has_time = turn.now.mono_ms < op.job.admitted.deadline_mono_ms;
-        // Owners that are connected but silent may be storing the request's step.
-        let AdmittedRequest { owners, sets, .. } = &op.job.admitted;
-        let may_learn = || {
-            sets.voters()
-                .is_reached(Level::Quorum, owners, |it| it == turn.own() || turn.peers.is_up(it))
-        };
-        if (is_in_doubt && (has_time || may_learn()))
-            || (has_time && op.has_able_owner && !op.insists)
-        {
+        // Owners that have only just fallen silent may be busy.
+        let may_return = turn.peers.is_majority_briefly_silent() && !op.may_merge(turn);
+        if is_in_doubt || (has_time && (may_return || (op.has_able_owner && !op.insists))) {
             (op.declined, op.has_able_owner, op.insists) = (Owners::new(), false, true);
             self.wait_for_attempt(op, PAUSE_MS, turn);
         } else if has_time && !op.has_able_owner && op.may_merge(turn) {

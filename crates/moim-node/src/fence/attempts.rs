@@ -197,9 +197,13 @@ impl Group {
             let answer = if budget_ms > 0 { Answer::Again } else { Answer::Failed(timeout) };
             return self.answer(id, answer, turn);
         }
+        // The rest of the grace is for storing the step and for the answer.
+        let overtime_ms =
+            if request.has_grace() { turn.options.request_timeout_ms / 4 * 3 } else { 0 };
         request.timeout_ms = Some(left_ms.saturating_add(turn.queued_ms));
         let (place, ballot, is_retry) = (self.place, lead.ballot(), attempt.doubt.is_some());
-        let ticket = Ticket { place, ballot, id, is_retry, checks_expiry, has_run: false };
+        let ticket =
+            Ticket { place, ballot, id, is_retry, checks_expiry, overtime_ms, has_run: false };
         turn.queue_fence(FenceTask::Run(Admitted { ticket, request, pair_bytes_max }));
     }
 

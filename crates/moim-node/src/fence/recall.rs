@@ -217,6 +217,9 @@ impl Group {
         let is_new =
             question.stored.0.is_empty() && voters.is_majority(|it| question.unaware.contains(&it));
         let is_stored = question.is_stored_at_its_level(voters, turn);
+        // No later question would learn more.
+        let is_forgotten =
+            question.stored.0.is_empty() && voters.all().all(|it| question.answered.contains(&it));
         let ended = (is_new || is_stored || is_complete).then(|| asked.remove(&id));
         let Some(question) = ended.flatten() else { return };
         if is_new {
@@ -224,7 +227,7 @@ impl Group {
         }
         let answer = match decode_outcome(question.stored.1) {
             Ok(outcome) if is_stored => Answer::Done(outcome),
-            Err(_) if is_stored => {
+            Err(_) if is_stored || is_forgotten => {
                 let waited_ms = u32::try_from(age_ms).unwrap_or(u32::MAX);
                 Answer::Failed(Failure::Timeout { node: turn.own(), waited_ms })
             }

@@ -44,8 +44,17 @@ pub(crate) struct Ticket {
     /// Whether an earlier attempt may still be on its way.
     pub(crate) is_retry: bool,
     pub(crate) checks_expiry: bool,
+    /// How long after the request's deadline the owners may still vote for its step, in milliseconds.
+    pub(crate) overtime_ms: u32,
     /// Whether the outcome is the request's own result, as opposed to the failure of its step.
     pub(crate) has_run: bool,
+}
+
+impl Request {
+    /// Whether the client's node waits for the outcome of this request for at least one timeout beyond its deadline.
+    pub(crate) fn has_grace(&self) -> bool {
+        self.timeout_ms.is_none() && !self.action.is_read()
+    }
 }
 
 /// A request that a leader has admitted.

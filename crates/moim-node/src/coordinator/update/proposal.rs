@@ -70,6 +70,12 @@ impl Waiter {
         if let Origin::Fenced(ticket) = &self.origin { Some(ticket.ballot) } else { None }
     }
 
+    /// How long after the deadline the owners may vote for the request's writes, if it can have any.
+    fn overtime_ms(&self) -> Option<u32> {
+        let Origin::Fenced(ticket) = &self.origin else { return None };
+        self.may_write().then_some(ticket.overtime_ms)
+    }
+
     /// The reply for the entry. A request that has changed nothing needs one only if another attempt could still run it.
     fn kept_reply(&self, has_edits: bool, turn: &Turn) -> Option<(RequestKey, Bytes)> {
         let Origin::Fenced(ticket) = &self.origin else { return None };
@@ -148,6 +154,7 @@ impl Coordinator {
         if !admitted.sets.majority_reaches(admitted.w, &admitted.centres) {
             fencing.writes.clone_from(&writes);
         }
+        let overtime_ms = step.ran.iter().filter_map(Waiter::overtime_ms).min();
         let op = turn.next_op();
         self.updates.proposed.insert(op, step.part_at(0, false));
         turn.queue_fence(FenceTask::Propose(Proposal {
@@ -155,7 +162,7 @@ impl Coordinator {
             place: admitted.target.place(),
             ballot: fencing.ballot,
             begun: admitted.begun,
-            deadline_mono_ms: admitted.deadline_mono_ms,
+            deadline_mono_ms: admitted.deadline_mono_ms + u64::from(overtime_ms.unwrap_or(0)),
             keys_read: step.parts.len(),
             writes,
             replies,

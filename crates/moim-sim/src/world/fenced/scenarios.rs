@@ -437,3 +437,32 @@ fn a_first_owner_with_a_stalled_disk_leaves_the_group_to_the_next() {
     };
     check(scenario, &[]);
 }
+
+#[test]
+fn a_step_that_began_in_time_gets_its_reply_after_the_deadline() {
+    let scenario: Scenario = |act, [a, b, c, d, _]| {
+        let filters =
+            [Kind::Accept, Kind::Chosen].map(|kind| act.lose(kind, between(&[a], &[b, c])));
+        let look = act.send_commands(d, 0, &["incr n"]);
+        for filter in filters {
+            act.wait(1_200 * MS);
+            act.world.network.unfilter(filter);
+        }
+        act.reply(look).is_some_and(|it| it == "1")
+    };
+    check(scenario, &[]);
+}
+
+#[test]
+fn a_step_waits_for_a_majority_that_is_briefly_silent() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        let links = between(&[a], &[b, c, d, e]);
+        act.cut(&links, Cut::Hold);
+        let look = act.begin(a, Call::Write);
+        act.wait(NOTICE_US);
+        act.heal(&links);
+        act.await_end(look);
+        act.needless_error.is_none()
+    };
+    check(scenario, &[]);
+}
