@@ -44,9 +44,9 @@ pub(crate) struct AttemptOp {
     declined: Owners,
     /// The relays that could not deliver an attempt, each with the owner.
     dead_ends: Vec<(NodeId, NodeId)>,
-    /// The most telling of their failures.
+    /// The most informative failure of the owners that have declined.
     failure: Option<Failure>,
-    /// Whether one of them has declined although it may have a majority.
+    /// Whether an owner has declined although it may have a majority.
     has_able_owner: bool,
     insists: bool,
     retries: u32,

@@ -1,12 +1,12 @@
-//! Encodes messages as frames. The header of a write is encoded once and reused for all peers.
+//! Encodes messages as frames. The header of a write is reused for other peers where possible.
 
 use moim_node::message::{Message, OpId};
 use moim_node::wire;
 
 use crate::out::Out;
 
-/// The front of the last write that was encoded. It goes to every owner, and is the same frame for all of them: an operation
-/// sends one object to one key under an id.
+/// The front of the last write that was encoded. It is reused for each owner that gets the same budget. At feature
+/// level 3 the budget is a deadline on the owner's clock, so it usually differs.
 #[derive(Debug, Default)]
 pub(super) struct LastWrite {
     op: Option<(OpId, u32)>,

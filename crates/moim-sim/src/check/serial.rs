@@ -3,7 +3,7 @@
 //! Each write appends its id to a list, increments a counter and lengthens a string, in one program. The list is then the
 //! order of all writes, and every reply says how many of them its request has seen.
 
-/// What a request does.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// A program that changes all three keys.
@@ -34,11 +34,11 @@ pub struct Request {
     pub id: u64,
     /// The node that the client has asked.
     pub node: usize,
-    /// What it does.
+    /// The kind of the request.
     pub call: Call,
-    /// When it began, in microseconds.
+    /// When the request began, in microseconds.
     pub start_us: u64,
-    /// When it ended. After an unknown outcome this is not before its deadline.
+    /// When the request ended. After an unknown outcome this is not before its deadline.
     pub end_us: u64,
     /// How it ended.
     pub end: End,
