@@ -18,6 +18,7 @@
 //! | `connection`, `worker` | one connection's shared state, and its task |
 //! | `flow`, `order`, `dispatch` | the order of replies; the order of commands; sending requests to the node |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
+//! | `client_ids` | the ids of connections, which are unique in the cluster |
 //! | `session` | the connection's options, which `RESET` clears |
 //! | `tokens` | the tokens of consistent namespaces that a connection has received, or sends with its reads |
 //! | `pubsub`, `blocking` | passing messages to subscribers; letting clients wait for keys |
@@ -32,6 +33,7 @@
 
 mod answer;
 mod blocking;
+mod client_ids;
 mod command;
 mod connection;
 mod dispatch;

@@ -12,6 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::blocking::Waits;
+use super::client_ids::ClientIds;
 use super::command::{self, Configuration, Scripts};
 use super::connection::{Closing, Connection};
 use super::failure;
@@ -100,7 +101,7 @@ pub struct RedisServer {
     pub(crate) run_id: u64,
     topology: Topology,
     connections: RefCell<BTreeMap<u64, Rc<Connection>>>,
-    last_id: Cell<u64>,
+    client_ids: ClientIds,
     stopping: Cell<Stopping>,
     stats: RefCell<RespStats>,
     pool: RefCell<Vec<Vec<u8>>>,
@@ -115,6 +116,7 @@ impl RedisServer {
     /// The Redis ports of the node behind `handle`.
     pub fn new(handle: NodeHandle, settings: RespSettings) -> Rc<Self> {
         let server = Self::over(Store::Node(handle), settings);
+        server.client_ids.start(server.store.own().member.node, server.draw());
         let listener = Rc::downgrade(&server);
         server.store.handle().shared().record_listener.set(move |()| {
             if let Some(server) = listener.upgrade() {
@@ -150,7 +152,7 @@ impl RedisServer {
             run_id: chance,
             topology: Topology::default(),
             connections: RefCell::default(),
-            last_id: Cell::new(0),
+            client_ids: ClientIds::default(),
             stopping: Cell::new(Stopping::No),
             stats: RefCell::new(RespStats { commands, ..RespStats::default() }),
             pool: RefCell::default(),
@@ -405,7 +407,7 @@ impl RedisServer {
                 return Some(Err(refusal));
             }
         };
-        let id = self.next_id();
+        let id = self.client_ids.issue(|id| self.connections.borrow().contains_key(&id));
         let connection = Connection::new(self, id, port, (peer, local));
         if let Some(user) = assumed_user {
             let mut session = connection.session.borrow_mut();
@@ -414,17 +416,6 @@ impl RedisServer {
         self.connections.borrow_mut().insert(id, Rc::clone(&connection));
         self.count(|stats| stats.connections_accepted += 1);
         Some(Ok(ConnectionGuard { connection }))
-    }
-
-    /// Ids of connections are those of the server: its nodes take turns with them.
-    fn next_id(&self) -> u64 {
-        let (number, count) = self.place();
-        let id = match self.last_id.get() {
-            0 => number + 1,
-            last => last + count,
-        };
-        self.last_id.set(id);
-        id
     }
 
     /// Which of the server's nodes this is, counted from 0, and how many there are.

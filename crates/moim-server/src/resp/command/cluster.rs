@@ -14,6 +14,11 @@ use super::super::topology::{SlotTable, host_and_port, is_name};
 use super::walk::{Walk, keys_of_slot};
 use super::{Call, Decided, Step};
 
+/// The names that rueidis and valkey-go give in `CLIENT SETINFO`. These libraries ask every server for its slot table,
+/// and become cluster clients if they get one. Other libraries send the same commands because they are configured as
+/// cluster clients, so only the name tells the two kinds apart.
+const PROBING_LIBRARIES: [&str; 2] = ["rueidis", "valkey"];
+
 /// A run of slots that one node leads.
 struct Lead {
     first: u16,
@@ -60,8 +65,18 @@ fn loading(store: &Store) -> Reply {
     }
 }
 
-/// The slot table, or the error that there is none yet.
+/// The slot table, unless there is none yet or the client only probes the plain port.
 fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
+    let session = call.connection.session.borrow();
+    // A framework may append its own name in parentheses.
+    let library = session.library.0.split('(').next().unwrap_or_default();
+    if !call.on_cluster_port() && PROBING_LIBRARIES.contains(&library) {
+        return Err(Reply::error(format!(
+            "ERR This instance has cluster support disabled on this port; give the client only one address, or use \
+             the cluster port at {}",
+            call.server().store.own().cluster_address
+        )));
+    }
     call.server().slot_table().ok_or_else(|| loading(&call.server().store))
 }
 
