@@ -56,11 +56,12 @@ impl<'a> Arguments<'a> {
     pub fn timeout_ms(self, index: usize) -> Result<u64, Reply> {
         let seconds = double::strict(self.get(index))
             .ok_or_else(|| Reply::error("ERR timeout is not a float or out of range"))?;
-        // Redis also reports a timeout that overflows as negative.
-        let milliseconds = Some((seconds * 1_000.0).ceil() as i64).filter(|it| *it < i64::MAX);
-        milliseconds
-            .and_then(|milliseconds| u64::try_from(milliseconds).ok())
-            .ok_or_else(|| Reply::error("ERR timeout is negative"))
+        match (seconds * 1_000.0).ceil() as i64 {
+            i64::MAX => Err(Reply::error("ERR timeout is out of range")),
+            milliseconds => {
+                u64::try_from(milliseconds).or(Err(Reply::error("ERR timeout is negative")))
+            }
+        }
     }
 
     /// The arguments from one on, numbered from zero again.

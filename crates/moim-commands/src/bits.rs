@@ -113,17 +113,18 @@ fn count_ones(value: &[u8], bits: Range<u64>) -> u64 {
 }
 
 fn bitcount(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
-    // Redis 7.0 does not check the other arguments if the key is missing.
-    let Some(value) = keys.string(arguments.get(1))? else { return Ok(Reply::Integer(0)) };
     let (start, end) = match arguments.len() {
         2 => (0, -1),
+        3 => (arguments.integer(2)?, -1),
         4 | 5 => (arguments.integer(2)?, arguments.integer(3)?),
         _ => return Err(syntax_error()),
     };
+    let unit_bits = parse_unit(arguments, 4)?;
+    let value = keys.string(arguments.get(1))?.unwrap_or_default();
     if start < 0 && start > end {
         return Ok(Reply::Integer(0));
     }
-    let bits = select(&value, start, end, parse_unit(arguments, 4)?);
+    let bits = select(&value, start, end, unit_bits);
     keys.spend((bits.end - bits.start) / 8 / BYTES_PER_NS)?;
     Ok(Reply::count(count_ones(&value, bits)))
 }
@@ -145,14 +146,14 @@ fn bitpos(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
         1 => true,
         _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(value) = keys.string(arguments.get(1))? else {
-        return Ok(Reply::Integer(if bit { -1 } else { 0 }));
-    };
     if arguments.len() > 6 {
         return Err(syntax_error());
     }
     let optional = |at| (at < arguments.len()).then(|| arguments.integer(at)).transpose();
     let (start, unit_bits, end) = (optional(3)?, parse_unit(arguments, 5)?, optional(4)?);
+    let Some(value) = keys.string(arguments.get(1))? else {
+        return Ok(Reply::Integer(if bit { -1 } else { 0 }));
+    };
     let bits = select(&value, start.unwrap_or(0), end.unwrap_or(-1), unit_bits);
     let found = find_bit(&value, bits.clone(), bit);
     keys.spend((found.unwrap_or(bits.end) - bits.start) / 8 / BYTES_PER_NS)?;
@@ -170,43 +171,86 @@ enum Operator {
     Or,
     Xor,
     Not,
+    /// The bits of the first source that no other source has.
+    OnlyFirst,
+    /// The bits of the other sources that the first source lacks.
+    OnlyOthers,
+    /// The bits of the first source that another source has too.
+    FirstAndOthers,
+    /// The bits that exactly one source has.
+    One,
 }
 
 impl Operator {
     fn parse(arguments: Arguments<'_>) -> Result<Self, Reply> {
-        let names = [("AND", Self::And), ("OR", Self::Or), ("XOR", Self::Xor), ("NOT", Self::Not)];
-        let named = names.into_iter().find(|(name, _)| arguments.is(1, name));
-        named.map(|(_, operator)| operator).ok_or_else(syntax_error)
-    }
-
-    /// The byte that the result is filled with before the first source is applied.
-    fn initial_byte(self) -> u8 {
-        match self {
-            Self::And | Self::Not => 0xff,
-            Self::Or | Self::Xor => 0x00,
-        }
-    }
-
-    /// Combines one source with the result. A shorter source counts as followed by zeros.
-    fn apply(self, result: &mut [u8], source: &[u8]) {
-        let (covered, rest) = result.split_at_mut(source.len());
-        let pairs = covered.iter_mut().zip(source);
-        match self {
-            Self::And => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                rest.fill(0);
+        let names = [
+            ("AND", Self::And),
+            ("OR", Self::Or),
+            ("XOR", Self::Xor),
+            ("NOT", Self::Not),
+            ("DIFF", Self::OnlyFirst),
+            ("DIFF1", Self::OnlyOthers),
+            ("ANDOR", Self::FirstAndOthers),
+            ("ONE", Self::One),
+        ];
+        let (name, operator) =
+            names.into_iter().find(|(name, _)| arguments.is(1, name)).ok_or_else(syntax_error)?;
+        let needed = match operator {
+            Self::Not if arguments.len() != 4 => "a single source key",
+            Self::OnlyFirst | Self::OnlyOthers | Self::FirstAndOthers if arguments.len() == 4 => {
+                "at least two source keys"
             }
-            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-            Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+            _ => return Ok(operator),
+        };
+        Err(Reply::error(format!("ERR BITOP {name} must be called with {needed}.")))
+    }
+
+    /// Combines the sources into `length` bytes. A shorter source counts as followed by zeros.
+    fn apply(self, sources: &[Bytes], length: usize) -> Vec<u8> {
+        let (first, others) = sources.split_at(1);
+        let union = |sources| fold(vec![0; length], sources, |a, b| a | b);
+        match self {
+            Self::And => intersect(vec![0xff; length], sources),
+            Self::Or => union(sources),
+            Self::Xor => fold(vec![0; length], sources, |a, b| a ^ b),
+            Self::Not => fold(vec![0xff; length], sources, |a, b| a ^ b),
+            Self::OnlyFirst => fold(union(first), others, |a, b| a & !b),
+            Self::OnlyOthers => fold(union(others), first, |a, b| a & !b),
+            Self::FirstAndOthers => intersect(union(others), first),
+            Self::One => {
+                let (mut once, mut seen) = (vec![0_u8; length], vec![0_u8; length]);
+                for source in sources {
+                    for ((once, seen), byte) in once.iter_mut().zip(&mut seen).zip(source) {
+                        (*once, *seen) = ((*once & !byte) | (byte & !*seen), *seen | byte);
+                    }
+                }
+                once
+            }
         }
     }
 }
 
+/// Combines each source with the bytes of the result that it covers.
+fn fold(mut result: Vec<u8>, sources: &[Bytes], combine: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    for source in sources {
+        result.iter_mut().zip(source).for_each(|(byte, other)| *byte = combine(*byte, *other));
+    }
+    result
+}
+
+fn intersect(mut result: Vec<u8>, sources: &[Bytes]) -> Vec<u8> {
+    result[sources.iter().map(Bytes::len).min().unwrap_or(0)..].fill(0);
+    fold(result, sources, |a, b| a & b)
+}
+
+/// Whether `BITOP` names one of the operators of Redis 8.2.
+pub(crate) fn has_newer_operator(arguments: Arguments<'_>) -> bool {
+    use Operator::{And, Not, Or, Xor};
+    Operator::parse(arguments).is_ok_and(|operator| !matches!(operator, And | Or | Xor | Not))
+}
+
 fn bitop(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     let (operator, destination) = (Operator::parse(arguments)?, arguments.get(2));
-    if operator == Operator::Not && arguments.len() != 4 {
-        return Err(Reply::error("ERR BITOP NOT must be called with a single source key."));
-    }
     let sources = arguments.skip(3).map(|key| keys.string(key).map(Option::unwrap_or_default));
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
     let length = sources.iter().map(Bytes::len).max().unwrap_or(0);
@@ -216,14 +260,10 @@ fn bitop(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, Reply> {
     }
     let touched = |source: &Bytes| match operator {
         Operator::And => length as u64,
-        Operator::Or | Operator::Xor | Operator::Not => source.len() as u64,
+        _ => source.len() as u64,
     };
     keys.spend(sources.iter().map(touched).sum::<u64>() / BYTES_PER_NS)?;
-    let mut result = vec![operator.initial_byte(); length];
-    for source in &sources {
-        operator.apply(&mut result, source);
-    }
-    keys.set(destination, result.into(), Expiry::Default)?;
+    keys.set(destination, operator.apply(&sources, length).into(), Expiry::Default)?;
     Ok(Reply::count(length))
 }
 
@@ -278,8 +318,9 @@ pub(crate) mod tests {
     #[test]
     fn ranges_match_redis() {
         check(&[
-            ("BITCOUNT k x", "0"),
-            ("BITPOS k 0 x", "0"),
+            ("BITCOUNT k 0 1", "0"),
+            ("BITCOUNT k x", "ERR value is not an integer or out of range"),
+            ("BITPOS k 0 5", "0"),
             ("BITPOS k 1", "-1"),
             ("BITPOS k 2", "ERR The bit argument must be 1 or 0."),
             ("SET k foobar", "OK"),
@@ -287,8 +328,8 @@ pub(crate) mod tests {
             ("BITCOUNT k 1 1", "6"),
             ("BITCOUNT k 5 30 BIT", "17"),
             ("BITCOUNT k -100 -50", "4"),
-            ("BITCOUNT k -50 -100 x", "0"),
-            ("BITCOUNT k 0", "ERR syntax error"),
+            ("BITCOUNT k -50 -100", "0"),
+            ("BITCOUNT k 1", "22"),
             ("BITCOUNT k 0 x y", "ERR value is not an integer or out of range"),
             ("BITCOUNT k -9223372036854775808 9223372036854775807", "26"),
             ("BITPOS k 1 2", "17"),
@@ -372,6 +413,11 @@ pub(crate) mod tests {
                 let pairs = padded(&first).zip(padded(&second));
                 let model: Vec<_> = pairs.map(|(one, other)| by_set_bits[usize::from(one) + usize::from(other)]).collect();
                 prop_assert_eq!(result(&format!("BITOP {name} a a b")), model);
+            }
+            let of_three = |name: &str| bits_of(&run_on(&[&first, &second], &format!("BITOP {name} d a b b")).1.unwrap_or_default());
+            for (name, wanted) in [("DIFF", (true, false)), ("DIFF1", (false, true)), ("ANDOR", (true, true)), ("ONE", (true, false))] {
+                let model: Vec<_> = padded(&first).zip(padded(&second)).map(|pair| pair == wanted).collect();
+                prop_assert_eq!(of_three(name), model);
             }
             prop_assert_eq!(result("BITOP NOT d a"), bits_of(&first).iter().map(|bit| !bit).collect::<Vec<_>>());
         }

@@ -1,4 +1,7 @@
-//! Numbers in the format of C's `%g`, which Lua and Redis print with.
+//! Prints floats: in the format of C's `%g`, as Lua does, and in the shortest form, as Redis does.
+
+/// Redis prints whole numbers up to 2^62 with all their digits.
+const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
 
 /// The text of a number with so many digits that mean something.
 pub fn general(number: f64, digits: usize) -> String {
@@ -28,16 +31,30 @@ pub fn general(number: f64, digits: usize) -> String {
     }
 }
 
-/// The text of a number with up to 17 digits after the point and no exponent, as Redis prints coordinates.
-pub fn fixed(number: f64) -> String {
-    let text = shortened(&format!("{number:.17}"));
-    if text == "-0" { "0".to_owned() } else { text }
+/// The text of a score or a coordinate: the fewest digits that identify the number, in the notation that Redis chooses.
+pub fn shortest(number: f64) -> String {
+    if let Some(whole) = short_integer(number) {
+        return whole.to_string();
+    }
+    if number == 0.0 || !number.is_finite() {
+        return general(number, 1);
+    }
+    let scientific = format!("{number:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: isize = exponent.parse().unwrap_or(0);
+    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count().cast_signed();
+    let exponent_of_last_digit = exponent + 1 - digits;
+    if (-6..=7).contains(&exponent_of_last_digit) || exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{mantissa}e{exponent:+}")
+    }
 }
 
 /// Most scores are whole numbers, which are much faster to print as integers. Zero is left out because it has a sign.
 #[expect(clippy::cast_possible_truncation, reason = "the number is whole and in range")]
 fn short_integer(number: f64) -> Option<i64> {
-    (number.fract() == 0.0 && (1.0..1e17).contains(&number.abs())).then_some(number as i64)
+    (number.fract() == 0.0 && (1.0..=WHOLE_MAX).contains(&number.abs())).then_some(number as i64)
 }
 
 fn shortened(text: &str) -> String {
@@ -49,6 +66,15 @@ fn shortened(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scores_are_written_as_in_redis() {
+        let texts = "0 -inf 1.1 -0.000001 1e-7 1.5e-6 0.001234567 1.234567e-4 1234.1234567 1.23451234567e+4 \
+            4611686018427387904 5e+18 123456789012345670000000 1.2345678901234568e+24";
+        for text in texts.split(' ') {
+            assert_eq!(shortest(text.parse().unwrap()), text);
+        }
+    }
 
     #[test]
     fn numbers_are_written_as_in_c() {

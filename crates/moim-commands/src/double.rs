@@ -102,7 +102,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_printed_float_is_read_back(number in any::<f64>().prop_filter("NaN", |it| !it.is_nan())) {
-            let text = crate::decimal::general(number, 17);
+            let text = crate::decimal::shortest(number);
             prop_assert_eq!(strict(text.as_bytes()).map(f64::to_bits), Some(number.to_bits()));
         }
 

@@ -1,6 +1,6 @@
 //! The names that `OBJECT ENCODING` returns.
 //!
-//! Moim stores all values of a type in the same way. It reports the encoding that Redis 7.0 would choose for a new key
+//! Moim stores all values of a type in the same way. It reports the encoding that Redis would choose for a new key
 //! with the same value, because tools and tests ask for it.
 
 use crate::sets::INTSET_MEMBERS_MAX;
@@ -8,6 +8,9 @@ use crate::{Contents, Kind, number};
 
 /// Redis stores a string up to this length together with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
+
+/// The bytes that a listpack adds to a short item.
+const PACKED_ITEM_BYTES: usize = 2;
 
 /// The sizes up to which Redis uses a compact encoding. The defaults are those of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +21,12 @@ pub struct Thresholds {
     pub hash_bytes: usize,
     /// The most members of a set in an intset.
     pub intset_entries: usize,
+    /// The most members of another set in a listpack.
+    pub set_entries: usize,
+    /// The most bytes of each member of such a set.
+    pub set_bytes: usize,
+    /// The most items of a list in a listpack. The values -1 to -5 limit its size to 4 to 64 KiB instead.
+    pub list_size: i32,
     /// The most members of a sorted set in a listpack.
     pub sorted_set_entries: usize,
     /// The most bytes of each such member.
@@ -30,6 +39,9 @@ impl Default for Thresholds {
             hash_entries: 512,
             hash_bytes: 64,
             intset_entries: INTSET_MEMBERS_MAX,
+            set_entries: 128,
+            set_bytes: 64,
+            list_size: -2,
             sorted_set_entries: 128,
             sorted_set_bytes: 64,
         }
@@ -48,7 +60,17 @@ impl Thresholds {
             contents.len() <= self.intset_entries
                 && elements().all(|member| number::integer(member.name()).is_some())
         };
+        let is_short_list = || {
+            let (entries_max, bytes_max) = match usize::try_from(self.list_size) {
+                Ok(entries_max) => (entries_max.max(1), 8_192),
+                Err(_) => (usize::MAX, 2_048 << self.list_size.unsigned_abs().min(5)),
+            };
+            contents.len() <= entries_max.min(bytes_max / PACKED_ITEM_BYTES)
+                && elements().map(|it| it.value().len() + PACKED_ITEM_BYTES).sum::<usize>()
+                    < bytes_max
+        };
         match contents.kind() {
+            Kind::List if is_short_list() => "listpack",
             Kind::List => "quicklist",
             Kind::Counter => "int",
             Kind::Stream => "stream",
@@ -56,6 +78,7 @@ impl Thresholds {
                 contents.next_field_deadline_ms().map_or("listpack", |_| "listpackex")
             }
             Kind::Set if is_intset() => "intset",
+            Kind::Set if fits(self.set_entries, self.set_bytes) => "listpack",
             Kind::Hash | Kind::Set => "hashtable",
             Kind::SortedSet if fits(self.sorted_set_entries, self.sorted_set_bytes) => "listpack",
             Kind::SortedSet => "skiplist",

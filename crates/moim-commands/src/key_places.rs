@@ -15,6 +15,8 @@ pub enum MoreKeys {
     None,
     /// The argument at this position is a number of keys, and the keys follow it.
     Counted(u8),
+    /// The argument at this position is a number of keys, and each key is followed by its value.
+    CountedPairs(u8),
     /// A destination may follow `STORE` or `STOREDIST`. The options begin at this position.
     GeoStore(u8),
     /// The patterns of `SORT_RO` name keys that are known only when the command runs.
@@ -30,10 +32,10 @@ impl MoreKeys {
     fn places(self, arguments: Arguments<'_>) -> Range<usize> {
         match self {
             Self::None | Self::Patterns => 0..0,
-            Self::Counted(at) => {
+            Self::Counted(at) | Self::CountedPairs(at) => {
                 let first = usize::from(at) + 1;
                 let count = number::integer(arguments.get(at.into()))
-                    .and_then(|count| usize::try_from(count).ok())
+                    .and_then(|count| usize::try_from(count).ok()?.checked_mul(self.step().into()))
                     .filter(|count| *count <= arguments.len().saturating_sub(first));
                 first..first + count.unwrap_or(0)
             }
@@ -41,6 +43,11 @@ impl MoreKeys {
             Self::SortStore => destination(arguments, 2, &["STORE"]),
             Self::Streams(_) => crate::streams::key_places(arguments),
         }
+    }
+
+    /// The distance between the positions of two of these keys.
+    pub fn step(self) -> u8 {
+        if matches!(self, Self::CountedPairs(_)) { 2 } else { 1 }
     }
 
     /// Whether the additional key is the only one that the command writes.
@@ -67,7 +74,7 @@ fn destination(arguments: Arguments<'_>, mut at: usize, keywords: &[&str]) -> Ra
 #[derive(Clone, Debug)]
 pub struct KeyPlaces {
     fixed: StepBy<Range<usize>>,
-    more: Range<usize>,
+    more: StepBy<Range<usize>>,
 }
 
 impl KeyPlaces {
@@ -80,13 +87,13 @@ impl KeyPlaces {
         };
         let end = if first == 0 { 0 } else { (at(last) + 1).min(count) };
         let fixed = (at(first)..end).step_by(usize::from(step.unsigned_abs()).max(1));
-        Self { fixed, more: more.places(arguments) }
+        Self { fixed, more: more.places(arguments).step_by(more.step().into()) }
     }
 }
 
 impl From<Range<usize>> for KeyPlaces {
     fn from(places: Range<usize>) -> Self {
-        Self { fixed: places.step_by(1), more: 0..0 }
+        Self { fixed: places.step_by(1), more: (0..0).step_by(1) }
     }
 }
 
@@ -122,6 +129,8 @@ mod tests {
             (none, MoreKeys::Counted(1), "ZUNION 9223372036854775807 a", &[]),
             (one, MoreKeys::Counted(2), "ZUNIONSTORE d 1 a WEIGHTS 1", &[1, 3]),
             (one, MoreKeys::Counted(2), "ZUNIONSTORE d x a", &[1]),
+            (none, MoreKeys::CountedPairs(1), "MSETEX 2 a 1 b 2 EX 1", &[2, 4]),
+            (none, MoreKeys::CountedPairs(1), "MSETEX 2 a 1 b", &[]),
             (one, MoreKeys::SortStore, "SORT a STORE b STORE c", &[1, 5]),
             (one, MoreKeys::SortStore, "SORT a STORE store ALPHA", &[1, 3]),
             (one, MoreKeys::SortStore, "SORT a BY store GET store ALPHA STORE", &[1]),

@@ -14,15 +14,18 @@
 //! | [`publish`] | messages that scripts publish |
 //! | [`events`] | keyspace notifications |
 //! | [`table`], `flag`, [`tip`], `key_places` | names, arities, flags and key positions |
-//! | [`strings`], [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
+//! | `additions` | the commands and options that need feature level 3 |
+//! | [`strings`], `compare`, [`expiry`], `generic`, `keyspace`, `bits`, `bitfield`, `hyperloglog`, `lcs`, `hashes`, `sets`, `lists`, `sorted_sets`, `geo`, [`streams`], [`sort`], `locks` | the commands, one module for each group |
 //! | `range`, `random`, `scan`, `multi_pop`, `work` | the arguments and algorithms that commands on several kinds of collection share |
 //! | `content`, [`encoding`] | [`Content`]: a value of any type as plain data; the encoding that Redis would give it |
 //! | `reply`, [`arguments`], [`number`], [`decimal`], `double`, `sum`, [`glob`], [`payload`] | conversions to and from bytes |
 
 pub mod acl;
+mod additions;
 pub mod arguments;
 mod bitfield;
 mod bits;
+mod compare;
 mod content;
 pub mod decimal;
 mod double;
@@ -69,6 +72,7 @@ mod work;
 #[cfg(test)]
 mod size_tests;
 
+pub use additions::needs_level_3;
 pub use arguments::{Arguments, OwnedArguments};
 pub use content::Content;
 pub use encoded_reply::{EncodedReply, split_array};

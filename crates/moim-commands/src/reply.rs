@@ -43,8 +43,6 @@ pub enum Reply {
     Formatted([u8; 3], Bytes),
     /// A float.
     Double(f64),
-    /// A float that is printed with up to 17 digits after the point.
-    Coordinate(f64),
     /// True or false.
     Boolean(bool),
     /// Nothing where a value could be.
@@ -164,7 +162,6 @@ impl Reply {
             }
             Self::Integer(_)
             | Self::Double(_)
-            | Self::Coordinate(_)
             | Self::Boolean(_)
             | Self::Null
             | Self::NullArray
@@ -193,12 +190,10 @@ impl Reply {
                 put_bulk(out, b'=', &[format.as_slice(), b":", text].concat());
             }
             Self::Formatted(_, text) => put_bulk(out, b'$', text),
-            Self::Double(number) if new => put_line(out, b',', double(*number).as_bytes()),
-            Self::Double(number) => put_bulk(out, b'$', double(*number).as_bytes()),
-            Self::Coordinate(number) if new => {
-                put_line(out, b',', decimal::fixed(*number).as_bytes());
+            Self::Double(number) if new => {
+                put_line(out, b',', decimal::shortest(*number).as_bytes())
             }
-            Self::Coordinate(number) => put_bulk(out, b'$', decimal::fixed(*number).as_bytes()),
+            Self::Double(number) => put_bulk(out, b'$', decimal::shortest(*number).as_bytes()),
             Self::Boolean(truth) if new => put_line(out, b'#', if *truth { b"t" } else { b"f" }),
             Self::Boolean(truth) => put_header(out, b':', i64::from(*truth)),
             Self::Null | Self::NullArray if new => out.extend_from_slice(b"_\r\n"),
@@ -279,11 +274,6 @@ fn length(length: usize) -> i64 {
     i64::try_from(length).expect("what is in memory has fewer than 2^63 bytes")
 }
 
-/// Redis 7.0 prints doubles with C's `%.17g`.
-fn double(number: f64) -> String {
-    decimal::general(number, 17)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,7 +305,7 @@ mod tests {
         check(&Reply::Push(one()), "*1\r\n:1\r\n", ">1\r\n:1\r\n");
         let map = Reply::map([("a", Reply::Integer(1))]);
         check(&map, "*2\r\n$1\r\na\r\n:1\r\n", "%1\r\n$1\r\na\r\n:1\r\n");
-        let pairs = Reply::Pairs(vec![(Reply::Integer(1), Reply::Coordinate(0.5))]);
+        let pairs = Reply::Pairs(vec![(Reply::Integer(1), Reply::Double(0.5))]);
         check(&pairs, "*2\r\n:1\r\n$3\r\n0.5\r\n", "*1\r\n*2\r\n:1\r\n,0.5\r\n");
         check(&Reply::Silence, "", "");
     }

@@ -68,6 +68,8 @@ impl Scan {
                 pattern = arguments.get(at);
             } else if names_only.is_some_and(|word| arguments.is(at, word)) {
                 scan.names_only = true;
+            } else if arguments.is(at, "NOVALUES") {
+                return Err(Reply::error("ERR NOVALUES option can only be used in HSCAN"));
             } else {
                 return Err(syntax_error());
             }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use moim_core::object::Amount;
 
+use crate::compare::Comparison;
 use crate::expiry::{self, Unit};
 use crate::sum::{self, SumError};
 use crate::table::{Command, Function};
@@ -23,6 +24,7 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "mget" -2 [READONLY FAST PER_KEY] (1 -1 1 [RO access]) {MULTI_SHARD} String "1.0.0" mget, "Returns the values of several keys.";
     "mset" -3 [WRITE DENYOOM OVERWRITES PER_KEY] (1 -1 2 [OW update]) {MULTI_SHARD ALL_SUCCEEDED} String "1.0.1" mset, "Sets several keys; atomic if they share a slot.";
     "msetnx" -3 [WRITE DENYOOM] (1 -1 2 [OW insert]) {MULTI_SHARD AGG_MIN} String "1.0.1" msetnx, "Sets several keys if none of them exists.";
+    "msetex" -4 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (0 0 0 [OW update]) + CountedPairs(1) {MULTI_SHARD ALL_SUCCEEDED} String "8.4.0" msetex, "Sets several keys with one expiry, optionally only if all or none of them exist.";
     "append" 3 [WRITE DENYOOM FAST] (1 1 1 [RW insert]) String "2.0.0" append, "Appends to a value.";
     "strlen" 2 [READONLY FAST] (1 1 1 [RO]) String "2.2.0" strlen, "Returns the length of a value.";
     "getrange" 4 [READONLY] (1 1 1 [RO access]) String "2.4.0" getrange, "Returns a part of a value.";
@@ -56,7 +58,7 @@ pub enum Condition {
     IfPresent,
 }
 
-/// The options of `SET` and `GETEX`. An option may be repeated, but options that contradict each other are an error.
+/// The options of `SET`, `MSETEX` and `GETEX`. An option may be repeated, but options that contradict each other are an error.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// `NX` or `XX`.
@@ -64,6 +66,8 @@ pub struct Options {
     /// `GET`.
     pub get: bool,
     deadline: Deadline,
+    /// `IFEQ` or one of its relatives, and the position of its operand.
+    comparison: Option<(Comparison, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,8 +90,19 @@ impl Options {
     /// Parses the options of `GETEX`.
     pub fn of_getex(arguments: Arguments<'_>) -> Result<Self, Reply> {
         let options = Self::parse(arguments, 2)?;
-        let is_for_set = options.get || options.condition != Condition::Always;
+        let is_for_set =
+            options.get || options.compares() || options.condition != Condition::Always;
         if is_for_set || options.deadline == Deadline::Keep {
+            Err(syntax_error())
+        } else {
+            Ok(options)
+        }
+    }
+
+    /// Parses the options of `MSETEX`, which follow its pairs.
+    pub fn of_msetex(arguments: Arguments<'_>) -> Result<Self, Reply> {
+        let options = Self::parse(arguments, end_of_pairs(arguments)?)?;
+        if options.get || options.compares() || options.deadline == Deadline::Persist {
             Err(syntax_error())
         } else {
             Ok(options)
@@ -119,6 +134,13 @@ impl Options {
                 options.condition = Condition::IfPresent;
             } else if arguments.is(at, "GET") {
                 options.get = true;
+            } else if let Some(comparison) = Comparison::named(arguments.get(at))
+                && at + 1 < arguments.len()
+                && options.condition == Condition::Always
+                && options.comparison.is_none_or(|(before, _)| before == comparison)
+            {
+                at += 1;
+                options.comparison = Some((comparison, at));
             } else {
                 return Err(syntax_error());
             }
@@ -127,9 +149,17 @@ impl Options {
         Ok(options)
     }
 
+    /// Whether the write depends on a comparison with the key's value.
+    pub fn compares(&self) -> bool {
+        self.comparison.is_some()
+    }
+
     /// Whether the command overwrites the key whatever it holds.
     pub fn is_plain(&self) -> bool {
-        self.condition == Condition::Always && !self.get && self.deadline != Deadline::Keep
+        self.condition == Condition::Always
+            && !self.get
+            && !self.compares()
+            && self.deadline != Deadline::Keep
     }
 
     /// The expiry that the options name at this time; `None` for `KEEPTTL`.
@@ -173,7 +203,11 @@ fn set(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (key, options) = (arguments.get(1), Options::of_set(arguments)?);
     let expiry = options.expiry(arguments, keys.now_ms())?;
     let previous = if options.get { Some(keys.string(key)?) } else { None };
-    let applied = set_if(keys, (key, arguments.bytes(2)), expiry, options.condition)?;
+    let is_met = match options.comparison {
+        Some((comparison, at)) => comparison.holds(keys, key, arguments.get(at))?,
+        None => true,
+    };
+    let applied = is_met && set_if(keys, (key, arguments.bytes(2)), expiry, options.condition)?;
     Ok(match previous {
         Some(previous) => Reply::value(previous),
         None if applied => Reply::OK,
@@ -258,6 +292,33 @@ fn msetnx(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         }
     }
     mset(keys, arguments).map(|_| Reply::Integer(1))
+}
+
+/// The position after the last pair of `MSETEX`.
+fn end_of_pairs(arguments: Arguments<'_>) -> Result<usize, Reply> {
+    let count =
+        number::integer(arguments.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or_else(|| Reply::error("ERR invalid numkeys value"))?;
+    let end = usize::try_from(2 + 2 * count).ok().filter(|end| *end <= arguments.len());
+    end.ok_or_else(|| Reply::error("ERR wrong number of key-value pairs"))
+}
+
+/// `MSETEX count key value … [NX | XX] [EX seconds | PX ms | EXAT seconds | PXAT ms | KEEPTTL]`
+fn msetex(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
+    let options = Options::of_msetex(arguments)?;
+    let expiry = options.expiry(arguments, keys.now_ms())?;
+    let places = (2..end_of_pairs(arguments)?).step_by(2);
+    if options.condition != Condition::Always {
+        for at in places.clone() {
+            if keys.exists(arguments.get(at))? != (options.condition == Condition::IfPresent) {
+                return Ok(Reply::Integer(0));
+            }
+        }
+    }
+    for at in places {
+        set_if(keys, (arguments.get(at), arguments.bytes(at + 1)), expiry, Condition::Always)?;
+    }
+    Ok(Reply::Integer(1))
 }
 
 fn length(keys: &mut Keys, key: &[u8]) -> Result<usize, Reply> {
@@ -441,6 +502,21 @@ mod tests {
             ("GETRANGE k -1 -5", ""),
             ("GETRANGE k 5 3", ""),
             ("GETRANGE k -9223372036854775808 9223372036854775807", "hello"),
+        ]);
+    }
+
+    #[test]
+    fn msetex_writes_all_keys_or_none() {
+        check(&[
+            ("MSETEX 2 a 1 b 2 NX EX 9", "1"),
+            ("MSETEX 2 c 3 b 3 NX", "0"),
+            ("MSETEX 2 a 3 c 3 XX", "0"),
+            ("MSETEX 1 b 4 XX KEEPTTL", "1"),
+            ("MGET a b c", "[1, 4, nil]"),
+            ("TTL b", "9"),
+            ("MSETEX 2 a 1 b", "ERR wrong number of key-value pairs"),
+            ("MSETEX 0 a 1", "ERR invalid numkeys value"),
+            ("MSETEX 1 a 1 EX 0", "ERR invalid expire time in 'msetex' command"),
         ]);
     }
 

@@ -17,6 +17,7 @@ pub type Function = fn(&mut Keys, Arguments<'_>) -> Result<Reply, Reply>;
 /// The rows of all groups. `GET` and `SET` come first, because the server checks for them before it looks a name up.
 const GROUPS: &[&[Command<Function>]] = &[
     strings::COMMANDS,
+    crate::compare::COMMANDS,
     expiry::COMMANDS,
     generic::COMMANDS,
     keyspace::COMMANDS,

@@ -59,8 +59,7 @@ pub(crate) fn show(reply: &Reply) -> String {
                 |(first, second): &(Reply, Reply)| format!("{}={}", show(first), show(second));
             format!("[{}]", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
         }
-        Reply::Double(number) => crate::decimal::general(*number, 17),
-        Reply::Coordinate(number) => crate::decimal::fixed(*number),
+        Reply::Double(number) => crate::decimal::shortest(*number),
         other => format!("{other:?}"),
     }
 }

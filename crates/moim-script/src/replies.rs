@@ -8,9 +8,6 @@ use super::given::float;
 use super::host::Host;
 use super::limits::{Limit, NESTED_MAX};
 
-/// The significant digits of a double that a script sees as a string.
-const DOUBLE_DIGITS: usize = 17;
-
 /// A table with one field, such as `{err = "..."}`.
 pub(super) fn field(lua: &Lua, name: &str, value: Value) -> mlua::Result<Value> {
     let table = lua.create_table()?;
@@ -30,12 +27,7 @@ pub(super) fn to_lua(host: &Host, lua: &Lua, reply: Reply) -> mlua::Result<Value
         Reply::Bulk(bytes) | Reply::Formatted(_, bytes) => text(&bytes),
         Reply::Verbatim(words) => text(words.as_bytes()),
         Reply::Double(number) if resp3 => field(lua, "double", Value::Number(number)),
-        // A script gets the number that a client would parse, and the text of a small coordinate is rounded.
-        Reply::Coordinate(number) if resp3 => {
-            field(lua, "double", Value::Number(decimal::fixed(number).parse().unwrap_or(number)))
-        }
-        Reply::Double(number) => text(decimal::general(number, DOUBLE_DIGITS).as_bytes()),
-        Reply::Coordinate(number) => text(decimal::fixed(number).as_bytes()),
+        Reply::Double(number) => text(decimal::shortest(number).as_bytes()),
         Reply::Boolean(truth) if resp3 => Ok(Value::Boolean(truth)),
         Reply::Boolean(truth) => Ok(Value::Integer(truth.into())),
         Reply::BigNumber(digits) if resp3 => field(lua, "big_number", text(digits.as_bytes())?),

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{ALL, Permissions, Rights};
+use crate::strings::Options;
 use crate::table::{Command, Group};
 use crate::{Arguments, Flag, MoreKeys, glob, sort};
 
@@ -216,7 +217,10 @@ pub fn key_uses<F>(
     const READS_AND_WRITES: &[&str] = &["RW", "access", "update"];
     match (command.name, command.key_uses) {
         ("set", _) if (3..arguments.len()).any(|at| arguments.is(at, "GET")) => READS_AND_WRITES,
+        ("set", _) if Options::of_set(arguments).is_ok_and(|it| it.compares()) => &["RW", "update"],
         ("set", _) => &["OW", "update"],
+        ("delex", _) if arguments.len() == 2 => &["RM", "delete"],
+        ("delex", _) => &["RW", "delete"],
         ("bitfield", _) if only_gets_fields(arguments) => &["RO", "access"],
         ("bitfield", _) => READS_AND_WRITES,
         // The last list describes all remaining keys, or the destination of a command that may store.

@@ -44,13 +44,11 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
         keys.unwrap_or(0).saturating_add(count_at + 1)
     };
     Some(match name {
-        "set" => {
-            let expiry = Options::of_set(arguments).and_then(|it| it.expiry(arguments, 0));
-            Pattern::Sets { expires: matches!(expiry, Ok(Some(Expiry::At(_)))) }
-        }
+        "set" => sets(Options::of_set(arguments), arguments),
+        "msetex" => sets(Options::of_msetex(arguments), arguments),
         "setex" | "psetex" | "moim.lock" => Pattern::Sets { expires: true },
         "setnx" | "getset" | "mset" | "msetnx" => Pattern::Sets { expires: false },
-        "del" | "unlink" | "getdel" | "moim.unlock" => Pattern::Deletes,
+        "del" | "unlink" | "getdel" | "delex" | "delifeq" | "moim.unlock" => Pattern::Deletes,
         "expire" | "pexpire" | "expireat" | "pexpireat" => Stores(Class::Generic, "expire"),
         "persist" => Stores(Class::Generic, name),
         "getex" => Stores(Class::Generic, by_word(2, "PERSIST", "persist", "expire")),
@@ -91,10 +89,15 @@ pub(super) fn pattern_of(name: &'static str, arguments: Arguments<'_>) -> Option
         "bitfield" | "zadd" | "zincrby" | "geoadd" => Pattern::Own,
         "xgroup|createconsumer" | "xreadgroup" | "xclaim" | "xautoclaim" => Pattern::Own,
         "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => Pattern::Own,
-        "hgetex" | "hsetex" | "hgetdel" => Pattern::Own,
+        "hgetex" | "hsetex" | "hgetdel" | "xdelex" | "xackdel" => Pattern::Own,
         "xack" | "flushdb" => Pattern::Silent,
         _ => return None,
     })
+}
+
+fn sets(options: Result<Options, Reply>, arguments: Arguments<'_>) -> Pattern {
+    let expiry = options.and_then(|options| options.expiry(arguments, 0));
+    Pattern::Sets { expires: matches!(expiry, Ok(Some(Expiry::At(_)))) }
 }
 
 fn class_of(group: Group) -> Class {
@@ -113,7 +116,7 @@ fn reports_miss(command: &Command<Function>, arguments: Arguments<'_>, at: usize
     match command.name {
         name if name.starts_with("object|") || name == "memory|usage" => false,
         "getset" | "getdel" | "getex" | "pfmerge" | "xreadgroup" | "xack" | "xclaim"
-        | "xautoclaim" => true,
+        | "xautoclaim" | "xackdel" => true,
         "set" => Options::of_set(arguments).is_ok_and(|options| options.get),
         "bitfield" => {
             !(2..arguments.len()).any(|at| arguments.is(at, "SET") || arguments.is(at, "INCRBY"))

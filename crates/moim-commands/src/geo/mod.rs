@@ -4,11 +4,15 @@
 //! |---|---|
 //! | `grid` | positions, their scores and their distances |
 //! | `area` | the circle or box of a search, and the ranges of scores that cover it |
+//! | `polygon` | the same for a polygon |
 //! | `search` | `GEOSEARCH`, `GEORADIUS` and their relatives |
 
 mod area;
 mod grid;
+mod polygon;
 mod search;
+
+pub(crate) use self::polygon::names_polygon;
 
 use self::grid::Position;
 use crate::sorted_sets::{self, AddOptions, lookup_ns};
@@ -21,8 +25,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "geopos" -2 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "3.2.0" geopos, "Returns the longitudes and latitudes of members.";
     "geohash" -2 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "3.2.0" geohash, "Returns the positions of members as geohash strings.";
     "geodist" -4 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "3.2.0" geodist, "Returns the distance between two members.";
-    "geosearch" -7 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "6.2.0" search::geosearch, "Returns the members within a circle or a box.";
-    "geosearchstore" -8 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [OW update] [RO access]) Geo "6.2.0" search::geosearchstore, "Stores the members within a circle or a box in a key.";
+    "geosearch" -7 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "6.2.0" search::geosearch, "Returns the members within a circle, a box or a polygon.";
+    "geosearchstore" -8 [WRITE DENYOOM SINCE_STEPS] (1 2 1 [OW update] [RO access]) Geo "6.2.0" search::geosearchstore, "Stores the members within a circle, a box or a polygon in a key.";
     "georadius" -6 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(6) Geo "3.2.0" search::georadius, "Returns or stores the members within a distance of a position.";
     "georadius_ro" -6 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Geo "3.2.10" search::georadius_ro, "Returns the members within a distance of a position.";
     "georadiusbymember" -5 [WRITE DENYOOM MOVABLEKEYS SINCE_STEPS] (1 1 1 [RO access] [OW update] [OW update]) + GeoStore(5) Geo "3.2.0" search::georadiusbymember, "Returns or stores the members within a distance of a member.";
@@ -52,7 +56,7 @@ fn parse_unit(arguments: Arguments<'_>, at: usize) -> Result<f64, Reply> {
 }
 
 fn position_reply(position: Position) -> Reply {
-    Reply::Array(vec![Reply::Coordinate(position.longitude), Reply::Coordinate(position.latitude)])
+    Reply::Array(vec![Reply::Double(position.longitude), Reply::Double(position.latitude)])
 }
 
 /// A distance is a string with four digits after the point. Redis rounds after scaling, which decides some ties.

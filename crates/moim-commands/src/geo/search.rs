@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::area::{Area, Shape};
 use super::grid::{Cell, Position};
+use super::polygon::Polygon;
 use super::{POSITION_NS, PRINT_NS, distance_reply, parse_position, parse_unit, position_reply};
 use crate::{Arguments, Keys, Reply, SortedSet, double, sorted_sets, syntax_error};
 
@@ -39,6 +40,8 @@ struct Search<'a> {
     centre: Position,
     /// The shape and the meters of its unit.
     shape: Option<(Shape, f64)>,
+    /// Takes the place of the origin and the shape.
+    polygon: Option<Polygon>,
     sort: Option<Sort>,
     count: Option<usize>,
     /// Whether the search ends as soon as it has `count` members.
@@ -99,6 +102,8 @@ impl<'a> Search<'a> {
             }
             Syntax::Search | Syntax::SearchAndStore => (false, true),
         };
+        let may_be_polygon = gives_area && self.origin.is_none() && self.shape.is_none();
+        let gives_area = gives_area && self.polygon.is_none();
         let is_box = self.shape.map(|(shape, _)| matches!(shape, Shape::Box { .. }));
         let mut length = 0;
         let mut is = |word, values: usize| {
@@ -132,6 +137,10 @@ impl<'a> Search<'a> {
             self.shape = Some(parse_circle(rest, 1)?);
         } else if gives_area && is_box != Some(false) && is("BYBOX", 3) {
             self.shape = Some(parse_box(rest, 1)?);
+        } else if may_be_polygon && is("BYPOLYGON", 2) {
+            let (polygon, length) = Polygon::parse(rest)?;
+            (self.centre, self.polygon) = (polygon.centre(), Some(polygon));
+            return Ok(length);
         } else {
             return Err(syntax_error());
         }
@@ -163,9 +172,9 @@ impl<'a> Search<'a> {
         Err(Reply::error(if self.destination.is_some() && self.has_details() {
             let subject = if gives_area { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             format!("ERR {subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-        } else if gives_area && self.origin.is_none() {
+        } else if gives_area && self.polygon.is_none() && self.origin.is_none() {
             format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {command}")
-        } else if gives_area && self.shape.is_none() {
+        } else if gives_area && self.polygon.is_none() && self.shape.is_none() {
             format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {command}")
         } else if self.takes_any && self.count.is_none() {
             "ERR the ANY argument requires COUNT argument".to_owned()
@@ -176,15 +185,27 @@ impl<'a> Search<'a> {
 
     /// The members within the area, in the order of the reply.
     fn find(&self, keys: &mut Keys, set: &SortedSet) -> Result<Vec<Hit>, Reply> {
-        let Some((shape, meters_per_unit)) = self.shape else { return Ok(Vec::new()) };
-        let area = Area { centre: self.centre, shape, meters_per_unit };
+        let area = self.shape.map(|(shape, meters_per_unit)| Area {
+            centre: self.centre,
+            shape,
+            meters_per_unit,
+        });
+        let cells = match (&self.polygon, area) {
+            (Some(polygon), _) => polygon.cells(),
+            (None, Some(area)) => area.cells(),
+            (None, None) => Vec::new(),
+        };
+        let meters_to = |position| match &self.polygon {
+            Some(polygon) => polygon.contains(position).then(|| self.centre.meters_to(position)),
+            None => area?.meters_to(position),
+        };
         let count = self.count.unwrap_or(usize::MAX);
         let rank_of = |bound: f64| set.partition_point(|_, score| score < bound);
-        let cells = area.cells().into_iter().map(Cell::scores);
+        let cells = cells.into_iter().map(Cell::scores);
         let mut hits = Vec::new();
         for (name, score) in cells.flat_map(|it| set.range(rank_of(it.start)..rank_of(it.end))) {
-            keys.spend(POSITION_NS)?;
-            let meters = area.meters_to(Position::of_score(score));
+            keys.spend(POSITION_NS + self.polygon.as_ref().map_or(0, Polygon::test_ns))?;
+            let meters = meters_to(Position::of_score(score));
             hits.extend(meters.map(|meters| Hit { name: name.clone(), score, meters }));
             if self.takes_any && hits.len() == count {
                 break;

@@ -13,7 +13,7 @@ fn positions_are_those_of_redis() {
     check(&[
         CITIES,
         ("ZSCORE g seoul", "4077564854911468"),
-        ("GEOPOS g busan nowhere", "[[129.07559841871261597, 35.179599015518626], nil]"),
+        ("GEOPOS g busan nowhere", "[[129.07559841871262, 35.179599015518626], nil]"),
         ("GEOHASH g seoul nowhere", "[wydm9qy89z0, nil]"),
         ("GEODIST g seoul busan", "325203.1111"),
         ("GEODIST g seoul incheon MI", "16.7831"),
@@ -22,7 +22,7 @@ fn positions_are_those_of_redis() {
         ("ZADD g -5 negative inf infinite", "2"),
         (
             "GEOPOS g busan negative infinite",
-            "[[180, 85.0511287799999991], [180, 85.0511287799999991], [-179.99999731779098511, -85.05112751263942528]]",
+            "[[180, 85.05112878], [180, 85.05112878], [-179.99999731779099, -85.05112751263943]]",
         ),
     ]);
 }
@@ -34,7 +34,7 @@ fn searches_find_sort_and_store_members() {
         ("GEORADIUS g 127 37.5 400 km", "[incheon, seoul, busan]"),
         (
             "GEORADIUS_RO g 127 37.5 400 km COUNT 1 WITHCOORD WITHHASH WITHDIST",
-            "[[seoul, 7.6469, 4077564854911468, [126.97799831628799438, 37.56650030628724579]]]",
+            "[[seoul, 7.6469, 4077564854911468, [126.977998316288, 37.566500306287246]]]",
         ),
         ("GEORADIUSBYMEMBER g seoul 30 km DESC", "[incheon, seoul]"),
         ("GEOSEARCH g FROMMEMBER busan BYBOX 400 600 km ASC", "[busan, seoul]"),

@@ -201,11 +201,13 @@ pub(super) fn zscan(keys: &mut Keys, arguments: Arguments<'_>) -> Result<Reply, 
         return Ok(scan::reply(0, Vec::new()));
     }
     let contents = set.into_contents();
-    let (cursor, page) = Scan::parse(arguments, None)?.page(keys, &contents)?;
+    let mut scan = Scan::parse(arguments, Some("NOSCORES"))?;
+    let (cursor, page) = scan.page(keys, &contents)?;
     keys.spend(page.len() as u64 * REPLY_NS)?;
     // A scan returns scores as strings, also in RESP3.
     let pair = |member: &Element| {
-        [Reply::Bulk(member.name().clone()), Reply::text(decimal::general(member.score(), 17))]
+        let score = (!scan.names_only).then(|| Reply::text(decimal::shortest(member.score())));
+        [Reply::Bulk(member.name().clone())].into_iter().chain(score)
     };
     Ok(scan::reply(cursor, page.into_iter().flat_map(pair).collect()))
 }

@@ -55,8 +55,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "zpopmin" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) SortedSet "5.0.0" pops::zpopmin, "Removes and returns the members with the lowest scores.";
     "zpopmax" -2 [WRITE FAST SINCE_STEPS] (1 1 1 [RW access delete]) SortedSet "5.0.0" pops::zpopmax, "Removes and returns the members with the highest scores.";
     "zmpop" -4 [WRITE MOVABLEKEYS SINCE_STEPS] (0 0 0 [RW access delete]) + Counted(1) SortedSet "7.0.0" pops::zmpop, "Pops members from the first sorted set that has any.";
-    "bzpopmin" -3 [WRITE NOSCRIPT BLOCKING FAST SINCE_STEPS] (1 -2 1 [RW access delete]) SortedSet "5.0.0" pops::bzpopmin, "Pops the member with the lowest score, or waits for one.";
-    "bzpopmax" -3 [WRITE NOSCRIPT BLOCKING FAST SINCE_STEPS] (1 -2 1 [RW access delete]) SortedSet "5.0.0" pops::bzpopmax, "Pops the member with the highest score, or waits for one.";
+    "bzpopmin" -3 [WRITE BLOCKING FAST SINCE_STEPS] (1 -2 1 [RW access delete]) SortedSet "5.0.0" pops::bzpopmin, "Pops the member with the lowest score, or waits for one.";
+    "bzpopmax" -3 [WRITE BLOCKING FAST SINCE_STEPS] (1 -2 1 [RW access delete]) SortedSet "5.0.0" pops::bzpopmax, "Pops the member with the highest score, or waits for one.";
     "bzmpop" -5 [WRITE BLOCKING MOVABLEKEYS SINCE_STEPS] (0 0 0 [RW access delete]) + Counted(2) SortedSet "7.0.0" pops::bzmpop, "Pops members from the first sorted set that has any, or waits for one.";
 
     "zunion" -3 [READONLY MOVABLEKEYS SINCE_STEPS] (0 0 0 [RO access]) + Counted(1) SortedSet "6.2.0" combine::zunion, "Returns the union of sorted sets.";

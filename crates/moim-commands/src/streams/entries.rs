@@ -7,7 +7,7 @@ use super::{Answer, charge_records, entries_reply, id_reply, ids, limit_of, no_s
 use crate::work::{Work, charge_bytes, charge_removal};
 use crate::{Arguments, Keys, Kind, Reply, syntax_error, wrong_arity};
 
-/// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`
 pub(super) fn xadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (mut trim, mut may_create, mut wanted, mut at) = (Trim::default(), true, None, 2);
     while at < arguments.len() && !arguments.is(at, "*") {
@@ -35,7 +35,7 @@ pub(super) fn xadd(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     charge_bytes(keys, words.clone().map(|word| word.len() as u64).sum())?;
     charge_state(keys, &stream)?;
     stream.append(id, words);
-    if trim.apply(keys, &mut stream) > 0 {
+    if trim.apply(keys, &mut stream)? > 0 {
         keys.note_event(crate::events::Class::Stream, "xtrim", key);
     }
     keys.save(key, stream)?;
@@ -106,16 +106,28 @@ pub(super) fn xdel(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let mut ids = arguments.skip(2).map(ids::exact).collect::<Result<Vec<_>, _>>()?;
     charge_removal(keys, ids.len());
     ids.retain(|&id| stream.remove(id));
-    let counters = stream.counters();
-    if let Some(&highest) = ids.iter().max().filter(|&&id| id > counters.max_deleted_id) {
-        charge_state(keys, &stream)?;
-        stream.set_counters(Counters { max_deleted_id: highest, ..counters });
+    if let Some(&highest) = ids.iter().max() {
+        note_deleted(keys, &mut stream, highest)?;
     }
     keys.save(key, stream)?;
     Ok(Reply::count(ids.len()))
 }
 
-/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]`
+/// Records that the entry with this id was deleted.
+pub(super) fn note_deleted(
+    keys: &mut Keys,
+    stream: &mut Stream,
+    id: StreamId,
+) -> Result<(), Reply> {
+    let counters = stream.counters();
+    if id > counters.max_deleted_id {
+        charge_state(keys, stream)?;
+        stream.set_counters(Counters { max_deleted_id: id, ..counters });
+    }
+    Ok(())
+}
+
+/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub(super) fn xtrim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let (mut trim, mut at) = (Trim::default(), 2);
     while at < arguments.len() {
@@ -124,7 +136,7 @@ pub(super) fn xtrim(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     trim.check(true)?;
     let key = arguments.get(1);
     let Some(mut stream) = keys.stream(key)? else { return Ok(Reply::Integer(0)) };
-    let removed = trim.apply(keys, &mut stream);
+    let removed = trim.apply(keys, &mut stream)?;
     keys.save(key, stream)?;
     Ok(Reply::count(removed))
 }

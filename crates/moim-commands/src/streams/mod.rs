@@ -1,9 +1,10 @@
-//! Stream commands, with the options and replies of Redis 7.2.
+//! Stream commands, with the options and replies of Redis 8.4.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `ids` | ids and ranges of ids in arguments |
 //! | `entries`, `trim` | adding, listing and removing entries |
+//! | `references` | removals that take consumer groups into account |
 //! | `read` | `XREAD` and `XREADGROUP` |
 //! | `groups` | `XGROUP`, and the bookkeeping of groups and consumers |
 //! | `pending` | listing, acknowledging and claiming pending entries |
@@ -15,6 +16,7 @@ mod ids;
 mod info;
 mod pending;
 mod read;
+mod references;
 #[cfg(test)]
 mod tests;
 mod trim;
@@ -22,6 +24,7 @@ mod trim;
 pub(crate) use groups::Progress;
 pub use read::Read;
 pub(crate) use read::key_places;
+pub(crate) use trim::names_references;
 
 use moim_core::object::stream::{Entry, StreamId};
 
@@ -36,6 +39,8 @@ pub(crate) const COMMANDS: &[Command<Function>] = crate::commands! {
     "xrange" -4 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Stream "5.0.0" entries::xrange, "Returns the entries in a range of ids.";
     "xrevrange" -4 [READONLY SINCE_STEPS] (1 1 1 [RO access]) Stream "5.0.0" entries::xrevrange, "Returns the entries in a range of ids, newest first.";
     "xdel" -3 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Stream "5.0.0" entries::xdel, "Removes entries by their ids.";
+    "xdelex" -5 [WRITE FAST SINCE_STEPS] (1 1 1 [RW delete]) Stream "8.2.0" references::xdelex, "Removes entries, optionally only those that all groups have acknowledged.";
+    "xackdel" -6 [WRITE FAST SINCE_STEPS] (1 1 1 [RW update delete]) Stream "8.2.0" references::xackdel, "Acknowledges pending entries of a group and removes them from the stream.";
     "xtrim" -4 [WRITE SINCE_STEPS] (1 1 1 [RW delete]) {VARIES} Stream "5.0.0" entries::xtrim, "Removes the oldest entries of a stream.";
     "xsetid" -3 [WRITE DENYOOM FAST SINCE_STEPS] (1 1 1 [RW update]) Stream "5.0.0" entries::xsetid, "Sets the last id and the counters of a stream.";
     "xread" -4 [READONLY BLOCKING MOVABLEKEYS SINCE_STEPS] (0 0 0 [RO access]) + Streams(1) Stream "5.0.0" read::xread, "Returns the entries after given ids, and optionally waits for some.";

@@ -2,7 +2,7 @@
 //!
 //! These functions never wait. A client's node that waits sends its attempts as programs that want a
 //! wake-up. If such an attempt finds nothing, it returns a status with the id for each stream, in which
-//! `$` is replaced by the stream's last id. Later attempts use those ids, so they miss no entry.
+//! `$` or `+` is replaced by the stream's last id. Later attempts use those ids, so they miss no entry.
 
 use std::ops::Range;
 
@@ -25,6 +25,8 @@ pub struct Read<'a> {
     pub member: Option<(&'a [u8], &'a [u8])>,
     /// The positions of the keys. Their ids follow in the same order.
     pub keys: Range<usize>,
+    /// The value of `CLAIM`: pending entries that have been idle this long are delivered before new ones.
+    pub claim_idle_ms: Option<u64>,
     count_max: usize,
     needs_ack: bool,
 }
@@ -34,6 +36,8 @@ pub struct Read<'a> {
 enum Start {
     /// `$`
     End,
+    /// `+`
+    LastEntry,
     /// `>`
     Undelivered,
     After(StreamId),
@@ -47,6 +51,7 @@ impl<'a> Read<'a> {
             timeout_ms: None,
             member: None,
             keys: 0..0,
+            claim_idle_ms: None,
             count_max: usize::MAX,
             needs_ack: true,
         };
@@ -63,8 +68,8 @@ impl<'a> Read<'a> {
                 (read.count_max, at) = (limit_of(arguments.integer(at + 1)?), at + 2);
             } else if is("STREAMS", 1) {
                 read.keys = keys_after(arguments, at).ok_or_else(|| unbalanced(is_group))?;
-            } else if !is_group && (is("GROUP", 2) || is("NOACK", 0)) {
-                let option = if is("NOACK", 0) { "NOACK" } else { "GROUP" };
+            } else if !is_group && (is("GROUP", 2) || is("NOACK", 0) || is("CLAIM", 1)) {
+                let option = String::from_utf8_lossy(arguments.get(at)).to_ascii_uppercase();
                 return Err(Reply::error(format!(
                     "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
                 )));
@@ -72,6 +77,12 @@ impl<'a> Read<'a> {
                 (read.member, at) = (Some((arguments.get(at + 1), arguments.get(at + 2))), at + 3);
             } else if is("NOACK", 0) {
                 (read.needs_ack, at) = (false, at + 1);
+            } else if is("CLAIM", 1) {
+                let error = "ERR min-idle-time is not an integer or out of range";
+                let idle_ms = u64::try_from(integer_or(arguments, at + 1, error)?);
+                let idle_ms = idle_ms
+                    .or(Err(Reply::error("ERR min-idle-time must be a positive integer")))?;
+                (read.claim_idle_ms, at) = (Some(idle_ms), at + 2);
             } else {
                 return Err(syntax_error());
             }
@@ -91,11 +102,13 @@ impl<'a> Read<'a> {
         match (text, self.member) {
             (b"$", None) => Ok(Start::End),
             (b">", Some(_)) => Ok(Start::Undelivered),
-            (b"$", Some(_)) => Err(Reply::error(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-                 consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
+            (b"+", None) => Ok(Start::LastEntry),
+            (b"$" | b"+", Some(_)) => Err(Reply::error(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+                 consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return \
                  an empty result set.",
-            )),
+                text.escape_ascii()
+            ))),
             (b">", None) => Err(Reply::error(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
             )),
@@ -117,6 +130,10 @@ impl<'a> Read<'a> {
         }
         Ok(match self.start(id)? {
             Start::End => Some(stream.map_or(StreamId::MIN, |stream| stream.counters().last_id)),
+            Start::LastEntry => Some(stream.map_or(StreamId::MIN, |stream| {
+                let before_last = stream.iter().next_back().and_then(|entry| entry.id().previous());
+                before_last.unwrap_or_else(|| stream.counters().last_id)
+            })),
             Start::Undelivered => None,
             Start::After(id) => Some(id),
         })
@@ -137,11 +154,47 @@ impl<'a> Read<'a> {
         };
         let (entries, contact) = match after {
             Some(id) => self.redeliver(keys, &mut stream, member, id)?,
-            None => self.deliver(keys, &mut stream, member)?,
+            None if let Some(idle_ms) = self.claim_idle_ms => {
+                self.claim_and_deliver(keys, &mut stream, member, idle_ms)?
+            }
+            None => self.deliver(keys, &mut stream, member, self.count_max)?,
         };
         note_contact(keys, (key, &mut stream), member, contact)?;
         keys.save_deliveries(key, stream)?;
         Ok((after.is_some() || !entries.is_empty()).then_some(Reply::Array(entries)))
+    }
+
+    /// Claims the pending entries that have been idle the longest, and fills the reply with new entries.
+    fn claim_and_deliver(
+        &self,
+        keys: &mut Keys,
+        stream: &mut Stream,
+        (group, consumer): (&[u8], &[u8]),
+        idle_ms_min: u64,
+    ) -> Result<(Vec<Reply>, Contact), Reply> {
+        let (before, now_ms, mut replies) = (stream.clone(), keys.now_ms(), Vec::new());
+        let idle_ms = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms);
+        let all = before.pending(group, StreamId::MIN..=StreamId::MAX);
+        Work::Lookup.charge(keys, all.len())?;
+        let mut idle: Vec<_> = all.filter(|pending| idle_ms(pending) >= idle_ms_min).collect();
+        idle.sort_by_key(|pending| pending.delivered_ms);
+        let existing =
+            idle.into_iter().filter_map(|pending| Some((before.entry(pending.id)?, pending)));
+        for (entry, old) in existing.take(self.count_max) {
+            charge_records(keys, 1, group.len() + consumer.len())?;
+            replies.push(with_history(entry_reply(keys, entry)?, idle_ms(&old), old.deliveries));
+            let (consumer, deliveries) =
+                (bytes::Bytes::copy_from_slice(consumer), old.deliveries.saturating_add(1));
+            stream.put_pending(
+                group,
+                &Pending { id: old.id, consumer, delivered_ms: now_ms, deliveries },
+            );
+        }
+        let (new, contact) =
+            self.deliver(keys, stream, (group, consumer), self.count_max - replies.len())?;
+        let contact = if replies.is_empty() { contact } else { Contact::Active };
+        replies.extend(new.into_iter().map(|entry| with_history(entry, 0, 0)));
+        Ok((replies, contact))
     }
 
     /// Delivers the entries after the group's cursor.
@@ -150,14 +203,13 @@ impl<'a> Read<'a> {
         keys: &mut Keys,
         stream: &mut Stream,
         (group, consumer): (&[u8], &[u8]),
+        count_max: usize,
     ) -> Result<(Vec<Reply>, Contact), Reply> {
         let (before, progress) = (stream.clone(), Progress::of(stream));
         let mut cursor = stream.cursor(group).expect("the group was checked");
         let consumer = bytes::Bytes::copy_from_slice(consumer);
         let mut replies = Vec::new();
-        for entry in
-            before.entries(before.ranks_after(cursor.last_delivered_id)).take(self.count_max)
-        {
+        for entry in before.entries(before.ranks_after(cursor.last_delivered_id)).take(count_max) {
             replies.push(entry_reply(keys, entry)?);
             cursor = progress.advance(cursor, entry.id());
             if self.needs_ack {
@@ -198,6 +250,14 @@ impl<'a> Read<'a> {
     }
 }
 
+/// Appends the idle time and the number of earlier deliveries to the reply for an entry.
+fn with_history(mut entry: Reply, idle_ms: u64, deliveries: u64) -> Reply {
+    if let Reply::Array(parts) = &mut entry {
+        parts.extend([idle_ms, deliveries].map(Reply::count));
+    }
+    entry
+}
+
 pub(super) fn xread(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     let read = Read::parse(arguments)?;
     Work::Change.charge(keys, read.keys.len())?;
@@ -231,8 +291,9 @@ fn keys_after(arguments: Arguments<'_>, at: usize) -> Option<Range<usize>> {
 }
 
 fn unbalanced(is_group: bool) -> Reply {
-    let (name, symbol) = if is_group { ("xreadgroup", '>') } else { ("xread", '$') };
+    let (name, ids) =
+        if is_group { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
     Reply::error(format!(
-        "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
+        "ERR Unbalanced '{name}' list of streams: for each stream key {ids} must be specified."
     ))
 }

@@ -28,6 +28,37 @@ fn run_later(keys: &mut Keys, later_ms: u64, line: &str) -> String {
 }
 
 #[test]
+fn a_plus_reads_the_last_entry_that_exists() {
+    check(&[
+        ("XREAD STREAMS s +", "nil"),
+        ("XADD s 1 f a", "1-0"),
+        ("XADD s 2 f b", "2-0"),
+        ("XREAD COUNT 5 STREAMS s +", "[s=[[2-0, [f, b]]]]"),
+        ("XDEL s 2", "1"),
+        ("XREAD STREAMS s +", "[s=[[1-0, [f, a]]]]"),
+    ]);
+}
+
+#[test]
+fn a_read_with_claim_delivers_the_longest_idle_entries_before_new_ones() {
+    check(&[
+        ("XADD s 1 f a", "1-0"),
+        ("XADD s 2 f b", "2-0"),
+        ("XADD s 3 f c", "3-0"),
+        ("XGROUP CREATE s g 2", "OK"),
+        ("XCLAIM s g old 0 1 IDLE 50 FORCE JUSTID", "[1-0]"),
+        ("XCLAIM s g old 0 2 IDLE 70 FORCE JUSTID", "[2-0]"),
+        ("XREADGROUP GROUP g new COUNT 1 CLAIM 50 STREAMS s >", "[s=[[2-0, [f, b], 70, 1]]]"),
+        (
+            "XREADGROUP GROUP g new CLAIM 50 STREAMS s >",
+            "[s=[[1-0, [f, a], 50, 1], [3-0, [f, c], 0, 0]]]",
+        ),
+        ("XREADGROUP GROUP g old CLAIM 50 STREAMS s >", "nil"),
+        ("XPENDING s g - + 9", "[[1-0, new, 0, 2], [2-0, new, 0, 2], [3-0, new, 0, 1]]"),
+    ]);
+}
+
+#[test]
 fn ids_only_grow() {
     check(&[
         ("XADD s 0-0 f v", "ERR The ID specified in XADD must be greater than 0-0"),

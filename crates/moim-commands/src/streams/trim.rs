@@ -1,8 +1,9 @@
 //! The options that `XADD` and `XTRIM` share, and the trimming that they ask for.
 
-use moim_core::object::stream::{Stream, StreamId};
+use moim_core::object::stream::{Entry, Stream, StreamId};
 
 use super::ids;
+use super::references::{Groups, References};
 use crate::work::charge_removal;
 use crate::{Arguments, Keys, Reply};
 
@@ -25,6 +26,7 @@ pub(super) struct Trim {
     threshold: Option<Threshold>,
     is_approximate: bool,
     limit: Option<i64>,
+    references: Option<References>,
 }
 
 impl Trim {
@@ -34,6 +36,12 @@ impl Trim {
         arguments: Arguments<'_>,
         at: usize,
     ) -> Result<Option<usize>, Reply> {
+        if self.references.is_none()
+            && let Some(references) = References::parse(arguments, at)
+        {
+            self.references = Some(references);
+            return Ok(Some(at + 1));
+        }
         let following = arguments.len() - at - 1;
         if following > 0 && arguments.is(at, "LIMIT") {
             let limit = arguments.integer(at + 1)?;
@@ -82,20 +90,64 @@ impl Trim {
     }
 
     /// Removes the oldest entries, and returns their number.
-    pub(super) fn apply(self, keys: &mut Keys, stream: &mut Stream) -> usize {
+    pub(super) fn apply(self, keys: &mut Keys, stream: &mut Stream) -> Result<usize, Reply> {
         let mut count = match self.threshold {
             None => 0,
             Some(Threshold::Length(length)) => stream.len().saturating_sub(length),
             Some(Threshold::Id(id)) => stream.ranks(id..=StreamId::MAX).start,
         };
+        let limit = super::limit_of(self.limit.unwrap_or(DEFAULT_LIMIT));
+        if self.references == Some(References::Respect) {
+            let count_max = if self.is_approximate { count.min(limit) } else { count };
+            return self.remove_acknowledged(keys, stream, count_max);
+        }
         if self.is_approximate {
-            let limit = super::limit_of(self.limit.unwrap_or(DEFAULT_LIMIT));
             count = in_whole_blocks(stream, count.min(limit));
+        }
+        if self.references == Some(References::Delete) {
+            let (groups, before) = (Groups::of(keys, stream)?, stream.clone());
+            for entry in before.entries(0..count) {
+                groups.acknowledge(keys, stream, entry.id())?;
+            }
         }
         charge_removal(keys, count);
         stream.remove_oldest(count);
-        count
+        Ok(count)
     }
+
+    /// Removes the oldest entries that no group needs, and returns their number.
+    fn remove_acknowledged(
+        self,
+        keys: &mut Keys,
+        stream: &mut Stream,
+        count_max: usize,
+    ) -> Result<usize, Reply> {
+        let (groups, before, mut count) = (Groups::of(keys, stream)?, stream.clone(), 0);
+        for id in before.iter().map(Entry::id) {
+            let is_recent = matches!(self.threshold, Some(Threshold::Id(first)) if id >= first);
+            if count == count_max || is_recent || id > groups.read_until {
+                break;
+            }
+            if !groups.need(keys, stream, id)? {
+                count += usize::from(stream.remove(id));
+            }
+        }
+        charge_removal(keys, count);
+        Ok(count)
+    }
+}
+
+/// Whether the options of `XADD` or `XTRIM` include `KEEPREF`, `DELREF` or `ACKED`.
+pub(crate) fn names_references(arguments: Arguments<'_>) -> bool {
+    let (mut trim, mut at) = (Trim::default(), 2);
+    while at < arguments.len() {
+        at = match trim.take_option(arguments, at) {
+            Ok(Some(next)) => next,
+            _ if arguments.is(at, "NOMKSTREAM") => at + 1,
+            _ => break,
+        };
+    }
+    trim.references.is_some()
 }
 
 /// Returns how many of the oldest `count` entries fill whole blocks.

@@ -56,6 +56,11 @@ pub struct Usage {
     pub busy_per_mille: u32,
 }
 
+/// Returns the hash that identifies a key in a [`HotKey`].
+pub fn fingerprint(namespace: NamespaceId, key: &[u8]) -> u64 {
+    moim_core::fingerprint(key).wrapping_add(u64::from(namespace.0).rotate_left(32))
+}
+
 /// A frequently requested key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotKey {

@@ -42,8 +42,7 @@ pub(super) struct SpaceSaving {
 
 impl SpaceSaving {
     pub(super) fn add(&mut self, target: &Target, weight: u64) {
-        let namespace = u64::from(target.namespace.0).rotate_left(32);
-        let fingerprint = moim_core::fingerprint(target.key()).wrapping_add(namespace);
+        let fingerprint = super::fingerprint(target.namespace, target.key());
         if let Some(at) = self.fingerprints.iter().position(|&known| known == fingerprint) {
             self.counts[at] += weight;
             return;

@@ -84,6 +84,8 @@ pub struct RedisServer {
     pub(crate) pubsub: PubSub,
     pub(crate) waits: Waits,
     pub(crate) keyspace_lines: KeyspaceLines,
+    pub(crate) hot_keys: tokio::sync::Mutex<super::command::HotKeys>,
+    pub(crate) occupied_partitions: super::command::OccupiedPartitions,
     /// The time that programs have run on connections since the node's loop last had a turn, in nanoseconds.
     pub(crate) local_work_ns: tokio::sync::Mutex<u64>,
     has_logged_watch: Cell<bool>,
@@ -139,6 +141,8 @@ impl RedisServer {
             pubsub: PubSub::default(),
             waits: Waits::default(),
             keyspace_lines: KeyspaceLines::default(),
+            hot_keys: tokio::sync::Mutex::default(),
+            occupied_partitions: super::command::OccupiedPartitions::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
             local_work_ns: tokio::sync::Mutex::default(),

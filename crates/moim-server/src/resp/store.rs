@@ -343,7 +343,7 @@ impl Store {
             #[cfg(test)]
             Self::Fake(fake) if fake.has_first_release.get() => FeatureLevel::BASE,
             #[cfg(test)]
-            Self::Fake(_) => FeatureLevel::STEPS,
+            Self::Fake(_) => FeatureLevel::LATEST,
         }
     }
 

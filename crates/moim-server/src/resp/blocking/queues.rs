@@ -27,6 +27,8 @@ pub(crate) struct WaitedKey {
     /// The consumer group of `XREADGROUP`. Each group has its own queue, because its consumers compete for entries as
     /// blocking pops do. Their wait ends if the key is missing.
     pub(crate) group: Option<Bytes>,
+    /// The `CLAIM` time of `XREADGROUP`. A consumer with another time may find entries where this one finds none.
+    pub(crate) claim_idle_ms: Option<u64>,
 }
 
 impl WaitedKey {
@@ -36,6 +38,7 @@ impl WaitedKey {
             namespace,
             key: Bytes::copy_from_slice(key),
             group: None,
+            claim_idle_ms: None,
         }
     }
 }
@@ -108,7 +111,13 @@ impl Queues {
 
     /// Handles a wake-up.
     pub(super) fn wake(&mut self, hash: WaitedKeyHash) {
-        let first = WaitedKey { hash, namespace: NamespaceId(0), key: Bytes::new(), group: None };
+        let first = WaitedKey {
+            hash,
+            namespace: NamespaceId(0),
+            key: Bytes::new(),
+            group: None,
+            claim_idle_ms: None,
+        };
         let keys = self.by_key.range(first..).map(|(key, _)| key);
         for key in keys.take_while(|key| key.hash == hash).cloned().collect::<Vec<_>>() {
             self.wake_queue(&key);

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::program::{ProgramResult, Unfinished, cross_slot};
 use moim_commands::{
-    Content, Edit, EncodedReply, Flag, Keys, NewValue, OwnedArguments, Protocol, Refusal, Reply,
-    payload,
+    Content, Edit, EncodedReply, Flag, Keys, MoreKeys, NewValue, OwnedArguments, Protocol, Refusal,
+    Reply, payload,
 };
 use moim_core::NamespaceId;
 use moim_core::object::Contents;
@@ -46,7 +46,12 @@ pub(super) enum Writes {
 pub(super) fn command(call: &Call<'_>) -> Step {
     let connection = Rc::clone(call.connection);
     let mut places = call.command.key_places(call.arguments);
-    let place = if call.command.more_keys.is_destination() { places.last() } else { places.next() };
+    let place = match call.command.more_keys {
+        // Two commands on the same keys must meet in one slot, in whatever order they name the keys.
+        MoreKeys::CountedPairs(_) => places.min_by_key(|at| call.get(*at)),
+        more if more.is_destination() => places.last(),
+        _ => places.next(),
+    };
     let first = place.map_or(&[][..], |at| call.get(at));
     let template = connection.request(first, Action::Get);
     let writes = if call.command.has(Flag::WRITE) {

@@ -52,8 +52,7 @@ const OF_CONFIGURATION: &str = "it is set in the node's configuration";
 const OF_MEMORY: &str = "it follows from node.memory_bytes in the node's configuration";
 const OF_PROGRAM: &str = "it is the same for every node";
 
-/// The settings that choose an encoding in Redis change only what `OBJECT ENCODING` reports. Those of lists change
-/// nothing, because every list is reported as a quicklist.
+/// The settings that choose an encoding in Redis change only what `OBJECT ENCODING` reports.
 const THRESHOLD: Kind = Kind::Integer(0, i64::MAX);
 
 /// Settings by name, with what they are until somebody changes them.
@@ -94,6 +93,8 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("replica-read-only", Kind::Always(NO_REPLICAS), "yes"),
     ("save", Kind::Always(KEPT), ""),
     ("set-max-intset-entries", THRESHOLD, "512"),
+    ("set-max-listpack-entries", THRESHOLD, "128"),
+    ("set-max-listpack-value", THRESHOLD, "64"),
     ("slave-read-only", Kind::Always(NO_REPLICAS), "yes"),
     ("slowlog-log-slower-than", Kind::Integer(-1, i64::MAX), ""),
     ("slowlog-max-len", Kind::Integer(0, ENTRIES_MAX), ""),
@@ -165,6 +166,9 @@ impl Configuration {
             hash_entries: threshold("hash-max-listpack-entries"),
             hash_bytes: threshold("hash-max-listpack-value"),
             intset_entries: threshold("set-max-intset-entries"),
+            set_entries: threshold("set-max-listpack-entries"),
+            set_bytes: threshold("set-max-listpack-value"),
+            list_size: self.values["list-max-listpack-size"].parse().unwrap_or(0),
             sorted_set_entries: threshold("zset-max-listpack-entries"),
             sorted_set_bytes: threshold("zset-max-listpack-value"),
         }

@@ -12,8 +12,8 @@ use super::super::{failure, number};
 use super::{Call, Decided, Step, not_an_integer, syntax_error, wrong_arity};
 use crate::identity::{DEFAULT_USER, LoginError};
 
-/// The version of Redis whose behaviour is followed, and that clients are told.
-pub(crate) const REDIS_VERSION: &str = "7.0.15";
+/// The latest version of Redis whose core commands Moim has.
+pub(crate) const REDIS_VERSION: &str = "8.4.0";
 
 /// The longest name of a client, or of its library, in bytes.
 const CLIENT_NAME_BYTES_MAX: usize = 1_024;
@@ -166,7 +166,7 @@ fn greeting(call: &Call<'_>, session: &Session) -> Reply {
     let mode = if call.on_cluster_port() { "cluster" } else { "standalone" };
     Reply::map([
         ("server", Reply::word("redis")),
-        ("version", Reply::word(REDIS_VERSION)),
+        ("version", Reply::word(super::version::reported(&call.server().store))),
         ("proto", Reply::Integer(session.protocol.number())),
         ("id", Reply::count(call.connection.id)),
         ("mode", Reply::word(mode)),

@@ -172,11 +172,14 @@ pub(super) fn program_job(
 
 /// What a command may have to do with locks.
 pub(super) fn role_of(command: &Command, arguments: Arguments<'_>) -> Role {
-    let is_nx = || Options::of_set(arguments).is_ok_and(|it| it.condition == Condition::IfMissing);
+    let acquires = |it: Options| it.condition == Condition::IfMissing;
     match command.name {
         "setnx" | "msetnx" | "renamenx" | "moim.lock" => Role::Acquire,
         "moim.unlock" => Role::Release,
-        "set" if is_nx() => Role::Acquire,
+        "set" if Options::of_set(arguments).is_ok_and(acquires) => Role::Acquire,
+        // A comparison can take a lock or release it, as a script can.
+        "set" if Options::of_set(arguments).is_ok_and(|it| it.compares()) => Role::Script(0),
+        "msetex" if Options::of_msetex(arguments).is_ok_and(acquires) => Role::Acquire,
         name if is_deletion(name.as_bytes()) => Role::Release,
         _ => Role::Plain,
     }
@@ -184,7 +187,9 @@ pub(super) fn role_of(command: &Command, arguments: Arguments<'_>) -> Role {
 
 /// Whether this is the name of a command that deletes keys, in any case.
 pub(crate) fn is_deletion(name: &[u8]) -> bool {
-    ["del", "unlink", "getdel"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    ["del", "unlink", "getdel", "delex", "delifeq"]
+        .iter()
+        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Runs a command that treats its keys independently as one job for each key.

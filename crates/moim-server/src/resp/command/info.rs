@@ -11,7 +11,6 @@ use moim_node::status::PeerState;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::super::settings::Port;
-use super::conversation::REDIS_VERSION;
 use super::counts::{Counts, Population, databases};
 use super::memory::{human, mebibytes};
 use super::walk::Walk;
@@ -125,7 +124,7 @@ fn server(server: &RedisServer, port: Port, lines: &mut Lines) {
         Port::Plain | Port::Memcached => ("standalone", &own.redis_address),
         Port::Cluster => ("cluster", &own.cluster_address),
     };
-    lines.put("redis_version", REDIS_VERSION);
+    lines.put("redis_version", super::version::reported(&server.store));
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
     lines.put("redis_mode", mode);

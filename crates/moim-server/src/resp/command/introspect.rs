@@ -89,8 +89,9 @@ fn key_specifications(command: &Command) -> Vec<Reply> {
     let unknown = || search("unknown", Reply::map([]));
     let more = match command.more_keys {
         MoreKeys::None => Vec::new(),
-        MoreKeys::Counted(at) => {
-            let spec = [("keynumidx", number(0)), ("firstkey", number(1)), ("keystep", number(1))];
+        MoreKeys::Counted(at) | MoreKeys::CountedPairs(at) => {
+            let step = Reply::count(command.more_keys.step());
+            let spec = [("keynumidx", number(0)), ("firstkey", number(1)), ("keystep", step)];
             vec![(index(at.into()), search("keynum", Reply::map(spec)))]
         }
         MoreKeys::GeoStore(from) => Vec::from(["STORE", "STOREDIST"].map(|keyword| {
@@ -195,8 +196,9 @@ fn keys_of(call: &Call<'_>) -> Result<(&'static Command, Vec<usize>), Reply> {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
     let places: Vec<usize> = command.key_places(call.arguments.tail(2)).collect();
-    let is_count_invalid = matches!(command.more_keys, MoreKeys::Counted(_))
-        && places.len() == usize::from(command.keys.0 != 0);
+    let is_count_invalid =
+        matches!(command.more_keys, MoreKeys::Counted(_) | MoreKeys::CountedPairs(_))
+            && places.len() == usize::from(command.keys.0 != 0);
     if is_count_invalid && !command.has(Flag::NO_MANDATORY_KEYS) {
         return Err(Reply::error("ERR Invalid arguments specified for command"));
     }

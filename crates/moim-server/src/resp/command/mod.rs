@@ -21,8 +21,10 @@ pub(super) mod counts;
 mod data;
 mod elements;
 mod events;
+mod extensions;
 mod first_release;
 mod flush;
+mod frequency;
 mod function;
 mod info;
 mod introspect;
@@ -33,6 +35,7 @@ mod moves;
 mod object;
 mod program;
 mod pubsub;
+mod random_key;
 mod reference;
 mod refused;
 mod rule_names;
@@ -41,6 +44,7 @@ mod server;
 mod stream_read;
 mod table;
 mod transaction;
+mod version;
 mod walk;
 mod well_known;
 
@@ -51,7 +55,6 @@ pub(crate) use moim_commands::Flag;
 use moim_commands::acl::Denial;
 pub(crate) use moim_commands::program::reply_too_large;
 use moim_commands::{not_an_integer, syntax_error, wrong_arity};
-use moim_node::membership::FeatureLevel;
 use moim_node::namespace::Namespace;
 use moim_node::pubsub::Publication;
 
@@ -68,9 +71,11 @@ use super::settings::Port;
 pub(crate) use access::{check_for_memcached, run_for_memcached};
 pub(crate) use config::Configuration;
 pub(crate) use data::{is_deletion, reports_misses};
+pub(crate) use frequency::HotKeys;
 pub(crate) use function::CachedCatalog;
 pub(crate) use many::{Together, in_windows, job_for_each};
 pub(crate) use program::{Plan, code_of};
+pub(crate) use random_key::OccupiedPartitions;
 pub use reference::CommandReference;
 pub(crate) use rule_names::command_kind;
 pub(crate) use script::{Scripts, script_runner};
@@ -145,23 +150,10 @@ pub(crate) fn find(connection: &Connection, arguments: Arguments<'_>) -> Found {
     {
         return Found { command, index, verdict: Verdict::Deny(denial) };
     }
-    if command.has(Flag::SINCE_STEPS)
-        && connection.server.store.feature_level() < FeatureLevel::STEPS
+    if let Err(reply) =
+        version::check_level(&connection.server.store, session.namespace, command, arguments)
     {
-        // A node that has no cluster yet does not know the level.
-        if let Err(why) = connection.server.store.admission() {
-            return refuse(
-                index,
-                failure::reply(&why, session.namespace, &connection.server.store),
-            );
-        }
-        return refuse(
-            index,
-            Reply::error(format!(
-                "ERR {} needs a higher feature level of the cluster; run `moim upgrade finish` once every node runs this version",
-                command.name.to_ascii_uppercase()
-            )),
-        );
+        return refuse(index, reply);
     }
     if let Err(reply) = consistent::check_session(&connection.server.store, &session, command) {
         return refuse(index, reply);

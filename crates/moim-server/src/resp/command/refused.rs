@@ -22,6 +22,8 @@ const RING: &str = "operators add and remove nodes with the moim command; see `m
 const STOPPING: &str =
     "clients cannot stop a node; send it SIGTERM, or remove it with `moim node leave`";
 const HOLDING: &str = "a node cannot pause the writes that clients send to other nodes";
+const HOT_KEYS: &str =
+    "hot keys are always tracked; use `moim status --hot` or `redis-cli --hotkeys`";
 const COMPACTION: &str = "the commit log is compacted automatically";
 const COPYING: &str = "use DUMP and RESTORE to copy values, also to and from Redis";
 const INSIDE: &str = "it concerns the internals of Redis";
@@ -60,6 +62,7 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
     (&["bgrewriteaof"], COMPACTION),
     (&["migrate"], COPYING),
     (&["debug", "module"], INSIDE),
+    (&["hotkeys"], HOT_KEYS),
     (&["swapdb"], ATOMIC),
     (&["client|caching"], TRACKING),
 ];
@@ -112,6 +115,10 @@ pub(super) fn unknown_command(arguments: Arguments<'_>) -> Reply {
         beginning.extend([b"'", quoted(argument, QUOTED_MAX - beginning.len()), b"' "].concat());
     }
     let name = quoted(arguments.get(0), QUOTED_MAX);
+    // Libraries detect a missing module by the beginning of this error.
+    if let Some(why) = super::extensions::explain(&lower_case(name)) {
+        return Reply::error([b"ERR unknown command '", name, b"': ", why.as_bytes()].concat());
+    }
     Reply::error(
         [b"ERR unknown command '", name, b"', with args beginning with: ", &beginning].concat(),
     )

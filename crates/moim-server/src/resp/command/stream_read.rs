@@ -37,6 +37,7 @@ struct Reading {
     ids: Vec<Bytes>,
     /// The group of `XREADGROUP`.
     group: Option<Bytes>,
+    claim_idle_ms: Option<u64>,
     is_one_slot: bool,
     may_wait: bool,
 }
@@ -59,6 +60,7 @@ pub(super) fn read(call: &Call<'_>) -> Decided {
         template,
         ids: arguments.skip(read.keys.end).map(Bytes::copy_from_slice).collect(),
         places: read.keys,
+        claim_idle_ms: read.claim_idle_ms,
         group: read.member.map(|(group, _)| Bytes::copy_from_slice(group)),
         is_one_slot,
         may_wait: timeout_ms.is_some(),
@@ -78,6 +80,7 @@ impl Reading {
         for index in 0..self.ids.len() {
             let mut key = WaitedKey::new(self.template.namespace, self.key(index));
             key.group.clone_from(&self.group);
+            key.claim_idle_ms = self.claim_idle_ms;
             indexes.entry(key).or_default().push(index);
         }
         let (connection, keys) =

@@ -37,7 +37,7 @@ const SCAN_PAGES_MAX: usize = 1_024;
 const PAGES_UNTIL_COUNTED: usize = 32;
 
 /// The least keys of a page: entries that are deleted count too.
-const PAGE_KEYS_MIN: u16 = 16;
+pub(super) const PAGE_KEYS_MIN: u16 = 16;
 
 /// Keys of one page when all are wanted.
 const PAGE_KEYS: u16 = 1_000;
@@ -298,29 +298,6 @@ pub(super) fn dbsize(call: &Call<'_>) -> Decided {
     )))
 }
 
-/// Some key near a random place. Every key may come up, those behind a large gap more often.
-pub(super) fn randomkey(call: &Call<'_>) -> Decided {
-    let walk = Walk::narrow(call)?;
-    let server = Rc::clone(call.server());
-    Ok(Step::Task(Box::pin(async move {
-        let drawn = server.draw();
-        let below = |count: usize| usize::try_from(drawn % (count as u64).max(1)).unwrap_or(0);
-        let mut open: VecDeque<PagePosition> =
-            walk.partitions.iter().map(|partition| (*partition, 0)).collect();
-        open.rotate_left(below(open.len()));
-        if let Some(first) = open.front_mut() {
-            let before = *first;
-            first.1 = u32::try_from(drawn >> 32).unwrap_or(0);
-            open.push_back(before);
-        }
-        match walk.gather(&mut open, 1, usize::MAX).await {
-            Ok(keys) if keys.is_empty() => Reply::Null,
-            Ok(mut keys) => Reply::Bulk(keys.swap_remove(below(keys.len()))),
-            Err(error) => error,
-        }
-    })))
-}
-
 /// What stands behind the cursor of `SCAN`.
 struct ScanOptions {
     sieve: Option<Sieve>,
@@ -437,7 +414,7 @@ impl Walk {
 
     /// At least `count` keys from the `open` places, or what `pages_max` pages hold of them, or as many as make a reply of
     /// a fair size, or all. Leaves open what was not looked at, in order.
-    async fn gather(
+    pub(super) async fn gather(
         &self,
         open: &mut VecDeque<PagePosition>,
         count: usize,
