@@ -53,6 +53,11 @@ impl RingChange {
     }
 }
 
+/// Whether a change can be cancelled after it has begun.
+pub(super) fn can_be_undone(change: &Change, turn: &Turn) -> bool {
+    is_withdrawable(change, turn) && !matches!(change, Change::Remove(_))
+}
+
 /// Whether a queued change would move data.
 fn is_withdrawable(change: &Change, turn: &Turn) -> bool {
     match change {

@@ -420,9 +420,10 @@ impl RingChange {
 
     /// Resets the state after the node has adopted a later record than the version `before`.
     pub(crate) fn record_changed(&mut self, before: u64, turn: &Turn) {
-        // The skipped records may have begun and cancelled a join. A node that still wants to join asks again.
+        // The skipped records may have begun and cancelled a queued change. A node that still wants to join asks again, and
+        // an operator's command reports that its change was dropped.
         if turn.placement.version() > before + 1 {
-            self.asked.retain(|change| !matches!(change, Change::Join(_)));
+            self.asked.retain(|change| !cancel::can_be_undone(change, turn));
         }
         if let Some(record) = turn.record() {
             // This happens at once, so that a change is not applied again after another member has
