@@ -169,6 +169,24 @@ fn client_libraries_recover_from_a_killed_and_a_paused_server() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_resumed_server_holds_requests_until_it_has_reconnected() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let mut connection = cluster.redis(3)?;
+    connection.expect(&["PING"])?;
+    cluster.pause(3)?;
+    wait_until("the peers close their links", || {
+        Ok([1, 2].into_iter().all(|server| cluster.log(server).contains("it sent nothing")))
+    })?;
+    connection.send(&moim_e2e::redis::command(&["SET", "key", "1"]))?;
+    cluster.resume(3)?;
+    let reply = connection.receive()?;
+    ensure!(reply.error_code().is_none(), "{reply}");
+    ensure!(connection.call(&["INCR", "key"])? == Reply::Integer(2));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn no_command_fails_in_a_rolling_restart() -> Result<()> {
     let cluster = Cluster::start_with(3, |it| it.flag("--namespace", "carts:conflict=siblings"))?;
     restart_in_turn(&cluster, |_| {})

@@ -17,7 +17,7 @@ use tracing::error;
 
 use crate::disk::Disk;
 use crate::handle::{NodeHandle, ReplyCallback};
-use crate::links::{BusyPings, Links};
+use crate::links::{BusyPings, Links, ResumeGate};
 use crate::log_limit::LogLimit;
 
 /// Turns in one pass, when effects are answered at once (a read that needs no disk, a memory engine). Beyond it the
@@ -34,6 +34,7 @@ pub(crate) struct TurnTask {
     disk: Disk,
     links: Rc<Links>,
     busy_pings: Rc<BusyPings>,
+    resume_gate: ResumeGate,
     /// The time of this pass.
     now: Now,
     inputs: Vec<Input>,
@@ -119,6 +120,7 @@ impl TurnTask {
             disk,
             links,
             busy_pings,
+            resume_gate: ResumeGate::default(),
             now,
             inputs,
             effects,
@@ -161,10 +163,14 @@ impl TurnTask {
                 () = &mut sleep, if armed.is_some() => armed = None,
             }
             self.pass();
+            let has_pinged = self.busy_pings.take_pinged();
+            if has_pinged {
+                self.resume_gate.note_active(self.handle.shared().clock.now().mono_ms);
+            }
             // What came during a pass has set off the next one, within this poll of the task. Where other threads go on
             // handing things in, no connection would be read or written meanwhile.
             // After a slow script, the links must read the peers' answers before the node checks for silence.
-            if self.busy_pings.take_pinged() || inbox.has_more() {
+            if has_pinged || inbox.has_more() {
                 tokio::task::yield_now().await;
             }
         }
@@ -192,6 +198,7 @@ impl TurnTask {
         self.disk.turned(heard);
         for _ in 0..ROUNDS_MAX {
             shared.inbox.take(&mut self.inputs);
+            self.resume_gate.filter(&mut self.inputs, self.now.mono_ms);
             shared.stats.turned(self.inputs.len());
             shared.node.borrow_mut().turn(
                 self.now,
