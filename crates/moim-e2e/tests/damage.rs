@@ -214,6 +214,7 @@ fn a_damaged_last_record_is_not_denied_after_a_power_failure() -> Result<()> {
     wait_until("server 1 is refilling", || {
         Ok(cluster.get(1, "/readyz")?.text().contains("refilling"))
     })?;
+    ensure!(cluster.log(1).contains("has lost its votes"));
     let reply = cluster.redis(3)?.call(&["GET", "last"])?;
     ensure!(reply.error_code().is_some(), "{reply}");
     cluster.restart(&[2])?;
@@ -422,21 +423,38 @@ fn change_boot_id(cluster: &Cluster, server: u16) -> Result<()> {
     Ok(fs::write(&marker, fs::read_to_string(&marker)?.replace("boot_id = \"", "boot_id = \"0"))?)
 }
 
+/// Writes the key `last` and kills the servers 1 and 2. A power failure takes the log of server 1 from within that write on.
+fn tear_last_write(cluster: &Cluster) -> Result<()> {
+    let control = cluster.directory(1).join("data/commit-log/control");
+    let before = fs::read(&control)?;
+    cluster.call(1, &["SET", "last", &(value("last", 0) + &"x".repeat(1_000))])?;
+    cluster.kill(&[1, 2])?;
+    fs::write(control, before)?;
+    for (path, at) in find(cluster, 1, "commit-log", &value("last", 0))? {
+        let file = fs::File::options().write(true).open(path)?;
+        let bytes = file.metadata()?.len();
+        file.set_len(at.next_multiple_of(512) as u64)?;
+        file.set_len(bytes)?;
+    }
+    change_boot_id(cluster, 1)
+}
+
+#[test]
+fn a_server_with_a_torn_last_record_serves_while_another_is_down() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.kill(&[3])?;
+    cluster.await_connected(&[1, 2], 2)?;
+    tear_last_write(&cluster)?;
+    launch(&cluster, &[1, 3])?;
+    await_all_keys(&cluster)
+}
+
 #[test]
 fn a_server_that_lost_power_does_not_deny_its_unsynced_writes() -> Result<()> {
     let cluster = start(3, |server| server.set("node.durability", "interval"))?;
     cluster.kill(&[3])?;
     cluster.await_connected(&[1, 2], 2)?;
-    cluster.call(1, &["SET", "last", &value("last", 0)])?;
-    cluster.kill(&[1, 2])?;
-    // The power failure takes the log of server 1 from this write on.
-    for (path, at) in find(&cluster, 1, "commit-log", &value("last", 0))? {
-        let file = fs::File::options().write(true).open(path)?;
-        let bytes = file.metadata()?.len();
-        file.set_len(at as u64)?;
-        file.set_len(bytes)?;
-    }
-    change_boot_id(&cluster, 1)?;
+    tear_last_write(&cluster)?;
     launch(&cluster, &[1, 3])?;
     cluster.await_ready(3)?;
     cluster.await_connected(&[1, 3], 2)?;
@@ -454,7 +472,8 @@ fn a_server_that_lost_power_does_not_deny_its_unsynced_writes() -> Result<()> {
     cluster.restart(&[2])?;
     await_all_keys(&cluster)?;
     cluster.kill(&[2])?;
-    let reply = eventually("the key is read", || cluster.call(3, &["GET", "last"]))?;
+    let reply =
+        eventually("the key is read", || cluster.call(3, &["GETRANGE", "last", "0", "599"]))?;
     ensure!(reply == Reply::from(value("last", 0).as_str()), "{reply}");
     Ok(())
 }
@@ -629,5 +648,100 @@ fn the_removal_of_a_dead_server_ends_the_wait_after_a_power_failure() -> Result<
         Ok(cluster.moim(&["node", "remove", &dead, "--force"])?.successful()?.output())
     })?;
     ensure!(removal.contains("copies are kept") && !removal.contains("their keys"), "{removal}");
+    await_all_keys(&cluster)
+}
+
+#[test]
+fn a_namespace_with_one_copy_waits_for_a_recovery_after_the_loss_of_a_disk() -> Result<()> {
+    let cluster = Cluster::start_with(3, |server| {
+        server.set("cluster.partitions", 256);
+        server.flag("--namespace", "1:n=1");
+    })?;
+    connect(&cluster, 1, "1")?.expect(&["SET", "lost", &value("1", 0)])?;
+    let has_key = |&server: &u16| find(&cluster, server, "commit-log", &value("1", 0)).is_ok();
+    let owner = ALL.into_iter().find(has_key).context("no server has the key")?;
+    cluster.kill(&[owner])?;
+    fs::remove_dir_all(cluster.directory(owner).join("data"))?;
+    for is_restart in [false, true] {
+        if is_restart {
+            cluster.stop(owner)?;
+        }
+        cluster.launch(owner)?;
+        await_blocked(&cluster, owner)?;
+        for server in ALL {
+            wait_until("the error names the remedy", || {
+                let reply = connect(&cluster, server, "1")?.call(&["GET", "lost"])?;
+                assert!(reply.error_code().is_some(), "{reply}");
+                Ok(reply.to_string().contains("moim cluster recover"))
+            })?;
+        }
+    }
+    recover(&cluster)?;
+    ensure!(connect(&cluster, owner, "1")?.call(&["GET", "lost"])? == Reply::Nil);
+    Ok(())
+}
+
+#[test]
+fn a_recovery_keeps_a_transaction_that_only_one_damaged_log_has() -> Result<()> {
+    let cluster = start(3, Server::long_timeouts)?;
+    let item = |namespace, number| value(namespace, KEYS + number);
+    for namespace in NAMESPACES {
+        let mut connection = connect(&cluster, 1, namespace)?;
+        for number in 0..KEYS {
+            connection.expect(&["RPUSH", "{tag}list", &item(namespace, number)])?;
+        }
+        connection.expect(&["SET", "{tag}old", "value"])?;
+        connection.expect(&["MULTI"])?;
+        connection.expect(&["RENAME", "{tag}old", "{tag}new"])?;
+        connection.expect(&["RPOP", "{tag}list"])?;
+        connection.expect(&["RPUSH", "{tag}list", &item(namespace, KEYS)])?;
+        connection.expect(&["EXEC"])?;
+        for number in KEYS + 1..KEYS + 9 {
+            connection.expect(&["RPUSH", "{tag}list", &item(namespace, number)])?;
+        }
+    }
+    cluster.moim(&["repair"])?.successful()?;
+    cluster.kill(&ALL)?;
+    for (server, number) in [(1, KEYS), (2, KEYS), (3, KEYS - 8)] {
+        for namespace in NAMESPACES {
+            // The vote has the item too.
+            damage(&cluster, server, ("commit-log", item(namespace, number)), 16)?;
+            while damage(&cluster, server, ("commit-log", item(namespace, number)), 16).is_ok() {}
+        }
+    }
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    recover(&cluster)?;
+    for server in ALL {
+        let status = cluster.status(server)?;
+        ensure!(status["local"]["groups"]["copying"] == 0, "the command ended early: {status}");
+    }
+    for namespace in NAMESPACES {
+        let mut connection = connect(&cluster, 2, namespace)?;
+        let numbers = (0..KEYS + 9).filter(|&number| number != KEYS - 1);
+        let expected = numbers.map(|number| Reply::from(item(namespace, number).as_str()));
+        let list = connection.expect(&["LRANGE", "{tag}list", "0", "-1"])?;
+        ensure!(list == Reply::Array(expected.collect()), "the list in {namespace} is wrong");
+        let keys = connection.expect(&["MGET", "{tag}old", "{tag}new"])?;
+        ensure!(keys == Reply::Array(vec![Reply::Nil, "value".into()]), "{namespace}: {keys}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn damaged_groups_wait_for_the_end_of_an_upgrade_and_are_then_merged() -> Result<()> {
+    let (old, new) = (moim_e2e::needs::release(3)?, moim_e2e::moim_binary()?);
+    let cluster = start(3, |server| server.program.clone_from(&old))?;
+    cluster.kill(&ALL)?;
+    cluster.configure_all(|server| server.program.clone_from(&new));
+    for (server, number) in ALL.into_iter().zip([10, 20, 30]) {
+        while damage(&cluster, server, ("commit-log", value("locks", number)), 16).is_ok() {}
+    }
+    launch(&cluster, &ALL)?;
+    ALL.into_iter().try_for_each(|server| await_blocked(&cluster, server))?;
+    cluster.moim(&["cluster", "recover", "--accept-data-loss", "--detach"])?.successful()?;
+    wait_until("only the consistent keys wait", || Ok(count_rejected(&cluster, 1)? == KEYS))?;
+    cluster.moim(&["upgrade", "finish"])?.successful()?;
     await_all_keys(&cluster)
 }

@@ -60,6 +60,7 @@ pub mod group;
 pub mod heat;
 pub mod keyspace;
 mod latency;
+mod lost_writes;
 pub mod membership;
 mod mending;
 pub mod message;

@@ -176,7 +176,7 @@ pub struct RawRead {
 }
 
 /// The records that a [`RawRead`] asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RawRecords {
     /// Objects and rows.
     Data,
@@ -184,6 +184,8 @@ pub enum RawRecords {
     SetAside,
     /// Objects and rows, together with the state of this consistent group.
     Group(Place),
+    /// The records of the writes that a salvage may have lost, together with the state of this group, if one is named.
+    LostWrites(Option<Place>),
 }
 
 /// The first records of a [`RawRead`].
@@ -193,6 +195,8 @@ pub struct RawPage {
     pub listed: ListedPage,
     /// The sender's copy of the group after the read, if it has one.
     pub copy: Option<GroupCopy>,
+    /// A number that grows whenever the mending on the sender makes progress.
+    pub progress: u64,
 }
 
 /// An owner's copy of a consistent group.

@@ -151,6 +151,11 @@ fn unavailable(
             ", but not enough of both the old and the new owners during a ring change"
         }
     };
+    let remedy = if got == 0 && matches!(missing, [(_, ReplicaError::NotReady)]) {
+        ". If that node has lost the only copy, `moim cluster recover` accepts the loss"
+    } else {
+        ""
+    };
     let missing = missing.iter().map(|(node, why)| format!("{} {why}", context.node(*node)));
     let missing = missing.collect::<Vec<_>>().join(", ");
     let outcome = match intent {
@@ -158,7 +163,9 @@ fn unavailable(
         Intent::Write => "not acknowledged; it may still have been written",
     };
     let verb = verb(intent);
-    format!("{verb} at {level} needs {needed} replicas, got {got}{place}: {missing}; {outcome}")
+    format!(
+        "{verb} at {level} needs {needed} replicas, got {got}{place}: {missing}; {outcome}{remedy}"
+    )
 }
 
 fn too_large(pair_bytes: u64, limit_bytes: u64, context: Context<'_>) -> String {

@@ -46,6 +46,14 @@ pub trait Owner {
     /// Called with each batch that is taken from the log.
     fn replayed(&mut self, batch: &Batch);
 
+    /// Called before `engine` gets a batch. `is_intact` is false for a guess, and for the result of [`Self::redo`].
+    fn before_batch(
+        &mut self,
+        batch: &Batch,
+        is_intact: bool,
+        engine: &dyn Engine,
+    ) -> Result<(), StorageError>;
+
     /// Called after each table and each batch, with the number of bytes that were read for it.
     fn progress(&mut self, bytes: u64);
 }
@@ -132,24 +140,11 @@ pub enum Ending {
     Unknown,
 }
 
-/// The end of a log that is not known to be damaged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tail {
-    /// Nothing shows that another record follows the last intact one.
-    Intact,
-    /// The last record is unreadable. Either its write was interrupted, or it was acknowledged and damaged later.
-    Unreadable,
-}
-
 /// Returns [`StorageError::Corruption`] if the last record of the log is damaged in a way that no interrupted write
 /// explains. Opening the engine would discard that record as unacknowledged.
-pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<Tail, StorageError> {
+pub fn check_log_tail(directory: &Path, ending: Ending) -> Result<(), StorageError> {
     let directory = directory.join(LOG_DIRECTORY);
-    if is_dir(&directory) {
-        log::check_tail(&DiskFiles::open(&directory)?, ending)
-    } else {
-        Ok(Tail::Intact)
-    }
+    if is_dir(&directory) { log::check_tail(&DiskFiles::open(&directory)?, ending) } else { Ok(()) }
 }
 
 /// Salvages the engine in `from` into the new directory `to`, and returns the new engine. Its data is durable.
@@ -167,8 +162,9 @@ pub fn salvage(
     let mut meta = BTreeMap::new();
     let old = DiskFiles::open(&from.join(LOG_DIRECTORY))?;
     log::salvage(&old, ending, &mut report, &mut |salvaged| {
+        let is_intact = matches!(salvaged, Salvaged::Batch(_));
         let batch = match salvaged {
-            Salvaged::Batch(batch) => batch,
+            Salvaged::Batch(batch) | Salvaged::Guess(batch) => batch,
             Salvaged::Gap(damaged) => {
                 owner.skipped(damaged.as_ref());
                 owner.redo(&meta)
@@ -178,6 +174,7 @@ pub fn salvage(
             note_meta(&mut meta, write);
         }
         owner.replayed(&batch);
+        owner.before_batch(&batch, is_intact, &engine)?;
         owner.progress(batch.iter().map(|write| write.bytes() as u64).sum());
         engine.exchange(&mut [batch], Durability::Written)
     })?;

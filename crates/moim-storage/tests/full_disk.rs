@@ -102,6 +102,24 @@ fn small_writes_continue_when_no_whole_segment_fits() {
     check(&disk::open_with(&disk.engine(), options, None).unwrap(), 200);
 }
 
+#[test]
+fn the_log_leaves_room_for_flushes_and_compactions() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let engine = disk::open_with(&disk.engine(), LsmOptions::for_memtable(4 * MIB), None).unwrap();
+    disk.ballast(DISK_BYTES - 6 * MIB);
+    engine.set_short_of_space(true);
+    // Like a deletion with its vote, each batch adds much more to the log than to the memory table.
+    for number in 0..2_000_u64 {
+        let batch =
+            vec![put(Data, number.to_be_bytes(), "deleted"), put(Meta, "vote", noise(number))];
+        engine.apply(&[batch], Durability::Synced).unwrap();
+        let segments = fs::read_dir(disk.engine().join("commit-log")).unwrap();
+        let bytes: u64 = segments.filter_map(|it| Some(it.ok()?.metadata().ok()?.len())).sum();
+        assert!(bytes <= MIB as u64, "the log takes {bytes} bytes after {number} batches");
+    }
+    assert_eq!(engine.stats().background_errors, 0);
+}
+
 /// Writes until the disk is full and stays so: a flush or a compaction under way may still give back room. Answers the first
 /// number that did not fit.
 fn fill(engine: &dyn Engine, from: u64) -> u64 {

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use moim_storage::lsm::{DiskLsm, LsmOptions};
-use moim_storage::salvage::{Ending, Owner, Report, Tail, check_log_tail, salvage};
+use moim_storage::salvage::{Ending, Owner, Report, check_log_tail, salvage};
 use moim_storage::tables::TableOptions;
-use moim_storage::{Batch, Durability, Engine, Family, Write};
+use moim_storage::{Batch, Durability, Engine, Family, StorageError, Write};
 
 /// The keys below this number are in a table, and as many more are in the log.
 const FLUSHED: u32 = 60;
@@ -32,6 +32,10 @@ impl Owner for Caller {
     fn skipped(&mut self, _: Option<&Batch>) {}
 
     fn replayed(&mut self, _: &Batch) {}
+
+    fn before_batch(&mut self, _: &Batch, _: bool, _: &dyn Engine) -> Result<(), StorageError> {
+        Ok(())
+    }
 
     fn progress(&mut self, _: u64) {}
 }
@@ -143,13 +147,32 @@ fn a_damaged_log_record_loses_only_its_own_batch() {
 #[test]
 fn a_damaged_last_record_is_told_from_a_torn_one() {
     let home = killed();
-    assert_eq!(check_log_tail(home.path(), Ending::MachineKeptRunning), Ok(Tail::Intact));
+    assert_eq!(check_log_tail(home.path(), Ending::MachineKeptRunning), Ok(()));
     let (segment, at) = locate(home.path(), 2 * FLUSHED - 1);
     edit(&segment, |content| content[at] ^= 1);
     assert!(check_log_tail(home.path(), Ending::Unknown).is_err());
     edit(&segment, |content| content[at..at + 20].fill(0));
     assert!(check_log_tail(home.path(), Ending::MachineKeptRunning).is_err());
-    assert_eq!(check_log_tail(home.path(), Ending::Unknown), Ok(Tail::Unreadable));
+    assert!(check_log_tail(home.path(), Ending::Unknown).is_err());
+}
+
+#[test]
+fn an_incomplete_last_record_is_damage_only_if_its_sync_has_ended() {
+    let (home, last) = (killed(), 2 * FLUSHED);
+    let engine = disk::open_with(home.path(), options(), None).unwrap();
+    write(&engine, last..last + 1);
+    let control_before = fs::read(home.path().join("commit-log/control")).unwrap();
+    write(&engine, last + 1..last + 2);
+    let home = disk::copy(home.path());
+    let (segment, at) = locate(home.path(), last + 1);
+    edit(&segment, |content| content[at.next_multiple_of(512)..].fill(0));
+    assert!(matches!(disk::open(home.path()), Err(StorageError::Corruption(_))));
+    assert!(run(home.path()).0.has_unknown_loss);
+
+    fs::write(home.path().join("commit-log/control"), control_before).unwrap();
+    assert_eq!(check_log_tail(home.path(), Ending::Unknown), Ok(()));
+    let engine = disk::open(home.path()).unwrap();
+    assert_eq!(engine.get(Family::Data, &key(last)), Ok(Some(value(last))));
 }
 
 #[test]
@@ -160,7 +183,7 @@ fn a_damaged_head_of_the_last_record_is_noticed() {
         let (segment, value_at) = locate(home.path(), 2 * FLUSHED - 1);
         let at = value_at - key(0).len() - 10 - 32 + start;
         edit(&segment, |content| content[at..at + 4].iter_mut().for_each(|byte| *byte ^= 0x55));
-        assert_ne!(check_log_tail(home.path(), Ending::Unknown), Ok(Tail::Intact), "byte {start}");
+        assert!(check_log_tail(home.path(), Ending::Unknown).is_err(), "byte {start}");
     }
 }
 

@@ -22,7 +22,7 @@ impl Hlc {
     }
 
     /// Converts from the 64-bit form, which users see as a version number.
-    pub fn from_u64(bits: u64) -> Self {
+    pub const fn from_u64(bits: u64) -> Self {
         Self(bits)
     }
 

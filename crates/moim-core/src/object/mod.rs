@@ -35,7 +35,7 @@ mod pruning;
 
 pub use collection::{
     AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
-    Support, Tally, WeakCollection,
+    WeakCollection,
 };
 pub use collection::{
     Amount, Author, Collection, Contents, Element, Increments, Kind, Merge, stream,

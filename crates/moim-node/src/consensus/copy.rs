@@ -159,7 +159,8 @@ impl Group {
             self.hard = HardState::default();
         }
         self.hard.is_copying = cx.turn.keeps(Rule::MarkedCopy);
-        (self.hard.damaged, self.hard.copied) = (None, None);
+        self.hard.copied = None;
+        self.clear_damage(cx.turn);
         self.hard.store(self.place, &mut cx.turn.store);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.generation = cx.shared.next_number();

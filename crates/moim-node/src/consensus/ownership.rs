@@ -186,6 +186,7 @@ impl Consensus {
             group.log.clear(&mut turn.store.log_bytes);
             // A node that has left keeps its disk as it is.
             if !turn.has_left() {
+                group.clear_damage(turn);
                 hard_state::delete(place, &mut turn.store);
                 with_keys.extend((group.applied() > 0 || group.hard.is_copying).then_some(place));
             }

@@ -6,8 +6,8 @@
 //! If no such owner exists, the group waits for a forced recovery. `mending` then completes the keys of the most advanced
 //! owner from the other copies, and that owner adopts them under a new history. The other owners take a copy of it.
 //!
-//! Below feature level 3, each owner adopts its own keys under a history of its own. The recovery continues from the most
-//! advanced one. The others notice that their histories differ and take a copy.
+//! Owners can read each other's damaged copies only at feature level 3. Below it, a group with several owners waits until the
+//! upgrade is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,16 +27,13 @@ use super::group::Group;
 use super::hard_state::{DamagedKeys, HardState};
 use super::shared::Context;
 use crate::group::{ConsensusMessage, Contents, Entry, LoggedKind, State};
-use crate::keyspace;
 use crate::membership::{FeatureLevel, recoveries};
 use crate::message::Message;
 use crate::owners::Owners;
 use crate::recovery::GroupCopy;
 use crate::stored::StoredObject;
 use crate::turn::Turn;
-
-/// Below feature level 3, an owner that is known to lack keys waits this many milliseconds for a better copy.
-const BETTER_COPY_MS: u64 = 3_000;
+use crate::{keyspace, lost_writes};
 
 /// The keys of one group that a salvage has kept.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,13 +48,24 @@ impl Census {
     }
 }
 
+/// Returns the group whose state is stored under a meta key.
+pub(crate) fn place_of_state(key: &Bytes) -> Option<Place> {
+    let mut name = Reader::new(key.slice_ref(key.strip_prefix(keyspace::META_GROUPS)?));
+    let place = crate::wire::consensus::place(&mut name).ok()?;
+    name.finish().ok().map(|()| place)
+}
+
+/// Returns the time up to which a group with this stored state has written its keys. It is zero during a copy.
+pub(crate) fn time_of_keys(state: Bytes) -> Hlc {
+    let hard = HardState::salvage(state, &[]);
+    if hard.is_copying && hard.damaged.is_none() { Hlc::ZERO } else { hard.applied.time }
+}
+
 /// Decodes the states among meta entries. An accepted entry that is missing counts as not accepted.
 fn states(meta: &BTreeMap<Bytes, Bytes>) -> BTreeMap<Place, HardState> {
     let (from, to) = keyspace::groups_range();
     let state = |(key, value): (&Bytes, &Bytes)| {
-        let mut name = Reader::new(key.slice(keyspace::META_GROUPS.len()..));
-        let place = crate::wire::consensus::place(&mut name).ok()?;
-        name.finish().ok()?;
+        let place = place_of_state(key)?;
         let slots = [false, true].map(|is_odd| meta.get(&keyspace::group_key(place, Some(is_odd))));
         let slots: Vec<Bytes> = slots.into_iter().flatten().cloned().collect();
         Some((place, HardState::salvage(value.clone(), &slots)))
@@ -67,35 +75,44 @@ fn states(meta: &BTreeMap<Bytes, Bytes>) -> BTreeMap<Place, HardState> {
 
 /// Returns the writes of the entries that were accepted and not applied. The next batch usually applies them.
 pub(crate) fn redo(meta: &BTreeMap<Bytes, Bytes>, own: NodeId) -> Batch {
+    let accepted = states(meta).into_iter().filter(|(_, hard)| !hard.is_copying);
+    accepted
+        .filter_map(|(place, hard)| Some(writes_of(place, &hard.accepted?.1, own)))
+        .flatten()
+        .collect()
+}
+
+/// Returns the writes of an entry's keys and rows.
+fn writes_of(place: Place, entry: &Entry, own: NodeId) -> Batch {
     let (family, mut batch) = (Family::Data, Batch::new());
-    for (place, hard) in states(meta) {
-        let Some((_, entry)) = hard.accepted.filter(|_| !hard.is_copying) else { continue };
-        let data_key = |key: &[u8]| keyspace::data_key(place.partition, place.namespace, key);
-        let put = |key: &[u8], object: &Bytes| {
-            let value = with_holder(StoredObject::decode(object.clone()).ok()?, own).encoded;
-            Some(Write::Put { family, key: data_key(key), value })
-        };
-        batch.extend(entry.changes.iter().filter_map(|change| match &change.kind {
-            LoggedKind::String(object) => put(&change.key, object),
-            LoggedKind::Collection => None,
-            LoggedKind::Deleted | LoggedKind::Expired => {
-                Some(Write::Delete { family, key: data_key(&change.key) })
-            }
-        }));
-        batch.extend(entry.collections.iter().filter_map(|(key, object)| put(key, object)));
-        batch.extend(entry.rows.iter().map(|row| row_write(place, row)));
-    }
+    let data_key = |key: &[u8]| keyspace::data_key(place.partition, place.namespace, key);
+    let put = |key: &[u8], object: &Bytes| {
+        let value = with_holder(StoredObject::decode(object.clone()).ok()?, own).encoded;
+        Some(Write::Put { family, key: data_key(key), value })
+    };
+    batch.extend(entry.changes.iter().filter_map(|change| match &change.kind {
+        LoggedKind::String(object) => put(&change.key, object),
+        LoggedKind::Collection => None,
+        LoggedKind::Deleted | LoggedKind::Expired => {
+            Some(Write::Delete { family, key: data_key(&change.key) })
+        }
+    }));
+    batch.extend(entry.collections.iter().filter_map(|(key, object)| put(key, object)));
+    batch.extend(entry.rows.iter().map(|row| row_write(place, row)));
     batch
 }
 
 /// Returns the writes that mark the keys of the groups in the `lacking` partitions as damaged. `stored` has the groups'
 /// meta entries, and `record` is the version of the stored cluster record.
+///
+/// Also returns the marked groups, and whether each was damaged before.
 pub(crate) fn mark(
     stored: &BTreeMap<Bytes, Bytes>,
     kept: &BTreeMap<Place, Census>,
     lacking: &BTreeSet<Partition>,
     record: u64,
-) -> Batch {
+) -> (Batch, BTreeMap<Place, bool>) {
+    let mut marked = BTreeMap::new();
     let mut states = states(stored);
     for &place in kept.keys() {
         states.entry(place).or_default();
@@ -106,6 +123,7 @@ pub(crate) fn mark(
         // The keys of an unfinished copy are dropped anyway.
         let is_useful = !hard.is_copying || hard.damaged.is_some();
         if is_useful && (keys > 0 || hard.applied.index > 0) {
+            marked.insert(place, hard.damaged.is_some());
             (hard.is_copying, hard.damaged) = (true, Some(DamagedKeys { record, keys, newest }));
         }
         Write::Put {
@@ -114,7 +132,7 @@ pub(crate) fn mark(
             value: hard.encode(),
         }
     };
-    states.into_iter().map(mark).collect()
+    (states.into_iter().map(mark).collect(), marked)
 }
 
 impl Group {
@@ -139,6 +157,15 @@ impl Group {
             || self.hard.damaged.is_some_and(is_current) && index < self.applied().max(accepted)
     }
 
+    /// Removes the mark of damaged keys, and the records of their losses. The caller must store the state.
+    pub(super) fn clear_damage(&mut self, turn: &mut Turn) {
+        if self.hard.damaged.take().is_some() {
+            for range in keyspace::group_ranges(self.place) {
+                turn.store.write(lost_writes::delete(&range));
+            }
+        }
+    }
+
     /// Takes the mended keys as this owner's state, under a time that no other owner has.
     fn adopt_mended_keys(&mut self, state: State, cx: &mut Context<'_>) {
         let rank = self.voters(cx.turn).all().take_while(|&owner| owner != cx.turn.own()).count();
@@ -147,7 +174,8 @@ impl Group {
         let state = State { index: state.index.max(1), time, ..state };
         let contents = Contents { state, before: time, ..Contents::default() };
         let entry = Arc::new(Entry::decode(contents.encode()).expect("an empty entry is valid"));
-        (self.hard.is_copying, self.hard.damaged) = (false, None);
+        self.hard.is_copying = false;
+        self.clear_damage(cx.turn);
         self.log.clear(&mut cx.turn.store.log_bytes);
         self.append(&entry, cx);
         self.arrive_at(&entry, cx);
@@ -178,6 +206,12 @@ impl Consensus {
     pub(crate) fn apply_to_damaged_keys(&mut self, place: Place, turn: &mut Turn) {
         self.with_group(place, turn, |group, cx| {
             if let Some((_, entry)) = group.hard.accepted.clone() {
+                if cx.turn.feature_level() >= FeatureLevel::LEVEL_3 {
+                    let writes = writes_of(place, &entry, cx.turn.own());
+                    for record in lost_writes::records_of(&writes, entry.state.time) {
+                        cx.turn.store.write(record);
+                    }
+                }
                 group.write_keys(&entry, cx);
                 group.arrive_at(&entry, cx);
             }
@@ -202,22 +236,16 @@ impl Consensus {
 
     /// Returns the groups with damaged keys whose loss a forced recovery has accepted. Each comes with the owners whose
     /// copies can be read, in order of preference.
-    pub(crate) fn groups_to_mend(&mut self, turn: &Turn) -> Vec<(Place, Owners)> {
+    pub(crate) fn groups_to_mend(&self, turn: &Turn) -> Vec<(Place, Owners)> {
         let version = turn.placement.version();
-        let mut due = self.groups.values().filter(|it| it.awaits_mending(version)).peekable();
-        if recoveries(version) == 0 || due.peek().is_none() || !self.shared.is_disk_named {
-            self.upkeep.recovered_mono_ms = None;
+        if recoveries(version) == 0 || !self.shared.is_disk_named {
             return Vec::new();
         }
-        if turn.feature_level() >= FeatureLevel::LEVEL_3 {
-            return due.map(|group| (group.place, group.voters(turn).all().collect())).collect();
-        }
-        let since_ms = *self.upkeep.recovered_mono_ms.get_or_insert(turn.now.mono_ms);
-        let has_waited = turn.now.mono_ms >= since_ms + BETTER_COPY_MS;
-        let has_all_keys =
-            |hard: &HardState| hard.damaged.is_some_and(|it| it.keys == hard.applied.keys);
-        due.filter(|group| has_waited || has_all_keys(&group.hard))
-            .map(|group| (group.place, std::iter::once(turn.own()).collect()))
+        let due = self.groups.values().filter(|it| it.awaits_mending(version));
+        due.map(|group| (group.place, group.voters(turn).all().collect::<Owners>()))
+            .filter(|(_, owners)| {
+                owners.len() == 1 || turn.feature_level() >= FeatureLevel::LEVEL_3
+            })
             .collect()
     }
 

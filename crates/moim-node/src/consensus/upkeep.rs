@@ -47,8 +47,6 @@ pub(super) struct Upkeep {
     heard: BTreeSet<NodeId>,
     /// Until this node has caught up after its start: the groups in which it cannot vote, and since when that is so.
     pub(super) starting: Option<(u32, u64)>,
-    /// When this node noticed that a forced recovery allows it to adopt its damaged keys.
-    pub(super) recovered_mono_ms: Option<u64>,
 }
 
 impl Consensus {

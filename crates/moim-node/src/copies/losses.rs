@@ -15,6 +15,7 @@ use crate::placement::Placement;
 
 /// The rules of a refill. They are stored with its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags on disk")]
 pub(crate) struct RefillTerms {
     /// Whether it is enough to compare with all other owners, even if they have lost data too.
     pub(crate) accepts_loss: bool,
@@ -22,14 +23,19 @@ pub(crate) struct RefillTerms {
     pub(crate) is_salvaged: bool,
     /// Whether the salvage has set objects aside. `mending` must restore or discard them before their partition serves.
     pub(crate) has_set_aside: bool,
+    /// Whether the disk is known to be lost or old. A founder that gets its first record late also refills, but has lost nothing.
+    pub(crate) is_disk_lost: bool,
 }
 
 impl RefillTerms {
-    /// Returns the partitions that a refill can include. Salvaged data without another copy waits for a forced recovery.
+    /// Returns the partitions that a refill can include. Lost data without another copy waits for a forced recovery.
     pub(super) fn partitions(self, placement: &Placement) -> impl Iterator<Item = Partition> {
-        placement
-            .owned()
-            .filter(move |&at| self.waits() || self.has_set_aside || placement.has_co_owner(at))
+        placement.owned().filter(move |&at| {
+            self.waits()
+                || self.has_set_aside
+                || placement.has_co_owner(at)
+                || self.needs_recovery(placement, at)
+        })
     }
 
     /// Whether only a forced recovery can end the refill of a partition, because a namespace has no other copy of it.
@@ -41,9 +47,15 @@ impl RefillTerms {
                 && home.is_none_or(|(slot, ring)| ring.partitions().of(slot) == at)
         };
         let is_only_copy = |policy: &Namespace| {
-            placement.other_owners(at, policy).iter().all(|&owner| placement.is_gone(owner))
+            // The removal of the other owners has accepted the loss of their copies, but not the damage to this one.
+            placement
+                .other_owners(at, policy)
+                .iter()
+                .all(|&owner| self.is_salvaged && placement.is_gone(owner))
         };
-        self.waits() && placement.namespaces().all().filter(is_held).any(is_only_copy)
+        (self.is_salvaged || self.is_disk_lost)
+            && !self.accepts_loss
+            && placement.namespaces().all().filter(is_held).any(is_only_copy)
     }
 
     fn waits(self) -> bool {

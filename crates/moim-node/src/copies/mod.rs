@@ -226,8 +226,9 @@ impl Copies {
 
     /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns
     /// whether any other node has data to refill from.
-    pub(crate) fn begin_refill(&mut self, placement: &Placement) -> bool {
-        let terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+    pub(crate) fn begin_refill(&mut self, is_disk_lost: bool, placement: &Placement) -> bool {
+        let mut terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        terms.is_disk_lost |= is_disk_lost;
         self.refill = Refill::new(terms.partitions(placement));
         if let Some(refill) = &mut self.refill {
             refill.terms = terms;
@@ -246,6 +247,6 @@ impl Copies {
         if let Some(refill) = &mut self.refill {
             refill.terms.accepts_loss = false;
         }
-        self.begin_refill(placement)
+        self.begin_refill(true, placement)
     }
 }

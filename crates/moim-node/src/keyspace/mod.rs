@@ -43,6 +43,9 @@ const META_STAGED: &[u8] = b"staged/";
 /// The start of the meta keys of the objects that a salvage has set aside. The data key follows.
 pub(crate) const META_SET_ASIDE: &[u8] = b"aside/";
 
+/// The start of the meta keys that describe the losses of a salvage. A key of the data family follows.
+pub(crate) const META_LOST: &[u8] = b"lost/";
+
 /// The meta key of the cluster record.
 pub const META_RECORD: &[u8] = b"record";
 
@@ -316,7 +319,8 @@ pub(crate) fn refill_write(pending: Vec<Partition>, terms: RefillTerms) -> Write
         bytes.push(
             u8::from(terms.accepts_loss)
                 | u8::from(terms.is_salvaged) << 1
-                | u8::from(terms.has_set_aside) << 2,
+                | u8::from(terms.has_set_aside) << 2
+                | u8::from(terms.is_disk_lost) << 3,
         );
         value = bytes.into();
     }
@@ -331,6 +335,7 @@ pub(crate) fn decode_refill_terms(value: &[u8]) -> RefillTerms {
         accepts_loss: flags & 1 != 0,
         is_salvaged: flags & 2 != 0,
         has_set_aside: flags & 4 != 0,
+        is_disk_lost: flags & 8 != 0,
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! Only the most advanced owner does this. The group is closed meanwhile, so the other copies do not change. Each key gets
 //! the latest value that any copy has. A deletion leaves no tombstone, so a key that a copy lacks is either lost or
-//! deleted. The group's number of keys decides that: a first pass counts the keys by their [`Support`], and a second pass
-//! writes them.
+//! deleted. It counts as deleted if that copy cannot have lost it ([`LostWrites`]).
+//!
+//! The job stores a bookmark with its writes. A later job resumes there if the owners still have the same copies.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -12,8 +13,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::codec::Reader;
 use moim_core::merkle::Place;
-use moim_core::object::{Header, Location, Object, Support, Tally};
+use moim_core::object::{Header, Location, Object};
 use moim_storage::{Family, Write};
 
 use super::collection::{Merge, Source};
@@ -21,6 +23,8 @@ use super::reads::next_key;
 use super::{Action, Next};
 use crate::group::State;
 use crate::keyspace;
+use crate::lost_writes::{self, LostWrites};
+use crate::membership::FeatureLevel;
 use crate::owners::Owners;
 use crate::recovery::{GroupCopy, RawPage, RawRead, RawRecords};
 use crate::rows::StoredRows;
@@ -47,17 +51,18 @@ impl GroupCopy {
 struct Cursor {
     owner: NodeId,
     copy: GroupCopy,
+    lost: LostWrites,
     listed: VecDeque<(Bytes, Bytes)>,
     next: Option<Bytes>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 enum Phase {
     /// The owners are asked for the states of their copies.
     Survey,
-    Count(Tally),
-    /// The keys with at least this support are kept.
-    Write(Support),
+    /// They are asked for the writes that they may have lost.
+    Losses,
+    Keys,
 }
 
 /// The mending of one group.
@@ -72,6 +77,8 @@ pub(super) struct GroupJob {
     merge: Option<(Merge, Option<StoredObject>)>,
     /// The state of the keys that have been written.
     state: State,
+    /// The last of those keys, unless the bookmark already names it.
+    unsaved: Option<Bytes>,
 }
 
 impl GroupJob {
@@ -83,6 +90,7 @@ impl GroupJob {
             phase: Phase::Survey,
             merge: None,
             state: State::default(),
+            unsaved: None,
         }
     }
 
@@ -102,8 +110,9 @@ impl GroupJob {
         let next = match self.phase {
             Phase::Survey => self.survey(&pages, own, turn),
             _ if !self.asked.iter().zip(&pages).all(is_unchanged) => Next::End(None),
-            _ => self.take(pages, turn).unwrap_or_else(|| self.continue_pass(own, turn)),
+            _ => self.take(pages, turn).unwrap_or_else(|| self.continue_pass(turn)),
         };
+        self.save_bookmark(turn);
         if let Next::Read(reads) = &next {
             self.asked = reads.iter().map(|(owner, _)| *owner).collect();
         }
@@ -124,11 +133,13 @@ impl GroupJob {
             return Next::Read(self.asked.iter().map(|&owner| (owner, read.clone())).collect());
         }
         let cursor = |(&owner, page): (&NodeId, &RawPage)| {
+            let is_damaged = page.copy?.damaged_until.is_some();
             Some(Cursor {
                 owner,
                 copy: page.copy?,
+                lost: if is_damaged { LostWrites::default() } else { LostWrites::none() },
                 listed: VecDeque::new(),
-                next: Some(keys.start.clone()),
+                next: is_damaged.then(|| keys.start.clone()),
             })
         };
         self.cursors = self.asked.iter().zip(pages).filter_map(cursor).collect();
@@ -144,8 +155,8 @@ impl GroupJob {
         }
         let time = self.cursors.iter().map(|it| it.copy.time()).fold(Hlc::ZERO, Hlc::max);
         self.state = State { time, keys: 0, next_deadline_ms: 0, ..own.applied };
-        self.phase = Phase::Count(Tally::default());
-        self.continue_pass(own, turn)
+        self.phase = Phase::Losses;
+        self.continue_pass(turn)
     }
 
     /// Passes the pages to the merge or to the cursors. Returns the next step if a merge has one.
@@ -164,16 +175,27 @@ impl GroupJob {
         }
         let asked = self.cursors.iter_mut().filter(|it| self.asked.contains(&it.owner));
         for (cursor, RawPage { listed, .. }) in asked.zip(pages) {
-            (cursor.next, cursor.listed) = (next_key(&listed), listed.entries.into());
+            cursor.next = next_key(&listed);
+            if self.phase == Phase::Losses {
+                cursor
+                    .lost
+                    .add_records(&keyspace::group_ranges(self.place)[0].start, listed.entries);
+            } else {
+                cursor.listed = listed.entries.into();
+            }
         }
         None
     }
 
     /// Visits keys in order, until a cursor needs its next page.
-    fn continue_pass(&mut self, own: GroupCopy, turn: &mut Turn) -> Next {
-        let (records, [keys, _]) =
-            (RawRecords::Group(self.place), keyspace::group_ranges(self.place));
+    fn continue_pass(&mut self, turn: &mut Turn) -> Next {
+        let [keys, _] = keyspace::group_ranges(self.place);
         while self.merge.is_none() {
+            let records = if self.phase == Phase::Losses {
+                RawRecords::LostWrites(Some(self.place))
+            } else {
+                RawRecords::Group(self.place)
+            };
             let empty = self.cursors.iter().filter(|it| it.listed.is_empty());
             let read = |it: &Cursor| {
                 Some((it.owner, RawRead { records, from: it.next.clone()?, to: keys.end.clone() }))
@@ -184,19 +206,49 @@ impl GroupJob {
             }
             if let Some((key, _)) = self.cursors.iter().filter_map(|it| it.listed.front()).min() {
                 self.visit(&Bytes::copy_from_slice(key), turn);
-            } else if let Phase::Count(tally) = self.phase {
-                // A key that is later than the state shows that the state's number of keys is outdated.
-                let is_known = self.state.time == own.applied.time;
-                self.phase =
-                    Phase::Write(tally.needed(if is_known { own.applied.keys } else { u64::MAX }));
-                for cursor in &mut self.cursors {
-                    cursor.next = Some(keys.start.clone());
-                }
+            } else if self.phase == Phase::Losses {
+                self.begin_keys(&keys.start, turn);
             } else {
                 return Next::End(Some(Action::Adopt(self.place, self.state)));
             }
         }
         Next::Yield
+    }
+
+    /// Identifies the copies that the job reads.
+    fn fingerprint(&self) -> [u8; 8] {
+        let mut bytes = Vec::new();
+        for Cursor { owner, copy, .. } in &self.cursors {
+            bytes.extend([owner.0, copy.time().as_u64()].into_iter().flat_map(u64::to_be_bytes));
+            copy.applied.put(&mut bytes);
+        }
+        moim_core::fingerprint(&bytes).to_be_bytes()
+    }
+
+    /// Moves all cursors to the bookmark, or else to `start`.
+    fn begin_keys(&mut self, start: &Bytes, turn: &Turn) {
+        let own = self.cursors.iter().find(|it| it.owner == turn.own());
+        let resumed = own.and_then(|own| {
+            let position = own.lost.bookmark.strip_prefix(&self.fingerprint())?;
+            let mut reader = Reader::new(Bytes::copy_from_slice(position));
+            Some((State::take(&mut reader).ok()?, keyspace::after(&reader.rest())))
+        });
+        let (state, next) = resumed.unwrap_or_else(|| (self.state, start.clone()));
+        (self.phase, self.state) = (Phase::Keys, state);
+        for cursor in &mut self.cursors {
+            cursor.next = Some(next.clone());
+        }
+    }
+
+    fn save_bookmark(&mut self, turn: &mut Turn) {
+        let Some(key) = self.unsaved.take() else { return };
+        let mut bookmark = self.fingerprint().to_vec();
+        self.state.put(&mut bookmark);
+        bookmark.extend_from_slice(&key);
+        if let Some(own) = self.cursors.iter_mut().find(|it| it.owner == turn.own()) {
+            own.lost.bookmark = bookmark.into();
+            store_summary(&own.lost, &keyspace::group_ranges(self.place)[0].start, turn);
+        }
     }
 
     fn visit(&mut self, key: &Bytes, turn: &mut Turn) {
@@ -211,19 +263,16 @@ impl GroupJob {
             (it.header.written(), found().filter(|other| other.encoded == it.encoded).count())
         };
         let Some(latest) = found().max_by_key(rank) else { return };
-        let lacking = copies()
-            .filter(|(it, object)| object.is_none() && it.copy.time() >= latest.header.written());
-        let is_deleted = lacking.clone().any(|(it, _)| it.copy.damaged_until.is_none());
-        let support = (!is_deleted).then(|| Support::of(found().count(), lacking.count()));
+        let written = latest.header.written();
+        let is_deleted = copies().any(|(it, object)| {
+            object.is_none() && it.copy.time() >= written && !it.lost.includes(key, written)
+        });
         let old =
             copies().find(|(it, _)| it.owner == turn.own()).and_then(|(_, object)| object.clone());
-        match (&mut self.phase, latest.header.large()) {
-            (Phase::Count(tally), _) => support.into_iter().for_each(|support| tally.add(support)),
-            (Phase::Write(needed), _) if support < Some(*needed) => {
-                self.write(key, old.as_ref(), None, turn);
-            }
-            (_, None) => self.write(key, old.as_ref(), Some(latest.clone()), turn),
-            (_, Some(stub)) => {
+        match latest.header.large() {
+            _ if is_deleted => self.write(key, old.as_ref(), None, turn),
+            None => self.write(key, old.as_ref(), Some(latest.clone()), turn),
+            Some(stub) => {
                 let sources = copies().filter_map(|(it, object)| match &object.as_ref()?.header {
                     Header::Collection(copy) if !copy.is_remnant() && stub.has_seen(copy) => {
                         Some(Source {
@@ -249,6 +298,7 @@ impl GroupJob {
         new: Option<StoredObject>,
         turn: &mut Turn,
     ) {
+        self.unsaved = Some(key.clone());
         if let Some(new) = &new {
             self.count(key, &new.header, turn);
         }
@@ -263,6 +313,10 @@ impl GroupJob {
             turn.store.write_rows(|rows, writes| rows.replace(key, (old_rows, large), writes));
         let stub =
             large.zip(rows).map(|(it, rows)| it.to_stub(Location { node: turn.own(), rows }));
+        if let Some(stub) = &stub {
+            // A job that starts again must not bring back the elements that this merge has dropped.
+            store_summary(&LostWrites::none(), &lost_writes::scope_of(key, stub).start, turn);
+        }
         turn.store.overwrite(
             key.clone(),
             stub.map(|it| StoredObject::new(Object::Collection(it))).or(new),
@@ -284,5 +338,11 @@ impl GroupJob {
         let key =
             keyspace::group_row(self.place, &keyspace::group_deadline_name(deadline_ms, user_key));
         turn.store.write_group_row(Write::Put { family: Family::Data, key, value: Bytes::new() });
+    }
+}
+
+fn store_summary(lost: &LostWrites, start: &[u8], turn: &mut Turn) {
+    if turn.feature_level() >= FeatureLevel::LEVEL_3 {
+        turn.store.write(lost.to_write(start));
     }
 }

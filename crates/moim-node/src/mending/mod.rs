@@ -3,7 +3,7 @@
 //! Anti-entropy and the copy of a group need an intact source. If there is none, each damaged copy may still have data
 //! that the others have lost. This part reads the records of all owners, and keeps the data that any of them has.
 //!
-//! One job runs at a time. An interrupted job starts again, and the objects and groups that were finished stay so.
+//! One job runs at a time. An interrupted job resumes at the key that it was mending.
 //!
 //! | file | contents |
 //! |---|---|
@@ -11,9 +11,11 @@
 //! | `set_aside` | restoring or discarding the objects that a salvage has set aside in available namespaces |
 //! | `group` | completing the keys of a consistent group |
 //! | `collection` | merging the rows of one large collection |
+//! | `progress` | telling new work from repeated work |
 
 mod collection;
 mod group;
+mod progress;
 mod reads;
 mod set_aside;
 
@@ -22,6 +24,7 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 
 use self::group::GroupJob;
+use self::progress::Progress;
 use self::reads::{Round, Supplier};
 use self::set_aside::SetAsideJob;
 use crate::api::DiskRoom;
@@ -48,6 +51,7 @@ pub(crate) struct Mending {
     groups: Vec<(Place, Owners)>,
     next_search_mono_ms: u64,
     supplier: Supplier,
+    progress: Progress,
 }
 
 #[derive(Debug)]
@@ -102,7 +106,15 @@ impl Mending {
             self.groups = groups();
             self.job =
                 SetAsideJob::new(turn).map(|it| (Job::SetAside(Box::new(it)), Wait::Until(0)));
+            if self.is_idle() {
+                self.progress.clear();
+            }
         }
+    }
+
+    /// The monotonic time in milliseconds at which mending last made progress.
+    pub(crate) fn moved_mono_ms(&self) -> u64 {
+        self.progress.moved_mono_ms
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -141,7 +153,15 @@ impl Mending {
         // This node may answer itself within the turn, so no input may follow.
         turn.timers.set(now_ms + 1, Timer::Updates);
         match next {
-            Next::Read(reads) => *wait = Wait::Pages(Round::begin(reads, turn)),
+            Next::Read(reads) => {
+                for (owner, read) in &reads {
+                    if self.progress.is_new(*owner, read) {
+                        self.supplier.progress += 1;
+                        self.progress.moved_mono_ms = now_ms;
+                    }
+                }
+                *wait = Wait::Pages(Round::begin(reads, turn));
+            }
             Next::Yield => *wait = Wait::Until(now_ms + 1),
             Next::Join(key, object) => {
                 let op = turn.next_op();
@@ -157,7 +177,8 @@ impl Mending {
     }
 
     /// Handles an owner's answer to a read.
-    pub(crate) fn on_page(&mut self, from: NodeId, op: OpId, page: RawPage) {
+    pub(crate) fn on_page(&mut self, from: NodeId, op: OpId, page: RawPage, turn: &Turn) {
+        self.progress.note_report(from, page.progress, turn.now.mono_ms);
         if let Some((_, Wait::Pages(round))) = &mut self.job {
             round.on_page(from, op, page);
         }

@@ -25,6 +25,25 @@ pub(super) fn next_key(page: &ListedPage) -> Option<Bytes> {
     page.entries.last().filter(|_| page.more).map(|(key, _)| keyspace::after(key))
 }
 
+impl RawRecords {
+    /// Returns the family of these records, and the prefix that their keys have on disk.
+    fn location(self) -> (Family, &'static [u8]) {
+        match self {
+            Self::Data | Self::Group(_) => (Family::Data, &[]),
+            Self::SetAside => (Family::Meta, keyspace::META_SET_ASIDE),
+            Self::LostWrites(_) => (Family::Meta, keyspace::META_LOST),
+        }
+    }
+
+    pub(super) fn group(self) -> Option<Place> {
+        match self {
+            Self::Data | Self::SetAside => None,
+            Self::Group(place) => Some(place),
+            Self::LostWrites(group) => group,
+        }
+    }
+}
+
 /// Reads that run in parallel.
 #[derive(Debug)]
 pub(super) struct Round {
@@ -93,6 +112,8 @@ impl Round {
 #[derive(Debug, Default)]
 pub(crate) struct Supplier {
     listings: BTreeMap<ReadId, (NodeId, OpId, RawRecords)>,
+    /// The number of steps in which this node's jobs have done new work.
+    pub(super) progress: u64,
 }
 
 impl Supplier {
@@ -101,14 +122,8 @@ impl Supplier {
         if is_busy || read.from >= read.to || turn.halted.is_some() {
             return;
         }
-        let (family, from, to) = match read.records {
-            RawRecords::SetAside => (
-                Family::Meta,
-                keyspace::set_aside_key(&read.from),
-                keyspace::set_aside_key(&read.to),
-            ),
-            RawRecords::Data | RawRecords::Group(_) => (Family::Data, read.from, read.to),
-        };
+        let (family, prefix) = read.records.location();
+        let [from, to] = [read.from, read.to].map(|key| keyspace::row_key(prefix, &key));
         // A read sees only the batches that were committed before it.
         turn.end_batch();
         let limit = usize::try_from(turn.options.catch_up_page_bytes.div_ceil(RECORD_BYTES));
@@ -135,16 +150,14 @@ impl Supplier {
         };
         let (mut bytes, count) = (0, listed.entries.len());
         listed.entries.retain_mut(|(key, value)| {
-            if records == RawRecords::SetAside {
-                *key = key.slice(keyspace::META_SET_ASIDE.len()..);
-            }
+            *key = key.slice(records.location().1.len()..);
             let fits = bytes < turn.options.catch_up_page_bytes;
             bytes += (key.len() + value.len()) as u64;
             fits
         });
         listed.more |= listed.entries.len() < count;
-        let copy = if let RawRecords::Group(place) = records { own_copy(place) } else { None };
-        let page = RecoveryMessage::Page(op, RawPage { listed, copy });
+        let copy = records.group().and_then(own_copy);
+        let page = RecoveryMessage::Page(op, RawPage { listed, copy, progress: self.progress });
         turn.send(asker, turn.store.last_batch(), Message::Recovery(Box::new(page)));
     }
 }

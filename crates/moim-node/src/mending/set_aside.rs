@@ -18,11 +18,11 @@ use moim_storage::{Family, Write};
 use super::Next;
 use super::collection::{Merge, Source};
 use super::reads::next_key;
-use crate::keyspace;
 use crate::owners::Owners;
 use crate::recovery::{RawPage, RawRead, RawRecords};
 use crate::stored::StoredObject;
 use crate::turn::Turn;
+use crate::{keyspace, lost_writes};
 
 /// One pass over the objects that are set aside.
 #[derive(Debug)]
@@ -121,6 +121,7 @@ impl SetAsideJob {
 fn discard(key: &Bytes, object: &StoredObject, turn: &mut Turn) {
     turn.store.write(Write::Delete { family: Family::Meta, key: keyspace::set_aside_key(key) });
     if let Some((from, to)) = object.header.large().map(|stub| keyspace::rows_of_stub(key, stub)) {
+        turn.store.write(lost_writes::delete(&(from.clone()..to.clone())));
         turn.store.write(Write::DeleteRange { family: Family::Data, from, to });
     }
     if let Some(refill) = &mut turn.copies.refill {

@@ -223,11 +223,13 @@ impl Node {
         // disk. Only the first record can come from a founding that is still in progress.
         let is_running = record.version > 1 || self.turn.peers.has_member_of(record.cluster);
         let was_member = record.is_in_force(self.turn.own()) && is_running;
+        // A node that knows that it was a member does not try to found a cluster.
+        let is_disk_lost = self.turn.joins() && !self.turn.options.is_volatile;
         (self.kept_record, self.kept_level) = (record.version, record.level);
         self.turn.placement.set_record(record);
         self.turn.founding = None;
         if was_member {
-            self.begin_refill();
+            self.begin_refill(is_disk_lost);
         }
         // A joining node cannot tell whether it has already voted in groups with a disk that it has lost since.
         if was_member || (is_running && self.turn.placement.has_groups()) {
@@ -262,8 +264,8 @@ impl Node {
 
     /// Starts refilling all partitions of this node, because it has lost all or the latest part of
     /// its data.
-    fn begin_refill(&mut self) {
-        let begun = self.turn.copies.begin_refill(&self.turn.placement);
+    fn begin_refill(&mut self, is_disk_lost: bool) {
+        let begun = self.turn.copies.begin_refill(is_disk_lost, &self.turn.placement);
         self.turn.stats.fillings += u64::from(begun);
     }
 

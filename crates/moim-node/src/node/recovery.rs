@@ -50,7 +50,7 @@ impl Node {
                     self.mending.supplier().on_read(from, op, read, turn);
                 }
             }
-            RecoveryMessage::Page(op, page) => self.mending.on_page(from, op, page),
+            RecoveryMessage::Page(op, page) => self.mending.on_page(from, op, page, turn),
         }
     }
 

@@ -105,7 +105,15 @@ impl Node {
     pub fn transfers(&self) -> Vec<TransferView> {
         // These parts track their own progress, because an attempt of theirs may repeat earlier work.
         let tracked = [self.consensus.copy_transfers(), self.replica.collection_transfers()];
-        self.transfers.by_name.values().copied().chain(tracked.into_iter().flatten()).collect()
+        let all = self.transfers.by_name.values().copied().chain(tracked.into_iter().flatten());
+        all.map(|mut view| {
+            // These transfers wait while damaged copies are mended.
+            if matches!(view.reason, TransferReason::Groups | TransferReason::Refill) {
+                view.moved_mono_ms = view.moved_mono_ms.max(self.mending.moved_mono_ms());
+            }
+            view
+        })
+        .collect()
     }
 }
 

@@ -84,6 +84,10 @@ fn put_read(out: &mut Vec<u8>, read: &RawRead) {
     match read.records {
         RawRecords::Data => out.put_u8(0),
         RawRecords::SetAside => out.put_u8(1),
+        RawRecords::LostWrites(group) => {
+            out.put_u8(3);
+            consensus::put_option(out, group, consensus::put_place);
+        }
         RawRecords::Group(place) => {
             out.put_u8(2);
             consensus::put_place(out, place);
@@ -94,15 +98,17 @@ fn put_read(out: &mut Vec<u8>, read: &RawRead) {
 }
 
 fn read(reader: &mut Reader) -> Result<RawRead, DecodeError> {
-    let records = match reader.count("kind of records", 2)? {
+    let records = match reader.count("kind of records", 3)? {
         0 => RawRecords::Data,
         1 => RawRecords::SetAside,
-        _ => RawRecords::Group(consensus::place(reader)?),
+        2 => RawRecords::Group(consensus::place(reader)?),
+        _ => RawRecords::LostWrites(consensus::option(reader, consensus::place)?),
     };
     Ok(RawRead { records, from: reader.slice("first key")?, to: reader.slice("end of the keys")? })
 }
 
-fn put_page(out: &mut Vec<u8>, RawPage { listed, copy }: &RawPage) {
+fn put_page(out: &mut Vec<u8>, RawPage { listed, copy, progress }: &RawPage) {
+    out.put_varint(*progress);
     out.put_varint(listed.entries.len() as u64);
     for (key, value) in &listed.entries {
         out.put_length_prefixed(key);
@@ -117,6 +123,7 @@ fn put_page(out: &mut Vec<u8>, RawPage { listed, copy }: &RawPage) {
 }
 
 fn page(reader: &mut Reader) -> Result<RawPage, DecodeError> {
+    let progress = reader.varint("progress")?;
     let entries = consensus::list(reader, |it| Ok((it.slice("key")?, it.slice("value")?)))?;
     let listed = ListedPage { entries, more: consensus::flag(reader)? };
     let copy = consensus::option(reader, |it| {
@@ -124,7 +131,7 @@ fn page(reader: &mut Reader) -> Result<RawPage, DecodeError> {
         let damaged_until = consensus::option(it, consensus::index)?.map(Hlc::from_u64);
         Ok(GroupCopy { applied, has_accepted, damaged_until })
     })?;
-    Ok(RawPage { listed, copy })
+    Ok(RawPage { listed, copy, progress })
 }
 
 fn blocked_refill(reader: &mut Reader) -> Result<BlockedRefill, DecodeError> {

@@ -310,8 +310,9 @@ fn recovery(op: OpId) -> [Message; 9] {
     [
         read(RawRecords::Data),
         read(RawRecords::SetAside),
+        read(RawRecords::LostWrites(Some(place))),
         read(RawRecords::Group(place)),
-        RecoveryMessage::Page(op, RawPage { listed, copy }),
+        RecoveryMessage::Page(op, RawPage { listed, copy, progress: 7 }),
         ask(false),
         ask(true),
         RecoveryMessage::Answer { op, standing: Standing { blocked_refill, ..standing.clone() } },

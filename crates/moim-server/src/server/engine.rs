@@ -7,7 +7,7 @@ use std::time::Duration;
 use moim_node::{keyspace, wire};
 use moim_storage::lsm::{DiskLsm, LsmOptions};
 use moim_storage::memory::MemoryEngine;
-use moim_storage::salvage::{Ending, Tail, check_log_tail};
+use moim_storage::salvage::{Ending, check_log_tail};
 use moim_storage::tables::TableOptions;
 use moim_storage::{Engine, Family, ReclaimRule, StorageError};
 use tracing::warn;
@@ -72,10 +72,9 @@ pub(super) fn open(
             } else {
                 check_log_tail(&directory.engine(), last_run.ending())
             };
-            let has_unreadable_tail = checked == Ok(Tail::Unreadable);
             let opened = checked
                 .map_err(ServerError::from)
-                .and_then(|_| open_on_disk(config, directory, passed));
+                .and_then(|()| open_on_disk(config, directory, passed));
             let engine = match opened {
                 Err(ServerError::Storage(StorageError::Corruption(what))) => {
                     renew(config, directory, passed, (what, last_run.ending()))?
@@ -87,13 +86,6 @@ pub(super) fn open(
                     "the machine has restarted since this node last ran, and node.durability was not 'sync', so the \
                      node may have lost acknowledged writes. It serves each partition once it has compared it with \
                      the other owners"
-                );
-                moim_node::salvage::note_lost_tail(&*engine)?;
-            } else if has_unreadable_tail {
-                warn!(
-                    "the last record of the commit log is unreadable. A crash has probably interrupted its write, but \
-                     it may have been acknowledged. The node serves each partition once it has compared it with the \
-                     other owners"
                 );
                 moim_node::salvage::note_lost_tail(&*engine)?;
             }

@@ -96,6 +96,11 @@ impl Files for DiskFiles {
         Ok(Arc::new(file))
     }
 
+    fn available_bytes(&self) -> Option<u64> {
+        let space = retried(|| Ok(rustix::fs::statvfs(&self.directory)?)).ok()?;
+        (space.f_blocks > 0).then(|| space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
     fn open(&self, name: &str) -> Result<Arc<DiskFile>, StorageError> {
         let path = self.path(name);
         let file = OpenOptions::new().read(true).write(true).open(&path);

@@ -33,6 +33,11 @@ pub trait Files: Send + Sync + Sized {
     /// After [`StorageError::Full`] there is no such file.
     fn create(&self, name: &str, bytes: u64) -> Result<Arc<Self::File>, StorageError>;
 
+    /// The free bytes of the file system, if they are known.
+    fn available_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Opens a file that is there.
     fn open(&self, name: &str) -> Result<Arc<Self::File>, StorageError>;
 

@@ -3,7 +3,7 @@
 //! segment file is reused.
 //!
 //! Without this file, losing the newest segment would look like a log that simply ended earlier. So would damage to
-//! records that an earlier start had found intact.
+//! the last synced record. After each sync of the log, the file is therefore updated without a sync of its own.
 //!
 //! The file has two slots in separate blocks. They are written alternately, so that a torn write leaves one intact. A
 //! slot holds `MoimCtl1`, the write count (u64), the newest life (u64), the oldest needed life (u64), `synced` (u64, as
@@ -106,6 +106,13 @@ impl<F: File> Control<F> {
         }
         file.sync()?;
         Ok(Some(Self { file, state }))
+    }
+
+    /// Records that all records below `synced` are durable, without a sync. It uses the older slot, so a torn write is harmless.
+    pub(crate) fn note_synced(&self, synced: u64) {
+        let state = LogState { count: self.state.count + 1, synced, ..self.state };
+        // Without the note, the next start only knows less.
+        drop(self.file.write(state.offset(), &state.encode()));
     }
 
     /// Says it anew, durably. After [`StorageError::Full`] the file says what it said before: a disk that never writes in place has no

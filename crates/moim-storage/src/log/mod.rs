@@ -18,9 +18,9 @@
 //! - Otherwise the rest of the log consists of unsynced writes that a crash left whole, torn or reordered, and is
 //!   discarded. Discarded records never come back, because the next segment states the sequence number at which the log
 //!   continues.
-//! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash, nothing
-//!   shows that for the last synced group unless another follows it, so damage to that group alone looks like a torn
-//!   write. `salvage` recognises some such damage, and reports the ambiguous cases.
+//! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash of the
+//!   process, the control file shows that. A power failure can lose its last update, so damage to the last synced group
+//!   can then look like a torn write. `salvage` recognises the damage that no torn write explains.
 //!
 //! # Direct writes
 //!
@@ -71,6 +71,9 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The size of a segment when the disk has no room for one of the usual size.
 const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
+/// While the disk is short of space, the segments of one memory table take at most this part of the free space.
+const SHORT_PART: u64 = 16;
 
 /// Sizes of a log, and its seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,6 +179,37 @@ impl<F: Files> CommitLog<F> {
         self.make_room_in(batches, self.options.segment_bytes.min(SMALL_SEGMENT_BYTES))
     }
 
+    /// Like [`Self::make_room`], but leaves most of the free space to flushes and compactions. The segments up to the life
+    /// `frozen` are being flushed. The log can always have one small segment after them.
+    pub(crate) fn make_scarce_room(
+        &mut self,
+        batches: &[Batch],
+        frozen: u64,
+    ) -> Result<Room, StorageError> {
+        if self.fits(record::payload_bytes(batches)) {
+            return self.make_room(batches);
+        }
+        let used_bytes = self.bytes_after(frozen);
+        let bytes_max = self.files.available_bytes().map_or(u64::MAX, |bytes| bytes / SHORT_PART);
+        if used_bytes + self.options.segment_bytes <= bytes_max {
+            match self.make_room(batches) {
+                // A quota can be lower than the free space.
+                Err(StorageError::Full(_)) => self.make_small_room(batches),
+                room => room,
+            }
+        } else if used_bytes == 0 || used_bytes + SMALL_SEGMENT_BYTES <= bytes_max {
+            self.make_small_room(batches)
+        } else {
+            Ok(Room::Capped)
+        }
+    }
+
+    /// Whether the current segment has room for a record with this payload.
+    fn fits(&self, payload_bytes: usize) -> bool {
+        let last = self.segments.back().filter(|_| !self.is_sealed);
+        last.is_some_and(|last| last.position + needed_bytes(payload_bytes) <= last.bytes)
+    }
+
     fn make_room_in(
         &mut self,
         batches: &[Batch],
@@ -187,13 +221,10 @@ impl<F: Files> CommitLog<F> {
             let why = format!("a group of {payload_bytes} bytes; {PAYLOAD_BYTES_MAX} are allowed");
             return Err(StorageError::Io(why));
         }
-        // Room for a closing mark always remains.
-        let needed = (payload_bytes + 3 * HEAD_BYTES) as u64;
-        let fits = |last: &Segment<_>| last.position + needed <= last.bytes;
-        if !self.is_sealed && self.segments.back().is_some_and(fits) {
+        if self.fits(payload_bytes) {
             return Ok(Room::Ready);
         }
-        let bytes = segment_bytes.max(HEADER_BLOCK_BYTES as u64 + needed);
+        let bytes = segment_bytes.max(HEADER_BLOCK_BYTES as u64 + needed_bytes(payload_bytes));
         let bytes = bytes.next_multiple_of(BLOCK_BYTES as u64);
         let in_use_bytes = self.in_use_bytes() + self.preparing_bytes;
         if !self.segments.is_empty() && in_use_bytes + bytes > self.options.log_bytes_max {
@@ -245,8 +276,15 @@ impl<F: Files> CommitLog<F> {
     ) -> Result<(), StorageError> {
         outcome.map_err(|error| self.fail(error))?;
         self.syncs += 1;
-        self.synced = self.synced.max(unsynced.through);
+        self.raise_synced(unsynced.through);
         Ok(())
+    }
+
+    fn raise_synced(&mut self, synced: u64) {
+        if synced > self.synced && self.failed.is_none() {
+            self.control.note_synced(synced);
+        }
+        self.synced = self.synced.max(synced);
     }
 
     /// Ends the segment, so that what comes next is in another, and answers the last life so far.
@@ -395,7 +433,7 @@ impl<F: Files> CommitLog<F> {
         self.written_bytes += bytes as u64;
         if durability == Durability::Synced {
             self.syncs += 1;
-            self.synced = self.next;
+            self.raise_synced(self.next);
         }
         Ok(())
     }
@@ -481,4 +519,9 @@ impl<F: Files> CommitLog<F> {
             error => self.fail(error),
         })
     }
+}
+
+/// Returns the room that a record needs, including the room for a closing mark after it.
+fn needed_bytes(payload_bytes: usize) -> u64 {
+    (payload_bytes + 3 * HEAD_BYTES) as u64
 }

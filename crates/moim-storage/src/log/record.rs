@@ -114,9 +114,10 @@ impl Head {
         Some(Self { kind, sequence, synced, checksums, payload_crc: u32_at(4), payload_bytes })
     }
 
-    /// Returns the sequence number of a head that may be damaged.
-    pub(super) fn unchecked_sequence(bytes: &[u8]) -> Option<u64> {
-        bytes.get(16..)?.first_chunk().copied().map(u64::from_be_bytes)
+    /// Whether a head that may be damaged belongs to a group with this sequence number, which followed only durable records.
+    pub(super) fn has_numbers(bytes: &[u8], sequence: u64) -> bool {
+        let fields = [&1_u32.to_be_bytes()[..], &sequence.to_be_bytes(), &sequence.to_be_bytes()];
+        bytes.get(12..HEAD_BYTES) == Some(&fields.concat())
     }
 
     /// Whether a head that may be damaged has the length and the checksum of the bytes that follow it.

@@ -8,7 +8,7 @@ use super::replay::SEGMENT_PREFIX;
 use super::segment::{HEADER_BLOCK_BYTES, Header};
 use crate::files::blocks::BLOCK_BYTES;
 use crate::files::{File, Files};
-use crate::salvage::{Ending, Guess, Report, Tail};
+use crate::salvage::{Ending, Guess, Report};
 use crate::{Batch, StorageError};
 
 /// The smallest unit that a disk writes whole.
@@ -17,6 +17,8 @@ const SECTOR_BYTES: usize = 512;
 /// The next part of a damaged log.
 pub(crate) enum Salvaged {
     Batch(Batch),
+    /// A batch whose correction may be wrong.
+    Guess(Batch),
     /// Durable records are missing here. A single record comes with its damaged writes, if they can still be decoded.
     Gap(Option<Batch>),
 }
@@ -74,9 +76,9 @@ pub(crate) fn salvage<F: Files>(
 }
 
 /// Returns an error if the newest segment ends with a damaged record.
-pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<Tail, StorageError> {
+pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<(), StorageError> {
     let (mut lives, _) = segments(files, &mut Report::default())?;
-    let Some((_, source)) = lives.pop_last() else { return Ok(Tail::Intact) };
+    let Some((_, source)) = lives.pop_last() else { return Ok(()) };
     let content = read_all(&*files.open(&source.name)?)?;
     let mut records = Records::new(&content, &source);
     while records.take_intact().is_some() {}
@@ -84,9 +86,7 @@ pub(crate) fn check_tail<F: Files>(files: &F, ending: Ending) -> Result<Tail, St
         let what = format!("commit log: {} has a damaged record", source.name);
         return Err(StorageError::Corruption(what));
     }
-    let has_more =
-        records.starts().any(|(_, rest)| Head::unchecked_sequence(rest) == Some(records.next));
-    Ok(if has_more { Tail::Unreadable } else { Tail::Intact })
+    Ok(())
 }
 
 /// Reads a file. A block that the disk cannot read is returned as zeros.
@@ -226,13 +226,13 @@ impl<'a> Records<'a> {
         while self.next < follows {
             let (number, mut damaged) = (self.next, None);
             let batch = if let Some((head, payload)) = self.take_intact() {
-                decode(&head, payload)
+                decode(&head, payload).map(Salvaged::Batch)
             } else if let Some((batch, is_guess)) = self.take_corrected() {
                 report
                     .guesses
                     .extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
                 report.note_corrected(format!("{name}: record {number} had a flipped bit"));
-                Some(batch)
+                Some(if is_guess { Salvaged::Guess(batch) } else { Salvaged::Batch(batch) })
             } else {
                 let later = self.rest().find(|(_, head)| head.sequence > number);
                 let later = later.filter(|(_, head)| synced > number && head.sequence < follows);
@@ -246,7 +246,7 @@ impl<'a> Records<'a> {
                 report
                     .note_unknown_loss(format!("{name}: the records {number} to {last} are lost"));
             }
-            sink(batch.map_or(Salvaged::Gap(damaged), Salvaged::Batch))?;
+            sink(batch.unwrap_or(Salvaged::Gap(damaged)))?;
         }
         Ok(self.next)
     }
@@ -299,7 +299,8 @@ impl<'a> Records<'a> {
         self.starts().any(|(at, rest)| {
             if Head::parse(self.source.checksums, rest).is_none() {
                 // A head lies within one sector, so no crash can tear it.
-                return Head::matches_payload(self.source.checksums, rest);
+                return Head::matches_payload(self.source.checksums, rest)
+                    || Head::has_numbers(rest, self.next);
             }
             let Some(head) = self.head(rest).filter(|head| head.payload(rest).is_none()) else {
                 return false;
@@ -307,8 +308,21 @@ impl<'a> Records<'a> {
             // The end of a process cannot tear a block, and a power failure cannot tear a sector.
             let unit =
                 if ending == Ending::MachineKeptRunning { BLOCK_BYTES } else { SECTOR_BYTES };
-            at % unit + head.record_bytes() <= unit
+            at % unit + head.record_bytes() <= unit || self.has_all_sectors(at, &head)
         })
+    }
+
+    /// Whether every sector of the record at `at` was written. That is known only if the segment had zeros there before.
+    fn has_all_sectors(&self, at: usize, head: &Head) -> bool {
+        let is_zero = |bytes: &[u8]| bytes == &[0; SECTOR_BYTES][..bytes.len()];
+        let Some((used, unused)) =
+            self.content.split_at_checked(at + HEAD_BYTES + head.payload_bytes)
+        else {
+            return false;
+        };
+        unused.len() >= 2 * BLOCK_BYTES
+            && unused.chunks(SECTOR_BYTES).all(is_zero)
+            && !used.chunks(SECTOR_BYTES).skip(at / SECTOR_BYTES).any(is_zero)
     }
 
     /// The intact records from here on, each with its position.

@@ -5,7 +5,8 @@
 //! sync does.
 //!
 //! While the disk is short of space, the flusher returns spare log segments to the file system and flushes deletions
-//! within seconds, because they free nothing until a compaction sees them.
+//! within seconds, because they free nothing until a compaction sees them. The log then gets only a small part of the free
+//! space. When that is used up, writers wait for a flush, which frees the segments again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,7 @@ use super::flush_trigger::Look;
 use super::tables::{Run, Tables};
 use super::{Inner, LsmEngine, Writer};
 use crate::files::Files;
-use crate::log::{Prepared, Room, Spare};
+use crate::log::{CommitLog, Prepared, Room, Spare};
 use crate::memtable::Memtable;
 use crate::{Batch, Family, StorageError};
 
@@ -172,7 +173,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
             writer.log.check()?;
             writer = self.meet_need(writer)?;
             if !self.is_memory_full(&mut writer) {
-                match writer.log.make_room(batches) {
+                match self.make_log_room(&mut writer, batches, CommitLog::make_room) {
                     Ok(Room::Ready) => {
                         self.ask_for_segment(&writer);
                         return Ok(writer);
@@ -195,6 +196,24 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
     }
 
+    /// Finds room in the log with `make_room`, unless the disk is short of space.
+    fn make_log_room(
+        &self,
+        writer: &mut Writer<F>,
+        batches: &[Batch],
+        make_room: impl FnOnce(&mut CommitLog<F>, &[Batch]) -> Result<Room, StorageError>,
+    ) -> Result<Room, StorageError> {
+        if self.is_short_of_space.load(Ordering::Relaxed) {
+            writer.log.make_scarce_room(batches, writer.flushing.frozen.map_or(0, |it| it.life))
+        } else {
+            make_room(&mut writer.log, batches)
+        }
+    }
+
+    fn wants_segment(&self, writer: &Writer<F>) -> bool {
+        !self.is_short_of_space.load(Ordering::Relaxed) && writer.log.wants_segment()
+    }
+
     /// Continues the log in a small segment when the disk has no room for a whole segment or a flush. The writes that
     /// free space, such as deletions, must still get through. Returns `full` if even that does not fit.
     fn with_last_room(
@@ -204,7 +223,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
     ) -> Result<MutexGuard<'_, Writer<F>>, StorageError> {
         let mut writer = self.writer.lock();
         let fits = !self.is_memory_full(&mut writer)
-            && writer.log.make_small_room(batches)? == Room::Ready;
+            && self.make_log_room(&mut writer, batches, CommitLog::make_small_room)? == Room::Ready;
         if fits { Ok(writer) } else { Err(full) }
     }
 
@@ -233,7 +252,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
     /// Wakes the flusher if it can prepare a segment. While it flushes it would not listen.
     fn ask_for_segment(&self, writer: &Writer<F>) {
         let flushing = &writer.flushing;
-        if flushing.has_flusher && flushing.frozen.is_none() && writer.log.wants_segment() {
+        if flushing.has_flusher && flushing.frozen.is_none() && self.wants_segment(writer) {
             self.turned.notify_all();
         }
     }
@@ -331,7 +350,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
                 }
             } else if writer.flushing.wants_cleaning && writer.log.check().is_ok() {
                 writer = self.clean(writer);
-            } else if writer.log.wants_segment() && writer.log.check().is_ok() {
+            } else if self.wants_segment(&writer) && writer.log.check().is_ok() {
                 writer = self.prepare(writer);
             } else if self.turned.wait_for(&mut writer, TRIM_EVERY).timed_out() {
                 writer = self.trim(writer);

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use moim_api::client::Method;
-use moim_api::document::{NamespaceRisk, Nodes, Recovery, RecoveryMember, RingChange};
+use moim_api::document::{
+    Member, NamespaceRisk, Nodes, Overview, Recovery, RecoveryMember, RingChange,
+};
 
 use super::node::{Call, Node};
 use super::{members, path};
@@ -18,6 +20,9 @@ use crate::print;
 
 /// The interval at which the progress of the ring change is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The command fails if the survivors make no progress for this long.
+const STALLED_AFTER: Duration = Duration::from_mins(1);
 
 /// `moim cluster`.
 #[derive(Debug, Args)]
@@ -81,10 +86,13 @@ impl Recover {
             )));
         }
         if recovery.recovered && !self.detach {
+            await_data(&node, &recovery)?;
             follow(&node)?;
         }
         if recovery.recovered && !node.json() {
-            print::line(if recovery.lost.is_empty() {
+            print::line(if recovery.lost.is_empty() && !self.detach {
+                "the servers continue with the data that is left"
+            } else if recovery.lost.is_empty() {
                 "the servers continue with the data that is left: `moim status` shows when they are ready"
             } else {
                 "the survivors are a cluster again: start new servers with --join (`moim node add`)"
@@ -114,6 +122,52 @@ fn ids(node: &Node, named: &[String]) -> Result<String, Trouble> {
     let id = |named: &String| members::find(&nodes, named).map(|it| it.node.clone());
     let ids: Result<Vec<_>, _> = named.iter().map(id).collect();
     Ok(ids.map_err(|trouble| node.as_asked(trouble))?.join(","))
+}
+
+/// Waits until every survivor has refilled its partitions, and has usable copies of its consistent groups.
+fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
+    let (mut shown, mut last, mut moved_at) =
+        (print::Progress::begin(), String::new(), Instant::now());
+    loop {
+        let Overview { mut members, status, .. } = node.get("/v1/cluster")?;
+        members.retain(|member| recovery.survivors.iter().any(|it| it.node == member.seen.node));
+        let mut parts: Vec<_> = members.iter().filter_map(unfinished_work).collect();
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let locals = || members.iter().filter_map(|it| it.report.as_ref()).map(|it| &it.local);
+        if status.upgrade.is_some_and(|it| it.level < it.latest_level)
+            && locals().any(|it| it.groups.copying > 0)
+        {
+            parts.push("groups without an intact copy wait for `moim upgrade finish`".to_owned());
+        }
+        let mut transfers = locals().flat_map(|local| &local.transfers);
+        let text = parts.join("; ");
+        if text != last
+            || transfers.any(|it| matches!(&*it.reason, "refill" | "group") && !it.stalled)
+        {
+            moved_at = Instant::now();
+        } else if moved_at.elapsed() >= STALLED_AFTER {
+            return Err(node.as_asked(Trouble::failed(format!("the recovery is decided, but makes no progress: {text}. The servers keep trying. Run `moim doctor`"))));
+        }
+        shown.say(&text);
+        last = text;
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn unfinished_work(member: &Member) -> Option<String> {
+    let node = &member.seen.node;
+    let Some(report) = &member.report else {
+        // A connected server that sends no report runs an earlier release, which keeps no damaged data.
+        return (!member.answers || member.seen.state != "up")
+            .then(|| format!("node {node} does not answer"));
+    };
+    let refills = report.local.transfers.iter().filter(|it| it.reason == "refill");
+    let partitions = refills.map(|it| it.left).fold(report.local.blocked_partitions, u64::max);
+    let groups = report.local.groups.copying.max(report.local.groups.without_vote);
+    (partitions + groups > 0)
+        .then(|| format!("node {node} has {partitions} partitions and {groups} groups left"))
 }
 
 /// Shows the progress of the ring change until the lost members are out of the ring.

@@ -63,7 +63,7 @@ pub use element::{Element, Kind};
 pub(super) use encoding::{KIND_COLLECTION, KIND_LARGE};
 pub use large::{
     AddedRow, Assembly, DamagedCopies, Location, PageResult, Row, RowChanges, RowName, Size,
-    Support, Tally, WeakCollection,
+    WeakCollection,
 };
 pub use revise::Author;
 pub use sum::Amount;

@@ -15,7 +15,7 @@
 //! A large collection has no checksum over its rows. A copy with a missing and an outdated row would look complete, and
 //! a join would remove the missing element from the other owners. So the suspicion of a lost row is enough.
 //! `mending` restores an object that was set aside if the refill does not replace it. An object without another owner
-//! stays in place, with the rows that are left.
+//! stays in place, with the rows that are left. `replay` records which writes each damaged copy may have lost.
 //!
 //! Below feature level 3 nothing is set aside. Such a collection is deleted, and guesses are trusted.
 //!
@@ -23,6 +23,7 @@
 //! generation and its batch number, as after the loss of a whole disk.
 
 mod pass;
+mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +34,7 @@ use moim_storage::salvage::{LostRange, Owner, Report};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
 use self::pass::{Doubts, Pass};
+use self::replay::{Recorder, Replay};
 use crate::consensus::salvage as groups;
 use crate::copies::RefillTerms;
 use crate::keyspace::{self, StoredTrees};
@@ -62,6 +64,7 @@ pub struct Salvage<'a> {
     /// Whether the log has lost writes whose keys are unknown. A later stub may cover rows from those writes. An earlier
     /// stub does not, so its rows can be checked against it.
     is_after_unknown_writes: bool,
+    replay: Replay,
     progress: &'a mut dyn FnMut(u64),
 }
 
@@ -96,6 +99,15 @@ impl Owner for Salvage<'_> {
         }
     }
 
+    fn before_batch(
+        &mut self,
+        batch: &Batch,
+        is_intact: bool,
+        engine: &dyn Engine,
+    ) -> Result<(), StorageError> {
+        self.replay.follow(batch, is_intact, engine)
+    }
+
     fn progress(&mut self, bytes: u64) {
         (self.progress)(bytes);
     }
@@ -104,7 +116,13 @@ impl Owner for Salvage<'_> {
 impl<'a> Salvage<'a> {
     /// Starts the salvage of the node `own`. `progress` gets the bytes of each part that was read.
     pub fn new(own: NodeId, progress: &'a mut dyn FnMut(u64)) -> Self {
-        Self { own, doubtful_rows: BTreeSet::new(), is_after_unknown_writes: false, progress }
+        Self {
+            own,
+            doubtful_rows: BTreeSet::new(),
+            is_after_unknown_writes: false,
+            replay: Replay::default(),
+            progress,
+        }
     }
 
     /// Repairs an engine that has the losses of `report`. `disk` is a random number, which becomes the disk's new name
@@ -167,7 +185,9 @@ impl<'a> Salvage<'a> {
         pass.check_set_aside()?;
         pass.delete_orphaned_rows()?;
         pass.delete_orphaned_hints()?;
-        let mut batch = pass.meta_writes(record.as_ref().map_or(0, |record| record.version))?;
+        let version = record.as_ref().map_or(0, |record| record.version);
+        let mut batch =
+            pass.meta_writes(version, &Recorder { replay: &self.replay, report, engine })?;
         if has_lost_votes {
             let votes = StoredVotes { disk: disk.max(1), ..StoredVotes::default() };
             batch.push(put_meta(keyspace::META_VOTES, votes.encode()));
@@ -180,7 +200,7 @@ impl<'a> Salvage<'a> {
 }
 
 /// Makes the node compare all its partitions with the other owners before it serves them, because a crash may have taken
-/// its last acknowledged writes. Either they were not synced, or the last record of the log is unreadable.
+/// its last acknowledged writes, which were not synced.
 ///
 /// The other owners may have crashed too. Their copies still count, so that a power failure needs no operator.
 pub fn note_lost_tail(engine: &dyn Engine) -> Result<(), StorageError> {

@@ -9,6 +9,7 @@ use moim_core::object::{Assembly, Collection, DamagedCopies, Header, Object};
 use moim_core::ring::Partition;
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
+use super::replay::Recorder;
 use super::{PAGE, refill_writes, scan};
 use crate::consensus::salvage::{self as groups, Census};
 use crate::copies::RefillTerms;
@@ -38,6 +39,10 @@ pub(super) struct Pass<'a> {
     /// The prefixes of the rows that the kept stubs name.
     named_rows: BTreeSet<Bytes>,
     groups: BTreeMap<Place, Census>,
+    /// The stubs in consistent groups, by their data keys.
+    logged_stubs: BTreeMap<Bytes, Collection>,
+    /// The stubs that are set aside, and whether an earlier salvage has done that.
+    stubs_aside: BTreeMap<Bytes, (Collection, bool)>,
     has_set_aside: bool,
     pub(super) objects: u64,
 }
@@ -67,6 +72,8 @@ impl<'a> Pass<'a> {
             trees,
             named_rows,
             groups,
+            logged_stubs: BTreeMap::new(),
+            stubs_aside: BTreeMap::new(),
             has_set_aside: false,
             objects: 0,
         })
@@ -86,6 +93,7 @@ impl<'a> Pass<'a> {
             self.named_rows.extend(header.large().map(|stub| keyspace::rows_of_stub(&key, stub).0));
             if keyspace::is_logged(&header) {
                 self.groups.entry(place).or_default().count(&header);
+                self.logged_stubs.extend(header.large().map(|stub| (key, stub.clone())));
                 continue;
             }
             self.trees.change(place, (user_key, hash), None, Some(&header));
@@ -100,7 +108,7 @@ impl<'a> Pass<'a> {
 
     /// Returns the header of an object that stays in place.
     fn usable(
-        &self,
+        &mut self,
         key: &Bytes,
         value: Bytes,
         place: Place,
@@ -122,12 +130,14 @@ impl<'a> Pass<'a> {
                 None => Ok(Some(header)),
             };
         }
-        let (family, key) = (Family::Meta, keyspace::set_aside_key(key));
-        let earlier = self.engine.get(family, &key)?.and_then(|it| StoredObject::decode(it).ok());
+        let (family, aside) = (Family::Meta, keyspace::set_aside_key(key));
+        let earlier = self.engine.get(family, &aside)?.and_then(|it| StoredObject::decode(it).ok());
         if self.doubts.sets_aside
             && earlier.is_none_or(|it| it.header.written() <= header.written())
         {
-            self.apply(vec![Write::Put { family, key, value: encoded }])?;
+            self.apply(vec![Write::Put { family, key: aside, value: encoded }])?;
+            self.stubs_aside
+                .extend(header.large().map(|stub| (key.clone(), (stub.clone(), false))));
         }
         Ok(None)
     }
@@ -159,12 +169,14 @@ impl<'a> Pass<'a> {
     ) -> Result<Option<Header>, StorageError> {
         let (family, (from, to)) = (Family::Data, keyspace::rows_of_stub(key, stub));
         let mut copies = DamagedCopies::default();
-        copies.add_copy(stub, false);
+        copies.add_copy(stub);
         scan(self.engine, family, (from.clone(), to.clone()), |page| {
             copies.add_rows(page);
             Ok(())
         })?;
-        let Some((whole, location)) = copies.merge().zip(stub.location()) else { return Ok(None) };
+        let Some((whole, location)) = copies.merge(|_, _, _| true).zip(stub.location()) else {
+            return Ok(None);
+        };
         self.apply(vec![Write::DeleteRange { family, from: from.clone(), to }])?;
         let (stub, mut written) = (whole.to_stub(location), 0);
         while (written as u64) < stub.size().elements {
@@ -198,6 +210,9 @@ impl<'a> Pass<'a> {
                 {
                     self.lacking.insert(place.partition);
                     self.has_set_aside = true;
+                    if let Some(stub) = header.large() {
+                        self.stubs_aside.entry(data_key).or_insert_with(|| (stub.clone(), true));
+                    }
                 } else {
                     self.apply(vec![Write::Delete { family: Family::Meta, key }])?;
                 }
@@ -211,13 +226,20 @@ impl<'a> Pass<'a> {
     }
 
     /// Returns the writes that mark the lacking partitions and their groups. `version` is that of the stored record.
-    pub(super) fn meta_writes(&self, version: u64) -> Result<Batch, StorageError> {
+    pub(super) fn meta_writes(
+        &self,
+        version: u64,
+        recorder: &Recorder<'_>,
+    ) -> Result<Batch, StorageError> {
         let mut stored = BTreeMap::new();
         scan(self.engine, Family::Meta, keyspace::groups_range(), |page| {
             stored.extend(page);
             Ok(())
         })?;
-        let mut batch = groups::mark(&stored, &self.groups, &self.lacking, version);
+        let (mut batch, damaged) = groups::mark(&stored, &self.groups, &self.lacking, version);
+        if self.doubts.sets_aside {
+            self.record_losses(&damaged, recorder)?;
+        }
         // Staged rows have no stub, so they were deleted.
         let (from, to) = keyspace::staged_range();
         batch.push(Write::DeleteRange { family: Family::Meta, from, to });
@@ -225,11 +247,30 @@ impl<'a> Pass<'a> {
             let terms = RefillTerms {
                 accepts_loss: false,
                 is_salvaged: true,
+                is_disk_lost: false,
                 has_set_aside: self.has_set_aside,
             };
             batch.extend(refill_writes(self.engine, self.lacking.clone(), |_| terms)?);
         }
         Ok(batch)
+    }
+
+    fn record_losses(
+        &self,
+        damaged: &BTreeMap<Place, bool>,
+        recorder: &Recorder<'_>,
+    ) -> Result<(), StorageError> {
+        for (&place, &was_damaged) in damaged {
+            recorder.record_group(place, was_damaged)?;
+            let [keys, _] = keyspace::group_ranges(place);
+            for stub in self.logged_stubs.range(keys) {
+                recorder.record_collection(stub, Some(place), was_damaged)?;
+            }
+        }
+        for (key, (stub, was_damaged)) in &self.stubs_aside {
+            recorder.record_collection((key, stub), None, *was_damaged)?;
+        }
+        Ok(())
     }
 
     pub(super) fn delete_orphaned_rows(&self) -> Result<(), StorageError> {

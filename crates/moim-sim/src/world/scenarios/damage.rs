@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_node::recovery::RecoveryRequest;
+use moim_node::status::{STALLED_MS, TransferReason};
 use moim_node::{Input, keyspace};
-use moim_storage::salvage::Report;
+use moim_storage::salvage::{LostRange, Report};
 use moim_storage::{Batch, Family, Write};
 
 use super::loads::{AVAILABLE, ITEMS, Stage, item};
@@ -13,6 +14,18 @@ use crate::world::{World, consistent};
 
 fn namespaces() -> [NamespaceId; 2] {
     [AVAILABLE, consistent::namespace()]
+}
+
+/// Reports the damage as lost blocks of tables. The loss of the hints takes the node's votes too.
+fn report_of_tables(losses: &Batch) -> Report {
+    let ranges = losses.iter().map(|loss| match loss {
+        Write::Put { family, key, .. } | Write::Delete { family, key } => {
+            LostRange { family: *family, first: key.clone(), last: Some(key.clone()) }
+        }
+        other => panic!("{other:?} has no single key"),
+    });
+    let hints = LostRange { family: Family::Hints, first: Bytes::new(), last: None };
+    Report { lost_ranges: ranges.chain([hints]).collect(), ..Report::default() }
 }
 
 impl Stage {
@@ -36,12 +49,16 @@ impl Stage {
 
     /// Damages the disks of all three owners at once, and starts them again.
     fn damage(&mut self, losses: [Batch; 3]) {
+        self.damage_with(losses, report_of_tables);
+    }
+
+    fn damage_with(&mut self, losses: [Batch; 3], report: fn(&Batch) -> Report) {
         wait(&mut self.world, SECOND_US);
-        let report = Report { has_unknown_loss: true, ..Report::default() };
         for (node, losses) in self.nodes.into_iter().zip(losses) {
             if self.world.servers[node].is_up() {
                 self.world.crash_now(node, true);
             }
+            let report = report(&losses);
             self.world.salvage_disk(node, losses, &report);
         }
         self.nodes.into_iter().for_each(|node| self.world.start(node));
@@ -193,4 +210,72 @@ fn a_second_recovery_counts_and_keeps_the_copies_that_are_being_mended() {
     stage.world.servers.iter_mut().for_each(|server| server.page_slow_us = 0);
     stage.await_recovery();
     stage.assert_list(&(0..ITEMS).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_push_and_a_pop_that_only_one_owner_has_are_kept() {
+    for namespace in namespaces() {
+        let mut stage = Stage::new(namespace, |_| {});
+        let [a, b, c] = stage.nodes;
+        stage.fill(a, "{t}list");
+        let mut losses = [
+            vec![stage.revive(a, ITEMS - 1)],
+            vec![stage.revive(b, ITEMS - 1)],
+            vec![stage.lose(c, 33)],
+        ];
+        stage.retry(a, "rpop {t}list");
+        stage.retry(a, &format!("rpush {{t}}list {}", item(777)));
+        losses[0].push(stage.lose(a, 777));
+        losses[1].push(stage.lose(b, 777));
+        stage.damage(losses);
+        stage.begin_recovery();
+        stage.await_recovery();
+        stage.assert_list(&(0..ITEMS - 1).chain([777]).collect::<Vec<_>>());
+        let mut meta = stage.world.servers.iter().flat_map(|it| it.disk.all(Family::Meta));
+        assert_eq!(meta.find(|(key, _)| key.starts_with(b"lost/")), None);
+    }
+}
+
+#[test]
+fn a_renamed_key_is_kept_even_if_no_owner_can_locate_its_damage() {
+    let mut stage = Stage::new(consistent::namespace(), |_| {});
+    let [a, b, _] = stage.nodes;
+    stage.retry(a, &format!("set {{t}}old {}", item(1)));
+    let mut losses = [vec![stage.revive(a, 1)], vec![stage.revive(b, 1)], Vec::new()];
+    stage.retry(a, "rename {t}old {t}new");
+    losses[0].push(stage.lose(a, 1));
+    losses[1].push(stage.lose(b, 1));
+    stage.damage_with(losses, |_| Report { has_unknown_loss: true, ..Report::default() });
+    stage.begin_recovery();
+    stage.await_recovery();
+    assert_eq!(stage.retry(b, "exists {t}new"), ":1\r\n");
+}
+
+#[test]
+fn a_slow_mending_resumes_after_restarts_and_is_not_reported_as_stalled() {
+    let mut stage = Stage::new(consistent::namespace(), |_| {});
+    let [a, b, c] = stage.nodes;
+    let keys: Vec<_> = (1..=450).map(|number| format!("{{t}}{number}")).collect();
+    for (key, number) in keys.iter().zip(1..) {
+        stage.retry(a, &format!("set {key} {}", item(number)));
+    }
+    let losses =
+        [(a, 111), (b, 222), (c, 333)].map(|(node, number)| vec![stage.lose(node, number)]);
+    stage.damage(losses);
+    // A page has three keys, so the mending takes over a minute.
+    stage.world.servers[a].page_slow_us = 450_000;
+    stage.begin_recovery();
+    let mut seconds = 0;
+    while stage.node(a).groups().copying > 0 {
+        wait(&mut stage.world, 20 * SECOND_US);
+        seconds += 20;
+        assert!(seconds < 400, "the mending starts again after each restart");
+        assert!(!stage.is_stalled(b, TransferReason::Groups), "after {seconds} s");
+        stage.restart_now(a);
+        wait(&mut stage.world, 2 * SECOND_US);
+    }
+    assert!(seconds * 1_000 > STALLED_MS, "the mending took only {seconds} s");
+    stage.world.servers[a].page_slow_us = 0;
+    stage.await_recovery();
+    assert_eq!(stage.retry(b, &format!("exists {}", keys.join(" "))), ":450\r\n");
 }

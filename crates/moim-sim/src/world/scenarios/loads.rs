@@ -137,7 +137,7 @@ impl Stage {
         wait(&mut self.world, SECOND_US);
     }
 
-    fn restart_now(&mut self, node: usize) {
+    pub(super) fn restart_now(&mut self, node: usize) {
         self.world.crash_now(node, false);
         self.world.start(node);
     }
@@ -154,7 +154,7 @@ impl Stage {
         self.world.tally.get(what).copied().unwrap_or(0)
     }
 
-    fn is_stalled(&self, node: usize, reason: TransferReason) -> bool {
+    pub(super) fn is_stalled(&self, node: usize, reason: TransferReason) -> bool {
         let now_ms = self.world.servers[node].now(self.world.now_us()).mono_ms;
         self.node(node).transfers().iter().any(|it| it.reason == reason && it.is_stalled(now_ms))
     }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::log::record::Checksums;
-use crate::salvage::{Ending, Tail};
+use crate::salvage::Ending;
 
 /// The first record takes so much, and the value of the second begins so far into it.
 const FIRST_BYTES: usize = 160;
@@ -94,5 +94,5 @@ fn an_old_record_in_a_reused_segment_of_disk_format_1_is_not_damage() {
     let mut history = History::new();
     history.append_synced(0);
     history.files.open("segment-000001").unwrap().write_through(0, &segment).unwrap();
-    assert_eq!(check_tail(&history.files, Ending::Unknown), Ok(Tail::Intact));
+    assert_eq!(check_tail(&history.files, Ending::Unknown), Ok(()));
 }

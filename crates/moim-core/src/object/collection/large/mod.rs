@@ -21,7 +21,7 @@ mod rows;
 mod tests;
 
 pub use assembly::Assembly;
-pub use damaged::{DamagedCopies, Support, Tally};
+pub use damaged::DamagedCopies;
 pub use page::PageResult;
 pub use rows::{AddedRow, Row, RowChanges, RowName};
 
