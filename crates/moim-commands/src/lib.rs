@@ -66,6 +66,7 @@ pub mod table;
 #[cfg(test)]
 mod testing;
 pub mod tip;
+pub mod trace;
 pub mod transfer;
 mod work;
 

@@ -1,4 +1,4 @@
-//! A small blocking Redis client (RESP2).
+//! A small blocking Redis client (RESP2). It reads the maps, sets and pushes of RESP3 as arrays.
 
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -141,12 +141,15 @@ impl Connection {
             "-" => Reply::Error(rest.to_owned()),
             ":" => Reply::Integer(rest.parse().map_err(|_not| malformed(&line))?),
             "$" => self.bulk(length(rest)?)?,
-            "*" => match length(rest)? {
-                None => Reply::Nil,
-                Some(items) => Reply::Array(
-                    (0..items).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>()?,
-                ),
-            },
+            "_" => Reply::Nil,
+            "*" | "~" | ">" | "%" => {
+                match length(rest)?.map(|it| if kind == "%" { 2 * it } else { it }) {
+                    None => Reply::Nil,
+                    Some(items) => Reply::Array(
+                        (0..items).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>()?,
+                    ),
+                }
+            }
             _ => return Err(malformed(&line)),
         })
     }

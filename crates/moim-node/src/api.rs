@@ -609,6 +609,8 @@ pub enum Input {
     RequestAfter(RequestId, Box<Request>, Token),
     /// A client publishes a message, or asks about subscriptions.
     Channels(Box<crate::pubsub::ChannelRequest>),
+    /// The server has a request about client-side caching.
+    Tracking(Box<crate::tracking::TrackingRequest>),
     /// A peer sent a message.
     Peer(NodeId, Message),
     /// A connection to a peer is open and its hello has been read. It replaces any earlier

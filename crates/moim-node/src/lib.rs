@@ -25,6 +25,7 @@
 //! | `stability` | deciding when tombstones can be forgotten |
 //! | `ring_change` | agreeing on the next cluster record: members, feature level and slots |
 //! | `channels`, [`pubsub`] | pub/sub, and its interface |
+//! | `invalidation`, [`tracking`] | reporting changed keys for client-side caching, and its interface |
 //! | `turn` | the state that all parts share: time, limits, timers, the gate and tasks |
 //! | `placement` | which nodes own which partitions |
 //! | `copies` | whether this node's partitions are filled, compared, complete and stable |
@@ -58,6 +59,7 @@ pub mod fenced;
 pub mod gossip;
 pub mod group;
 pub mod heat;
+mod invalidation;
 pub mod keyspace;
 mod latency;
 mod lost_writes;
@@ -85,6 +87,7 @@ pub mod status;
 mod store;
 mod stored;
 mod target;
+pub mod tracking;
 mod turn;
 pub mod update;
 mod wanted;

@@ -410,6 +410,8 @@ pub enum Message {
     Recovery(Box<RecoveryMessage>),
     /// A message of pub/sub.
     Channels(Box<crate::pubsub::ChannelMessage>),
+    /// A message about client-side caching.
+    Tracking(Box<crate::tracking::TrackingMessage>),
     /// The latest gossip entries of some members. Entries are joined, so order and duplicates do
     /// not matter.
     Gossip(Vec<GossipEntry>),

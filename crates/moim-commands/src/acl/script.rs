@@ -45,7 +45,10 @@ impl Keys {
         command: &Command<F>,
         arguments: Arguments<'_>,
     ) -> Result<(), Reply> {
-        let Err(denial) = self.guard.check(command, arguments) else { return Ok(()) };
+        let Err(denial) = self.guard.check(command, arguments) else {
+            self.trace.note_command(command, arguments);
+            return Ok(());
+        };
         let cannot = |what: &str| format!("ERR The user executing the script can't {what}");
         let text = match denial.reason {
             Reason::Command => cannot("run this command or subcommand"),

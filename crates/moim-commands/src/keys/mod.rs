@@ -92,6 +92,7 @@ pub struct Keys {
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
     pub(crate) guard: crate::acl::Guard,
+    pub(crate) trace: crate::trace::Trace,
     pub(crate) notifier: Option<crate::events::Notifier>,
     pub(crate) journal: crate::events::Journal,
 }
@@ -201,7 +202,8 @@ impl Keys {
     /// The changes of all finished runs, in the order of their keys.
     pub fn into_edits(self) -> impl Iterator<Item = Edit> {
         let edited = self.entries.into_iter().filter(|(_, entry)| entry.edited);
-        edited.map(|(key, Entry { held, independent, changed, increments, .. })| {
+        let trace = self.trace;
+        edited.map(move |(key, Entry { held, independent, changed, increments, .. })| {
             // A counter has no place for Memcached flags.
             let is_plain = matches!(&held, Held::Value(value) if value.item == ItemMeta::NONE);
             let increments = increments.filter(|_| is_plain);
@@ -210,7 +212,7 @@ impl Keys {
                 Held::Collection(contents) => NewValue::Collection(contents),
                 _ => NewValue::Deleted,
             };
-            Edit { key, value, independent, changed, increments }
+            Edit { author: trace.author_of(&key), key, value, independent, changed, increments }
         })
     }
 
@@ -218,6 +220,7 @@ impl Keys {
     pub fn begin(&mut self, now_ms: u64) {
         let (number, mut undo) = (self.run.number + 1, std::mem::take(&mut self.run.undo));
         undo.clear();
+        self.trace.begin(None);
         self.journal = crate::events::Journal::default();
         self.run = Run { number, now_us: now_ms.saturating_mul(1_000), undo, ..Run::default() };
     }
@@ -238,6 +241,10 @@ impl Keys {
                 self.written_bytes =
                     self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
                 self.has_edits |= !self.run.undo.is_empty();
+                let written = self.run.undo.iter();
+                self.trace.note_writes(
+                    written.map(|(key, old)| (key, old.as_ref().is_some_and(|it| it.edited))),
+                );
                 return Ok(());
             }
         };

@@ -252,6 +252,8 @@ pub enum Refusal {
 /// A change to one key that the caller has to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
+    /// The client with `NOLOOP` that made the whole change, if there is one.
+    pub author: Option<crate::trace::Caller>,
     /// The key.
     pub key: Bytes,
     /// Its new value.

@@ -1,7 +1,7 @@
 //! The bytes of a program between nodes.
 //!
 //! Release 2 reads and writes the same layout. It ignores the mark for listings, and listings are only sent after a
-//! newer node has asked for them. Permissions are sent only at the feature level that has users.
+//! newer node has asked for them. Permissions are sent only at the feature level that has users, and a caller only at level 3.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use moim_core::codec::{DecodeError, Put, Reader};
 
 use super::Code;
 use crate::acl::Permissions;
+use crate::trace::Caller;
 use crate::{KeyQuery, KeyType, Listings, OwnedArguments, Protocol, TtlPolicy};
 
 const LAYOUT: u8 = 1;
@@ -19,6 +20,7 @@ const TRANSACTION: u8 = 2;
 const MAY_LIST: u8 = 4;
 const WAKE_UP: u8 = 8;
 const RESTRICTED: u8 = 16;
+const TRACED: u8 = 128;
 
 impl Code {
     /// Appends the bytes that [`Self::decode`] reads.
@@ -28,12 +30,16 @@ impl Code {
             | mark(TRANSACTION, self.is_transaction)
             | mark(MAY_LIST, self.listings.is_some())
             | mark(WAKE_UP, self.wants_wake_up)
+            | mark(TRACED, self.caller.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
         out.extend([LAYOUT, marks]);
         out.put_varint(self.ttl.default_ms);
         out.put_varint(self.ttl.max_ms);
         out.put_varint(self.reply_bytes_max as u64);
         out.put_varint(self.seed);
+        if let Some(caller) = &self.caller {
+            caller.encode(out);
+        }
         if let Some(permissions) = &self.permissions {
             out.put_length_prefixed(&permissions.rules());
         }
@@ -63,6 +69,7 @@ impl Code {
         let ttl = TtlPolicy { default_ms, max_ms: reader.varint("longest TTL")? };
         let reply_bytes_max = reader.count("longest reply", usize::MAX)?;
         let seed = reader.varint("seed")?;
+        let caller = (marks & TRACED != 0).then(|| Caller::decode(&mut reader)).transpose()?;
         let permissions =
             (marks & RESTRICTED != 0).then(|| permissions(&mut reader)).transpose()?;
         let mut commands = Vec::new();
@@ -82,6 +89,7 @@ impl Code {
             seed,
             listings,
             wants_wake_up,
+            caller,
             permissions,
         })
     }

@@ -38,6 +38,8 @@ pub struct Code {
     pub listings: Option<Listings>,
     /// Whether the client's node waits for the program's keys, and wants to be told when they receive something.
     pub wants_wake_up: bool,
+    /// The caching client whose node needs a report of the reads or writes.
+    pub caller: Option<crate::trace::Caller>,
     /// The permissions of the program's scripts; `None` allows everything. The client's node checks other commands.
     pub permissions: Option<Arc<Permissions>>,
 }
@@ -111,6 +113,7 @@ impl Code {
             seed: 0,
             listings: None,
             wants_wake_up: false,
+            caller: None,
             permissions: None,
         }
     }
@@ -132,6 +135,7 @@ impl Code {
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> ProgramResult {
         keys.supply(self.listings.clone(), self.seed);
         keys.set_wants_wake_up(self.wants_wake_up);
+        keys.trace.begin(self.caller);
         keys.guard = Guard::new(self.permissions.clone());
         let mut out = Vec::new();
         if self.is_transaction {
@@ -151,6 +155,7 @@ impl Code {
             }
             reply.encode(self.protocol, &mut out);
         }
+        keys.trace.omit_declared(&self.commands);
         let (published, denied) = (keys.outbox.take(), keys.guard.take_denial().map(Box::new));
         ProgramResult::Done { reply: out.into(), published, denied }
     }

@@ -166,6 +166,7 @@ impl Group {
                 LoggedKind::Collection => {}
                 LoggedKind::Deleted | LoggedKind::Expired => {
                     cx.turn.store.overwrite(data_key(&change.key), None);
+                    cx.turn.store.observed.stamp_deletion(change.stamp);
                 }
             }
         }

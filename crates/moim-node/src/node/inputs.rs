@@ -44,6 +44,7 @@ impl Node {
             }
             Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
             Input::Channels(request) => self.channels.on_request(*request, turn),
+            Input::Tracking(request) => self.invalidation.on_request(*request, turn),
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::PeerUp(hello) => self.on_peer_up(&hello),
             Input::PeerDown(node) => self.on_peer_down(node),
@@ -235,6 +236,7 @@ impl Node {
             | Message::DrainHeard
             | Message::Recovery(_) => self.on_membership(from, message),
             Message::Channels(message) => self.channels.on_message(from, *message, turn),
+            Message::Tracking(message) => self.invalidation.on_message(from, *message, turn),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => turn.send_plain(from, Message::Unsupported { op }),

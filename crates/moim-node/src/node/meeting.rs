@@ -145,6 +145,7 @@ impl Node {
             self.channels.give_up_on(node, &mut self.turn);
         }
         self.channels.on_tick(&mut self.turn);
+        self.invalidation.on_tick(&mut self.turn);
         self.turn.peers.judge_majority(&self.turn.info.member.dc);
         self.turn.refresh_full_disks();
         self.may_have_other_links = true;

@@ -52,6 +52,7 @@ use crate::consensus::Consensus;
 use crate::coordinator::Coordinator;
 use crate::copies::Refill;
 use crate::fence::Fence;
+use crate::invalidation::Invalidation;
 use crate::membership::{FeatureLevel, Hello, MemberInfo, PROTOCOL, REVISIONS_SINCE, Record};
 use crate::mending::Mending;
 use crate::message::Message;
@@ -76,6 +77,7 @@ pub struct Node {
     stability: Stability,
     ring_change: RingChange,
     channels: Channels,
+    invalidation: Invalidation,
     recovery: Recovery,
     mending: Mending,
     transfers: Transfers,
@@ -108,6 +110,7 @@ impl Node {
             stability: Stability::default(),
             ring_change: RingChange::new(votes),
             channels: Channels::default(),
+            invalidation: Invalidation::default(),
             recovery: Recovery::default(),
             mending: Mending::default(),
             transfers: Transfers::default(),
@@ -181,6 +184,8 @@ impl Node {
         while self.channels.advance(&mut self.turn) {
             self.run_local();
         }
+        self.invalidation.advance(&mut self.turn);
+        self.run_local();
         self.turn.plan_deadlines();
         self.coordinator.hand_over_keys(&mut self.turn);
         self.announce_drain();
@@ -280,6 +285,11 @@ impl Node {
     /// The bytes of the messages that have arrived and wait to be matched with subscriptions.
     pub fn queued_message_bytes(&self) -> usize {
         self.channels.queued_bytes()
+    }
+
+    /// Whether a connection to this peer is open.
+    pub fn is_connected_to(&self, peer: NodeId) -> bool {
+        self.turn.peers.is_connected(peer)
     }
 
     /// The adopted cluster record.

@@ -108,6 +108,8 @@ pub enum ChannelEvent {
     Surveyed(RequestId, SurveyResult),
     /// A request was rejected, and nothing was published.
     Rejected(RequestId, Failure),
+    /// An event of client-side caching.
+    Tracking(crate::tracking::TrackingEvent),
     /// These keys have received something, so the clients that wait for them should try again.
     WakeUp(Vec<WaitedKeyHash>),
 }

@@ -55,6 +55,7 @@ fn prefix_of(row: &[u8]) -> &[u8] {
 impl Store {
     /// Sets or deletes a key. The rows of a large collection are the caller's business.
     pub(crate) fn overwrite(&mut self, key: Bytes, stored: Option<StoredObject>) {
+        self.observed.note_write(&key, stored.as_ref().map(|it| &it.header));
         self.logged.reads.entry(key.clone()).and_modify(|is_outdated| *is_outdated = true);
         self.large.forget(&key);
         let value = stored.as_ref().map(|stored| stored.encoded.clone());

@@ -12,6 +12,7 @@
 //! The store does not judge whether a write is valid. The replica does that.
 
 mod logged;
+mod observed;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ use crate::status::NodeStats;
 use crate::stored::StoredObject;
 use crate::target::PrefetchedKey;
 pub(crate) use logged::ChangedRows;
+pub(crate) use observed::{Observation, Observed};
 
 /// The maximum number of entries examined for eviction per insertion. It keeps turns short.
 const EVICTION_STEPS_MAX: usize = 64;
@@ -98,6 +100,7 @@ pub(crate) struct Store {
     /// The memory that the logs of consistent groups take. It counts towards `bytes_max`.
     pub(crate) log_bytes: u64,
     logged: logged::Logged,
+    pub(crate) observed: Observed,
 }
 
 /// A batch that is not durable yet.
@@ -133,6 +136,7 @@ impl Store {
             pinned: BTreeMap::new(),
             log_bytes: 0,
             logged: logged::Logged::default(),
+            observed: Observed::default(),
         }
     }
 
@@ -140,6 +144,7 @@ impl Store {
     pub(crate) fn drop_places(&mut self, places: BTreeSet<Place>) {
         for &place in &places {
             self.trees.drop_place(place);
+            self.observed.note(|| Observation::Dropped);
         }
         let is_dropped =
             |key: &Bytes| keyspace::place_of(key).is_some_and(|(it, ..)| places.contains(&it));
@@ -203,7 +208,9 @@ impl Store {
         stats.cache_hits += 1;
         self.cache.note_use(at);
         let entry = self.cache.get(at);
-        CacheLookup::Ready(entry.object.stored(), entry.batch)
+        let stored = entry.object.stored();
+        self.observed.note_deadlines(key, stored.as_ref().map(|it| &it.header));
+        CacheLookup::Ready(stored, entry.batch)
     }
 
     /// Looks up the header of `key` in memory, with the batch that a reply would reveal. Returns
@@ -336,6 +343,7 @@ impl Store {
     pub(crate) fn put(&mut self, key: Bytes, stored: StoredObject) -> BatchId {
         self.note_size(&stored);
         self.written += 1;
+        self.observed.note_write(&key, Some(&stored.header));
         let value = self.replace(&key, Some(stored)).expect("an object has a record");
         self.write(Write::Put { family: Family::Data, key, value });
         self.evict();
@@ -352,6 +360,7 @@ impl Store {
     pub(crate) fn remove(&mut self, key: &Bytes) -> BatchId {
         self.write(Write::Delete { family: Family::Data, key: key.clone() });
         self.replace(key, None);
+        self.observed.note(|| Observation::Removed(key.clone()));
         self.next_batch
     }
 

@@ -23,6 +23,8 @@ mod bookmarks;
 mod clock_bound;
 mod deadlines;
 mod disk_room;
+#[cfg(test)]
+mod fixture;
 mod gate;
 mod peer_clocks;
 mod prefetch;

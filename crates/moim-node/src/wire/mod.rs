@@ -37,6 +37,7 @@ mod relay;
 pub mod report;
 mod request;
 pub(crate) mod submission;
+mod tracking;
 mod vote;
 
 #[cfg(test)]
@@ -143,6 +144,7 @@ mod kind {
     pub(super) const RECOVERY: u8 = 0xb0;
     pub(super) const DISK_FULL: u8 = 0xc0;
     pub(super) const CHANNELS: u8 = 0xd0;
+    pub(super) const TRACKING: u8 = 0xd4;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -302,6 +304,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::CATCH_UP => Ok(Message::CatchUp(Box::new(catch_up::take(&mut reader)?))),
         kind::CHANNELS => Ok(channels::take(&mut reader)?
             .map_or(Message::Unknown { op: None }, |it| Message::Channels(Box::new(it)))),
+        kind::TRACKING => Ok(Message::Tracking(Box::new(tracking::take(&mut reader)?))),
         kind::VOTE => vote::take(reader),
         kind::RECOVERY => Ok(Message::Recovery(Box::new(recovery::take(&mut reader)?))),
         _ => Ok(Message::Unknown { op: None }),

@@ -23,6 +23,7 @@ use super::redirect::Redirects;
 use super::redis_server::{RedisServer, SHARE_BYTES};
 use super::session::Session;
 use super::settings::Port;
+use super::tracking::Tracker;
 use crate::buffer_pool;
 
 /// A reply of this many bytes is counted with the buffers as soon as it arrives. Smaller ones are counted at the next poll.
@@ -58,6 +59,8 @@ pub(crate) struct Connection {
     /// The numbers of its subscriptions to channels, patterns and shard channels.
     pub(crate) subscriptions: Cell<[usize; 3]>,
     pub(crate) mailbox: Mailbox,
+    /// Its state of client-side caching, if that is enabled.
+    pub(crate) tracker: RefCell<Option<Box<Tracker>>>,
     pub(crate) blocked: Cell<Blocked>,
     /// Whether its user's rules have changed since a blocked command was last checked.
     pub(crate) has_new_rules: Cell<bool>,
@@ -119,6 +122,7 @@ impl Connection {
             },
             subscriptions: Cell::default(),
             mailbox: Mailbox::default(),
+            tracker: RefCell::default(),
             blocked: Cell::default(),
             has_new_rules: Cell::default(),
             closing: Cell::new(Closing::Open),

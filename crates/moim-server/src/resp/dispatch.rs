@@ -160,7 +160,23 @@ impl Connection {
         }
     }
 
-    fn enqueue(self: &Rc<Self>, job: Job, to: Destination) {
+    /// Makes a job report the versions that it writes, for `NOLOOP`. Only a program can do that.
+    fn request_authorship(&self, job: &mut Job) {
+        let lane = self.lane_of(job.request.namespace, &job.request.key);
+        if matches!(job.request.action, Action::Put { .. })
+            && let Some(program) = self.program_of(lane, job)
+        {
+            job.request.action = Action::Run(Box::new(program));
+        }
+        if let Action::Run(program) = &mut job.request.action {
+            program.code.caller = self.caller(&program.code.commands, true);
+        }
+    }
+
+    fn enqueue(self: &Rc<Self>, mut job: Job, to: Destination) {
+        if self.skips_own_writes() {
+            self.request_authorship(&mut job);
+        }
         let (namespace, key) = (job.request.namespace, &job.request.key);
         let (slot, usage) = self.server.store.namespaces(|all| match all.get(namespace) {
             Some(policy) if policy.is_consistent() => (policy.slot_of(key), Usage::Alone),

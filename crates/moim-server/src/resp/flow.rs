@@ -57,6 +57,16 @@ impl Flow {
         self.slots.len()
     }
 
+    /// The number of commands that have begun.
+    pub(crate) fn opened(&self) -> u64 {
+        self.first + self.slots.len() as u64
+    }
+
+    /// The number of commands whose replies have moved to the output.
+    pub(crate) fn collected(&self) -> u64 {
+        self.first
+    }
+
     /// About how many bytes the replies that wait for their turn take.
     pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes

@@ -22,6 +22,7 @@
 //! | `session` | the connection's options, which `RESET` clears |
 //! | `tokens` | the tokens of consistent namespaces that a connection has received, or sends with its reads |
 //! | `pubsub`, `blocking` | passing messages to subscribers; letting clients wait for keys |
+//! | `tracking` | client-side caching |
 //! | `topology`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands |
@@ -60,6 +61,7 @@ mod tests;
 mod throttle;
 mod tokens;
 mod topology;
+mod tracking;
 mod window;
 mod worker;
 

@@ -26,6 +26,7 @@ use super::stats::{CommandStats, RespStats};
 use super::store::Store;
 use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
+use super::tracking::Tracking;
 use super::worker;
 use crate::audit::Audit;
 use crate::handle::NodeHandle;
@@ -82,6 +83,7 @@ pub struct RedisServer {
     own_audit: Audit,
     pub(crate) throttle: Throttle,
     pub(crate) pubsub: PubSub,
+    pub(crate) tracking: Tracking,
     pub(crate) waits: Waits,
     pub(crate) keyspace_lines: KeyspaceLines,
     pub(crate) hot_keys: tokio::sync::Mutex<super::command::HotKeys>,
@@ -139,6 +141,7 @@ impl RedisServer {
             own_audit: Audit::default(),
             store,
             pubsub: PubSub::default(),
+            tracking: Tracking::default(),
             waits: Waits::default(),
             keyspace_lines: KeyspaceLines::default(),
             hot_keys: tokio::sync::Mutex::default(),
@@ -202,6 +205,7 @@ impl RedisServer {
         stats.memcached.connections =
             self.connections.borrow().values().filter(is_memcached).count() as u64;
         stats.buffers_bytes = self.buffers_bytes();
+        stats.tracking = stats.tracking.with_gauges(&self.tracking);
         stats.blocked = self.waits.blocked() as u64;
         self.store.subscriptions(|subscriptions| {
             stats.subscribers = subscriptions.subscribers() as u64;
@@ -273,9 +277,10 @@ impl RedisServer {
         self.connections.borrow().get(&id).cloned()
     }
 
-    /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub and waits.
+    /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub, waits and tracking.
     pub(crate) fn buffers_bytes(&self) -> u64 {
-        self.counted().buffers_bytes + (self.pubsub.bytes() + self.waits.bytes()) as u64
+        self.counted().buffers_bytes
+            + (self.pubsub.bytes() + self.waits.bytes() + self.tracking.bytes()) as u64
     }
 
     /// The log of refusals and administrative actions.
@@ -465,6 +470,7 @@ impl Drop for ConnectionGuard {
         self.connection.close(Closing::Now);
         self.connection.charge(0);
         self.connection.unsubscribe_all();
+        self.connection.leave_tracking();
         server.connections.borrow_mut().remove(&self.connection.id);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use moim_commands::acl::Reason;
 
 use super::memcached::MemcachedStats;
+use super::tracking::TrackingStats;
 use crate::metrics::{Metric, MetricKind, Sample, count};
 
 /// Upper bounds of the latency buckets, in microseconds; one more bucket holds what is above the last.
@@ -74,6 +75,7 @@ pub struct RespStats {
     /// Each command that was called.
     pub commands: Vec<CommandStats>,
     pub(crate) memcached: MemcachedStats,
+    pub(crate) tracking: TrackingStats,
 }
 
 /// Denied commands, by what the user lacked.
@@ -133,6 +135,7 @@ impl RespStats {
             count(self.blocked),
         ));
         metrics.extend(self.of_pubsub());
+        metrics.extend(self.tracking.metrics());
         metrics.extend(self.memcached.metrics());
         metrics.push(Metric {
             name: "moim_redis_command_seconds",

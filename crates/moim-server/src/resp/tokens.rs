@@ -45,7 +45,12 @@ impl Connection {
     }
 
     /// Submits a request with the token of `MOIM.AFTER`. The callback must call [`Self::note_token`].
-    pub(crate) fn submit_with_token(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
+    pub(crate) fn submit_with_token(
+        self: &Rc<Self>,
+        request: Request,
+        reply: Box<dyn FnOnce(Outcome)>,
+    ) {
+        let reply = self.invalidating_on_failure(reply);
         let after = self.session.borrow().tokens.after;
         match after {
             Some(after) if !needs_leader(&request.action) => {

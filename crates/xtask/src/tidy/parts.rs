@@ -10,12 +10,13 @@ use super::tree::Tree;
 const NODE: &str = "crates/moim-node/src/";
 
 /// Parts that do the node's work: only the node itself sees them.
-const PARTS: [&str; 9] = [
+const PARTS: [&str; 10] = [
     "anti_entropy",
     "channels",
     "consensus",
     "coordinator",
     "fence",
+    "invalidation",
     "mending",
     "replica",
     "ring_change",

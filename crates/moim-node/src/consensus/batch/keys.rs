@@ -177,7 +177,9 @@ impl Batch {
     /// Records the edits of one command. They all get the same stamp.
     pub(super) fn record(&mut self, edits: Vec<Edit>, turn: &mut Turn) {
         let mut stamp = None;
-        for Edit { key, value, .. } in edits {
+        for Edit { key, value, author, .. } in edits {
+            // An entry stores only the last state of a collection, which then includes earlier writes.
+            let author = author.filter(|_| self.keys.get(&key).is_some_and(|it| !it.is_changed));
             let is_stored = self.keys.get(&key).is_some_and(|slot| slot.current.is_some());
             let value = match value {
                 NewValue::Collection(contents) if contents.is_empty() => NewValue::Deleted,
@@ -191,6 +193,12 @@ impl Batch {
                 NewValue::Deleted => self.change(&key, stamp, None, LoggedKind::Deleted),
                 NewValue::String(value) => self.set_string(&key, stamp, value),
                 NewValue::Collection(contents) => self.set_collection(&key, stamp, contents, turn),
+            }
+            if let Some(author) = author
+                && let Some(slot) = self.keys.get(&key)
+            {
+                let digest = slot.header().map_or(stamp.as_u64().into(), Header::digest);
+                turn.store.observed.note_author(author, &slot.target.data_key, digest);
             }
         }
     }

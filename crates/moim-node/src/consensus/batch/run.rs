@@ -243,7 +243,14 @@ impl Batch {
         let value = value.filter(|value| !(1..=now_ms).contains(&value.expires_ms));
         let (key, value) =
             (scope.request.key.clone(), value.map_or(NewValue::Deleted, NewValue::String));
-        let edits = vec![Edit { key, value, independent: true, changed: true, increments: None }];
+        let edits = vec![Edit {
+            author: None,
+            key,
+            value,
+            independent: true,
+            changed: true,
+            increments: None,
+        }];
         if let Some(failure) = lack_of_room(&edits, scope.voters, turn) {
             return Outcome::Failed(failure);
         }
@@ -395,6 +402,7 @@ impl Batch {
             match runner.run(work, &mut keys, scripts) {
                 Run::Done(outcome) => {
                     cx.shared.spend(keys.spent_ns());
+                    cx.turn.store.observed.note_script_reads(&mut keys);
                     return Some(self.finish_command(keys, outcome, scope.voters, cx.turn));
                 }
                 Run::Load(unread) => {

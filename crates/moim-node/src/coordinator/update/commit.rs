@@ -194,6 +194,21 @@ impl Coordinator {
         edit: Edit,
         turn: &mut Turn,
     ) -> StoredObject {
+        let author = edit.author;
+        let stored = self.stamp_edit(step, target, edit, turn);
+        if let Some(author) = author {
+            turn.store.observed.note_author(author, &target.data_key, stored.header.digest());
+        }
+        stored
+    }
+
+    fn stamp_edit(
+        &mut self,
+        step: &Step,
+        target: &Target,
+        edit: Edit,
+        turn: &mut Turn,
+    ) -> StoredObject {
         let held = step.held(&edit.key);
         observe(held, turn);
         if let NewValue::Collection(contents) = &edit.value

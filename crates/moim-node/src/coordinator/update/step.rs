@@ -499,6 +499,7 @@ impl Step {
             match ran {
                 Run::Done(outcome) | Run::Rejected(outcome) => {
                     self.reply_bytes += runner::reply_bytes(&outcome);
+                    turn.store.observed.note_script_reads(&mut self.keys);
                     waiter.results.push(outcome);
                     waiter.wanted = Wanted::default();
                     (self.has_results, self.rounds) = (true, 0);

@@ -163,6 +163,10 @@ impl Connection {
             self.unsubscribe_all();
             self.close(closing);
         }
+        // The new rules may hide the changes of keys that the client has cached.
+        if !Rc::ptr_eq(&self.session.borrow().user, &user) {
+            self.invalidate_all();
+        }
         self.session.borrow_mut().user = user;
         self.has_new_rules.set(true);
         self.wake();

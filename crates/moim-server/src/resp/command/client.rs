@@ -17,6 +17,7 @@ use super::super::session::Replies;
 use super::super::store::Store;
 use super::conversation::client_name;
 use super::{Call, Decided, Step, syntax_error};
+use crate::resp::command::tracking;
 
 pub(super) fn id(call: &Call<'_>) -> Decided {
     Ok(Step::Done(Reply::count(call.connection.id)))
@@ -205,6 +206,8 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
     ] {
         flags.extend(set.then_some(flag));
     }
+    flags.push_str(tracking::flags(connection));
+    let redirection = tracking::redirection(connection);
     let flags = if flags.is_empty() { "N".to_owned() } else { flags };
     let database = database_number(session.namespace, &connection.server.store);
     let (library, version) = &session.library;
@@ -214,7 +217,7 @@ fn describe(connection: &Connection, now: Instant, text: &mut String) {
         "id={id} addr={peer} laddr={local} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
          psub={patterns} ssub={shard_channels} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem=0 \
          multi-mem={multi_bytes} rbs=0 rbp=0 \
-         obl={buffered} oll=0 omem={output} tot-mem={} events=r cmd={} user={user} redir=-1 resp={} lib-name={library} \
+         obl={buffered} oll=0 omem={output} tot-mem={} events=r cmd={} user={user} redir={redirection} resp={} lib-name={library} \
          lib-ver={version}",
         session.name,
         seconds(connection.created),

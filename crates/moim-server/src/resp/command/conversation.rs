@@ -199,6 +199,7 @@ pub(super) fn quit(call: &Call<'_>) -> Decided {
 
 pub(super) fn reset(call: &Call<'_>) -> Decided {
     call.connection.unsubscribe_all();
+    call.connection.stop_tracking();
     let mut session = call.connection.session.borrow_mut();
     if session.admitted {
         // Only then: a stranger gains no time by beginning anew.

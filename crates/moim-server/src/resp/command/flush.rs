@@ -29,7 +29,9 @@ pub(super) fn flushdb(call: &Call<'_>) -> Decided {
     let mut walk = Walk::narrow(call)?;
     Ok(Step::Task(Box::pin(async move {
         walk.pass_over_empty().await;
-        walk.delete_all().await.map_or_else(|error| error, |()| Reply::OK)
+        let reply = walk.delete_all().await.map_or_else(|error| error, |()| Reply::OK);
+        walk.server.drop_client_caches();
+        reply
     })))
 }
 
@@ -52,6 +54,7 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
                 return error;
             }
         }
+        walk.server.drop_client_caches();
         Reply::OK
     })))
 }

@@ -163,7 +163,10 @@ fn clients(server: &RedisServer, _port: Port, lines: &mut Lines) {
     lines.put("client_recent_max_output_buffer", output);
     lines.put("blocked_clients", server.waits.blocked());
     lines.put("total_blocking_keys", server.waits.keys());
-    lines.put("tracking_clients", 0);
+    let tracking = server.counted().tracking.with_gauges(&server.tracking);
+    lines.put("tracking_clients", tracking.clients);
+    lines.put("tracking_total_items", tracking.keys);
+    lines.put("tracking_total_prefixes", tracking.prefixes);
     lines.put("pubsub_clients", server.store.subscriptions(Subscriptions::subscribers));
 }
 

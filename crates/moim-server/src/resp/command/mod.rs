@@ -43,6 +43,7 @@ mod script;
 mod server;
 mod stream_read;
 mod table;
+mod tracking;
 mod transaction;
 mod version;
 mod walk;
@@ -182,12 +183,16 @@ pub(crate) fn execute(
     arguments: Arguments<'_>,
 ) -> Step {
     connection.session.borrow_mut().begin_command();
+    connection.begin_tracked_command(found.command);
     let verdict = match found.verdict {
         refused @ (Verdict::Refuse(_) | Verdict::Deny(_)) => refused,
         allowed => {
             redirect::check(connection, found.command, arguments).map_or(allowed, Verdict::Refuse)
         }
     };
+    if matches!(verdict, Verdict::Run) {
+        connection.track_reads(found.command, arguments);
+    }
     let step = match verdict {
         Verdict::Run => Call { command: found.command, arguments, connection }.run(),
         Verdict::Deny(denial) => Step::Done(access::deny(connection, found.command, &denial)),

@@ -49,6 +49,7 @@ pub(crate) fn code_of(
     let needs_checks = session.user.is_restricted
         && commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
     Code {
+        caller: connection.caller(&commands, false),
         permissions: needs_checks.then(|| Arc::clone(&session.user.permissions)),
         commands,
         is_transaction,

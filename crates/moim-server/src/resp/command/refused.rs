@@ -29,8 +29,6 @@ const COPYING: &str = "use DUMP and RESTORE to copy values, also to and from Red
 const INSIDE: &str = "it concerns the internals of Redis";
 const ATOMIC: &str =
     "it would have to change all keys of two namespaces on all nodes at the same moment";
-pub(super) const TRACKING: &str =
-    "a node does not see writes that other nodes take, so it cannot tell a client what has changed";
 
 /// Redis's commands that cannot be kept without a leader, and why.
 pub(super) const NEVER: &[(&[&str], &str)] = &[
@@ -64,7 +62,6 @@ pub(super) const NEVER: &[(&[&str], &str)] = &[
     (&["debug", "module"], INSIDE),
     (&["hotkeys"], HOT_KEYS),
     (&["swapdb"], ATOMIC),
-    (&["client|caching"], TRACKING),
 ];
 
 fn never(name: &str) -> Option<Reply> {

@@ -12,7 +12,7 @@ use super::super::encode::Reply;
 use super::{
     Call, Decided, Flag, acl, always_off, blocking, client, cluster, config, consistent,
     conversation, data, flush, function, info, introspect, memory, moim, moves, object, pubsub,
-    refused, script, server, stream_read, transaction, walk,
+    refused, script, server, stream_read, tracking, transaction, walk,
 };
 
 /// The function that decides what a connection does for a command.
@@ -99,9 +99,10 @@ const OWN: &[Command] = commands! {
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALONE] (0 0 0) Connection "3.2.0" client::reply, "Turns replies on or off, or skips the next one.";
     "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "5.0.0" client::unblock, "Ends the wait of a blocked connection of this node.";
     "client|unpause" 2 [ADMIN NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" server::ok, "Does nothing: clients are never paused.";
-    "client|tracking" -3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" always_off::tracking, "Accepts only OFF: Moim does not support client-side caching.";
-    "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" always_off::trackinginfo, "Reports that tracking is off.";
-    "client|getredir" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" always_off::getredir, "Returns -1: tracking is off.";
+    "client|tracking" -3 [NOSCRIPT LOADING STALE ALONE] (0 0 0) Connection "6.0.0" tracking::tracking, "Turns invalidations for client-side caching on or off.";
+    "client|caching" 3 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" tracking::caching, "Decides whether the keys of the next command are tracked.";
+    "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.2.0" tracking::trackinginfo, "Returns the tracking options of this connection.";
+    "client|getredir" 2 [NOSCRIPT LOADING STALE] (0 0 0) Connection "6.0.0" tracking::getredir, "Returns the id of the connection that receives this one's invalidations.";
     "client|help" 2 [LOADING STALE] (0 0 0) Connection "5.0.0" introspect::help, "Lists the subcommands.";
 
     // Server.

@@ -49,11 +49,16 @@ pub(crate) struct Push {
     letter: Rc<Letter>,
     /// The pattern that the subscriber gets the message for, if any.
     pattern: Option<Bytes>,
-    protocol: Protocol,
+    /// `None` if the payload is encoded already.
+    protocol: Option<Protocol>,
 }
 
 impl Push {
-    pub(super) fn new(letter: &Rc<Letter>, pattern: Option<Bytes>, protocol: Protocol) -> Self {
+    pub(super) fn new(
+        letter: &Rc<Letter>,
+        pattern: Option<Bytes>,
+        protocol: Option<Protocol>,
+    ) -> Self {
         letter.total_bytes.set(letter.total_bytes.get() + PUSH_BYTES);
         Self { letter: Rc::clone(letter), pattern, protocol }
     }
@@ -99,14 +104,15 @@ impl Mailbox {
     pub(crate) fn encode(&self, push: &Push, out: &mut Out) {
         self.backlog_bytes.set(self.backlog_bytes.get() - push.weight());
         let Publication { is_sharded, channel, payload } = &push.letter.publication;
-        out.own().push(if push.protocol == Protocol::Resp3 { b'>' } else { b'*' });
+        let Some(protocol) = push.protocol else { return out.own().extend_from_slice(payload) };
+        out.own().push(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
         out.own().extend_from_slice(match push.pattern {
             Some(_) => b"4\r\n$8\r\npmessage\r\n",
             None if *is_sharded => b"3\r\n$8\r\nsmessage\r\n",
             None => b"3\r\n$7\r\nmessage\r\n",
         });
         for part in push.pattern.iter().chain([channel, payload]) {
-            encode::send(&Reply::Bulk(part.clone()), push.protocol, out);
+            encode::send(&Reply::Bulk(part.clone()), protocol, out);
         }
     }
 }

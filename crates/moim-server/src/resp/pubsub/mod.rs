@@ -116,6 +116,7 @@ impl RedisServer {
                     self.deliver(&publication, audiences);
                 }
                 ChannelEvent::WakeUp(keys) => keys.into_iter().for_each(|key| self.waits.wake(key)),
+                ChannelEvent::Tracking(event) => self.on_tracking_event(event),
                 ChannelEvent::Lost(subscribers) => self.close_after_gap(&subscribers),
                 ChannelEvent::Published(id, count) => {
                     if let Some(Asker::Publisher(reply)) = self.take_asker(id) {
@@ -148,19 +149,34 @@ impl RedisServer {
         let letter = Letter::new(publication, &self.pubsub.message_bytes);
         for Audience { pattern, subscribers } in audiences {
             for connection in subscribers.into_iter().filter_map(|id| self.connection(id.0)) {
-                if connection.closing() != Closing::Open {
-                    continue;
+                let protocol = Some(connection.session.borrow().protocol);
+                if self.push(&connection, Push::new(&letter, pattern.clone(), protocol)) {
+                    self.count(|stats| stats.messages += 1);
                 }
-                if connection.mailbox.backlog_bytes() > BACKLOG_BYTES_MAX {
-                    self.close_slow(&connection, "its backlog has reached the limit of 32 MiB");
-                    continue;
-                }
-                let protocol = connection.session.borrow().protocol;
-                connection.mailbox.put(Push::new(&letter, pattern.clone(), protocol));
-                connection.wake();
-                self.count(|stats| stats.messages += 1);
             }
         }
+    }
+
+    /// Sends bytes that the client has not asked for, under the limits of published messages.
+    pub(crate) fn push_encoded(&self, connection: &Connection, encoded: Vec<u8>) {
+        let publication =
+            Publication { is_sharded: false, channel: "".into(), payload: encoded.into() };
+        let letter = Letter::new(&publication, &self.pubsub.message_bytes);
+        self.push(connection, Push::new(&letter, None, None));
+    }
+
+    /// Puts a message into a mailbox. Returns false if the connection is closing, or too far behind.
+    fn push(&self, connection: &Connection, push: Push) -> bool {
+        if connection.closing() != Closing::Open {
+            return false;
+        }
+        if connection.mailbox.backlog_bytes() > BACKLOG_BYTES_MAX {
+            self.close_slow(connection, "its backlog has reached the limit of 32 MiB");
+            return false;
+        }
+        connection.mailbox.put(push);
+        connection.wake();
+        true
     }
 
     /// If the waiting messages take too much memory, disconnects the subscribers that are furthest behind.

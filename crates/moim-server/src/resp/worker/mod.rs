@@ -231,6 +231,7 @@ impl Worker {
             }
             syntax.send(&reply, &mut self.output);
         }
+        connection.release_invalidations();
         // A transaction may subscribe, and its confirmation must come before the first message.
         if !connection.is_executing_transaction()
             && let Some(messages) = connection.mailbox.take()

@@ -129,6 +129,11 @@ pub(super) fn exec(call: &Call<'_>) -> Decided {
     }
     let commands = transaction.into_commands();
     if let Some(single) = Single::of(&connection, &commands, &watched) {
+        if connection.tracker.borrow().is_some() {
+            for arguments in commands.iter().map(OwnedArguments::borrow) {
+                connection.track_reads(table::find(arguments)?.1, arguments);
+            }
+        }
         return single.into_job(&connection, commands, watched).map(Step::One);
     }
     connection.executing_bytes.set(kept_bytes);

@@ -222,6 +222,9 @@ impl Execution<'_> {
         let (_, row) = table::find(command.borrow())?;
         let template = connection.request(&[], Action::Get);
         let denial = access::recheck(connection, command.borrow()).err();
+        if denial.is_none() {
+            connection.track_reads(row, command.borrow());
+        }
         if row.name == "copy" {
             command = moves::without_own_database(connection, command.borrow()).unwrap_or(command);
         }
@@ -236,7 +239,7 @@ impl Execution<'_> {
         let is_script = ScriptCall::is_script(arguments);
         if let Some(denial) = denial {
             reply = Some(access::deny_queued(connection, row, &denial));
-        } else if matches!(row.name, "select" | "moim.level")
+        } else if matches!(row.name, "select" | "moim.level" | "client|tracking" | "client|caching")
             || matches!(row.parent(), Some("script" | "function"))
         {
             reply = Some(run_at_once(connection, arguments).await);

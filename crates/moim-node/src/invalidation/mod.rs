@@ -1,0 +1,113 @@
+//! Tells the nodes whose clients cache values which keys have changed.
+//!
+//! Such a node subscribes to all nodes, including itself. Each of them then reports every change of its own store. A read
+//! can only return something new after some replica has changed, so this covers failed writes, hints, repairs and merges.
+//! The reports of several replicas about one write are not duplicates: a read between them may still get the old value.
+//!
+//! Invariant: after [`TrackingEvent::Subscribed`], every change on a reachable node causes a notice or
+//! [`TrackingEvent::Missed`]. Losing or finding a node causes the latter.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `publisher` | the streams of notices that this node sends |
+//! | `expiries` | the deadlines of the values that clients may have cached |
+//! | `subscriber` | this node's subscription, and finding gaps in it |
+
+mod expiries;
+mod publisher;
+mod subscriber;
+#[cfg(test)]
+mod tests;
+
+use moim_core::NodeId;
+
+use crate::api::Effect;
+use crate::message::Message;
+use crate::pubsub::ChannelEvent;
+use crate::tracking::{TrackingEvent, TrackingMessage, TrackingRequest};
+use crate::turn::Turn;
+use publisher::Publisher;
+use subscriber::Subscriber;
+
+/// The interval at which a subscription is renewed, in milliseconds. The reply reveals a lost last message.
+const RENEWAL_MS: u64 = 500;
+
+/// The state of client-side caching on one node.
+#[derive(Debug, Default)]
+pub(crate) struct Invalidation {
+    publisher: Publisher,
+    subscriber: Option<Subscriber>,
+}
+
+impl Invalidation {
+    pub(crate) fn on_request(&mut self, request: TrackingRequest, turn: &mut Turn) {
+        match request {
+            TrackingRequest::Subscribe(id) => {
+                self.subscriber.get_or_insert_with(|| Subscriber::start(turn)).want(id, turn);
+            }
+            TrackingRequest::Unsubscribe => {
+                if let Some(subscriber) = &mut self.subscriber {
+                    subscriber.is_wanted = false;
+                }
+            }
+            TrackingRequest::DropCaches => self.publisher.report_gap(),
+            TrackingRequest::Forward(to, notices) => {
+                for notice in notices {
+                    self.publisher.add(to, notice, turn);
+                }
+            }
+            TrackingRequest::Redirection(to, message) => {
+                send(to, TrackingMessage::Redirection(message), turn)
+            }
+        }
+    }
+
+    pub(crate) fn on_message(&mut self, from: NodeId, message: TrackingMessage, turn: &mut Turn) {
+        match message {
+            TrackingMessage::Subscribe => self.publisher.on_subscribe(from, turn),
+            TrackingMessage::Unsubscribe => self.publisher.on_unsubscribe(from),
+            TrackingMessage::Notices { stream, number, notices } => {
+                if let Some(subscriber) = &mut self.subscriber {
+                    subscriber.on_notices(from, (stream, number), notices, turn);
+                }
+            }
+            TrackingMessage::Redirection(message) => {
+                emit(TrackingEvent::Redirection(from, message), turn)
+            }
+        }
+    }
+
+    /// Sends this turn's notices. Some of them may be local messages.
+    #[inline]
+    pub(crate) fn advance(&mut self, turn: &mut Turn) {
+        if turn.store.observed.is_on {
+            self.publisher.advance(turn);
+        }
+    }
+
+    /// Renews the subscription, and gives up on silent nodes.
+    pub(crate) fn on_tick(&mut self, turn: &mut Turn) {
+        self.publisher.on_tick(turn);
+        self.subscriber.take_if(|subscriber| !subscriber.on_tick(turn));
+    }
+}
+
+/// How long a subscriber waits for the next message of a stream, in milliseconds.
+fn patience_ms(turn: &Turn) -> u64 {
+    RENEWAL_MS + u64::from(turn.options.silence_ms) + u64::from(turn.options.request_timeout_ms)
+}
+
+fn is_linked(node: NodeId, turn: &Turn) -> bool {
+    turn.halted.is_none() && (node == turn.own() || turn.peers.is_connected(node))
+}
+
+/// Sends a message without waiting for the disk. If a crash undoes the change, the client only reads once more.
+fn send(to: NodeId, message: TrackingMessage, turn: &mut Turn) {
+    if is_linked(to, turn) {
+        turn.send_plain(to, Message::Tracking(Box::new(message)));
+    }
+}
+
+fn emit(event: TrackingEvent, turn: &mut Turn) {
+    turn.effects.push(Effect::Channels(Box::new(ChannelEvent::Tracking(event))));
+}
