@@ -288,7 +288,7 @@ fn of_backups(op: OpId, last: Partition) -> Vec<Message> {
     questions.chain(replies).collect()
 }
 
-fn recovery(op: OpId) -> [Message; 9] {
+fn recovery(op: OpId) -> [Message; 10] {
     let place =
         Place { partition: crate::keyspace::partition(9).unwrap(), namespace: NamespaceId(8) };
     let (in_contact, without_vote) = ([NodeId(7)].into(), [place].into());
