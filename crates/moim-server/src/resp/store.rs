@@ -102,6 +102,15 @@ impl Store {
         }
     }
 
+    /// Hands a request of client-side caching to the next turn. The answer goes to the listener of pub/sub.
+    pub(crate) fn submit_to_tracking(&self, request: moim_node::tracking::TrackingRequest) {
+        match self {
+            Self::Node(handle) => handle.input(Input::Tracking(Box::new(request))),
+            #[cfg(test)]
+            Self::Fake(_) => {}
+        }
+    }
+
     /// The node, for changes of the cluster record.
     pub(crate) fn handle(&self) -> &NodeHandle {
         match self {

@@ -9,8 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use moim_core::NodeId;
-use moim_node::Input;
-use moim_node::membership::FeatureLevel;
 use moim_node::tracking::{Notice, Redirection, TrackingRequest};
 use tokio::sync::oneshot;
 
@@ -55,7 +53,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let leases = &self.0.tracking.subscription.leases;
         if leases.replace(leases.get() - 1) == 1 {
-            self.0.submit_to_tracking(TrackingRequest::Unsubscribe);
+            self.0.store.submit_to_tracking(TrackingRequest::Unsubscribe);
         }
     }
 }
@@ -102,7 +100,9 @@ impl Target {
 
     pub(super) fn forward(&self, invalidations: Vec<Invalidation>) {
         let notices = invalidations.into_iter().map(|key| Notice::Redirected(self.id, key));
-        self.server.submit_to_tracking(TrackingRequest::Forward(self.node, notices.collect()));
+        self.server
+            .store
+            .submit_to_tracking(TrackingRequest::Forward(self.node, notices.collect()));
     }
 }
 
@@ -113,12 +113,8 @@ impl Drop for Target {
 }
 
 impl RedisServer {
-    fn submit_to_tracking(&self, request: TrackingRequest) {
-        self.store.handle().input(Input::Tracking(Box::new(request)));
-    }
-
     fn send_redirection(&self, to: NodeId, message: Redirection) {
-        self.submit_to_tracking(TrackingRequest::Redirection(to, message));
+        self.store.submit_to_tracking(TrackingRequest::Redirection(to, message));
     }
 
     /// Submits a request with a new id. Returns whether it was granted, or `None` after a timeout.
@@ -131,16 +127,14 @@ impl RedisServer {
         last_request.update(|id| id + 1);
         requests.borrow_mut().retain(|_, sender| !sender.is_closed());
         requests.borrow_mut().insert(last_request.get(), sender);
-        self.submit_to_tracking(request(last_request.get()));
+        self.store.submit_to_tracking(request(last_request.get()));
         let timeout = Duration::from_millis(self.settings.long_timeout_ms.into());
         tokio::time::timeout(timeout, receiver).await.ok()?.ok()
     }
 
     /// Tells the tracking clients of all nodes to drop everything.
     pub(crate) fn drop_client_caches(&self) {
-        if self.store.feature_level() >= FeatureLevel::LEVEL_3 {
-            self.submit_to_tracking(TrackingRequest::DropCaches);
-        }
+        self.store.submit_to_tracking(TrackingRequest::DropCaches);
     }
 
     pub(super) fn on_redirection(&self, from: NodeId, message: Redirection) {
