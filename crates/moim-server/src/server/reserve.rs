@@ -31,16 +31,22 @@ pub(super) struct Reserve {
     /// The number of nodes that share the file system.
     shards: u64,
     file: Option<OwnedFd>,
+    /// The free bytes at the previous check.
+    last_available_bytes: u64,
 }
 
 impl Reserve {
     pub(super) fn new(shards: u32) -> Self {
-        Self { shards: shards.max(1).into(), file: None }
+        Self { shards: shards.max(1).into(), file: None, last_available_bytes: 0 }
     }
 
     /// Releases the reserve if the disk is about to run out, or if the storage engine `has_run_out`.
     pub(super) fn release_if_needed(&mut self, space: Space, has_run_out: bool) {
-        let is_needed = has_run_out || space.available_bytes < total_bytes(space) / RELEASE_PART;
+        // A program that is still filling the disk would take the reserve too.
+        let is_filling = space.available_bytes
+            < std::mem::replace(&mut self.last_available_bytes, space.available_bytes);
+        let is_needed = has_run_out
+            || (!is_filling && space.available_bytes < total_bytes(space) / RELEASE_PART);
         if is_needed && self.file.take().is_some() {
             warn!(
                 released_kib = (total_bytes(space) / self.shards) >> 10,
@@ -95,10 +101,20 @@ mod tests {
     }
 
     #[test]
+    fn the_reserve_is_kept_while_another_program_fills_the_disk() {
+        let file = Some(tempfile::tempfile().unwrap().into());
+        let mut reserve = Reserve { file, ..Reserve::new(1) };
+        for (percent, is_kept) in [(92, true), (99, true), (100, true), (100, false)] {
+            reserve.release_if_needed(used(percent), false);
+            assert_eq!(reserve.file.is_some(), is_kept, "at {percent} %");
+        }
+    }
+
+    #[test]
     fn the_reserve_is_released_only_when_space_runs_out() {
         let is_kept = |percent, has_run_out| {
             let file = Some(tempfile::tempfile().unwrap().into());
-            let mut reserve = Reserve { shards: 1, file };
+            let mut reserve = Reserve { file, ..Reserve::new(1) };
             reserve.release_if_needed(used(percent), has_run_out);
             reserve.file.is_some()
         };
