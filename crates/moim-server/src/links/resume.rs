@@ -15,7 +15,7 @@ use super::SILENCE_MAX;
 const PAUSE_MIN: Duration = SILENCE_MAX.saturating_sub(Duration::from_secs(1));
 
 /// The time that the links get to notice that they are closed, in milliseconds.
-const NOTICE_MS: u64 = 100;
+const NOTICE_MS: u64 = 300;
 
 /// The longest wait for the closed links, in milliseconds.
 const WAIT_MS_MAX: u64 = 1_000;
@@ -44,16 +44,17 @@ impl ResumeGate {
             self.resumed_mono_ms.get_or_insert(mono_ms);
         }
         let Some(resumed_ms) = self.resumed_mono_ms else { return };
+        let mut has_reconnected = false;
         for input in &*inputs {
             if let Input::PeerDown(peer) = input {
                 self.disconnected.insert(*peer);
             } else if let Input::PeerUp(hello) = input {
-                self.disconnected.remove(&hello.info.member.node);
+                has_reconnected |= self.disconnected.remove(&hello.info.member.node);
             }
         }
         self.held.extend(inputs.extract_if(.., |input| is_request(input)));
         let wait_ms = if self.disconnected.is_empty() { NOTICE_MS } else { WAIT_MS_MAX };
-        if mono_ms >= resumed_ms + wait_ms {
+        if mono_ms >= resumed_ms + wait_ms || (has_reconnected && self.disconnected.is_empty()) {
             inputs.append(&mut self.held);
             *self = Self { active_mono_ms: Some(mono_ms), ..Self::default() };
         }
